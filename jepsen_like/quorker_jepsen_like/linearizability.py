@@ -3,21 +3,26 @@ in some order.
 
 The search follows Wing and Gong, with Lowe's memory: place any operation that no other has to
 precede, continue, and backtrack when none fits; a set of placed operations with a known state leads
-nowhere new. Independent keys are judged separately (Horn and Kroening). Sets of operations are bits
-of an integer.
+nowhere new. Independent keys are judged separately (Horn and Kroening). `state_uses` says which
+orders need no try. Sets of operations are bits of an integer.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from bisect import bisect_right
+from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, Protocol
+from functools import cached_property
+from itertools import chain
+from random import Random
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
 from quorker_jepsen_like.histories import Kind, Operation
+from quorker_jepsen_like.state_uses import State, StateUses, Use, mask_of
 
 STEPS_MAX: Final = 3_000_000
-END: Final = -1
+STEPS_A_TURN: Final = 2_000
 
 
 class Verdict(StrEnum):
@@ -28,35 +33,40 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """`placed`: the longest order found. `stuck`: what did not fit next, if the verdict is bad. For
-    one key."""
+    """`placed`: the longest order found. `stuck`: what did not fit next, if the verdict is bad.
+    `conflict`: in their place, operations that contradict each other. For one key."""
 
     verdict: Verdict
     steps: int
     key: Hashable = None
     placed: tuple[Operation, ...] = ()
     stuck: tuple[Operation, ...] = ()
+    conflict: tuple[Operation, ...] = ()
 
     def __str__(self) -> str:
         if self.verdict is not Verdict.NOT_LINEARIZABLE:
             return str(self.verdict)
         of = "" if self.key is None else f" for key {self.key!r}"
+        if self.conflict:
+            return f"not linearizable{of}: no order explains {'; '.join(map(str, self.conflict))}"
         last = f"after {self.placed[-1]}, " if self.placed else "at the start, "
         return f"not linearizable{of}: {last}none of these fits: {'; '.join(map(str, self.stuck))}"
 
 
 def judge(history: Sequence[Operation], model: Model, *, steps_max: int = STEPS_MAX) -> Judgement:
-    """The worst judgement of all keys. The first bad key ends the search. `steps_max` is for each
-    key."""
-    worst, steps = Judgement(Verdict.LINEARIZABLE, 0), 0
-    for key, part in _parts(history, model).items():
-        found = _Search(part, model, steps_max).run(key)
-        steps += found.steps
-        if found.verdict is Verdict.NOT_LINEARIZABLE:
-            return Judgement(found.verdict, steps, key, found.placed, found.stuck)
-        if found.verdict is Verdict.UNKNOWN:
-            worst = found
-    return Judgement(worst.verdict, steps, worst.key)
+    """The worst judgement of all keys. They take turns, so that a hard key cannot hide a bad one.
+    `steps_max` is for each key."""
+    searches = [_Search(key, part, model) for key, part in _parts(history, model).items()]
+    undecided = searches
+    for steps in chain(range(STEPS_A_TURN, steps_max, STEPS_A_TURN), [steps_max]):
+        for search in undecided:
+            search.run(steps)
+            if search.verdict is Verdict.NOT_LINEARIZABLE:
+                return search.judgement(sum(each.steps for each in searches))
+        undecided = [search for search in undecided if search.verdict is Verdict.UNKNOWN]
+        if not undecided:
+            return Judgement(Verdict.LINEARIZABLE, sum(each.steps for each in searches))
+    return undecided[0].judgement(sum(each.steps for each in searches))
 
 
 def _parts(history: Sequence[Operation], model: Model) -> dict[Hashable, list[Operation]]:
@@ -66,122 +76,149 @@ def _parts(history: Sequence[Operation], model: Model) -> dict[Hashable, list[Op
     return parts
 
 
+class _Order(NamedTuple):
+    """The beginning of an order: `last` was placed after those of `before`. `returns`: how many of
+    the first operations to return it has."""
+
+    placed: int
+    state: Hashable
+    returns: int
+    last: int = 0
+    before: _Order | None = None
+
+
 class _Search:
-    """The search for one key, over operations in the order of their calls.
+    """The search for one key. Operations are numbered by their calls; those without a return need
+    not be placed."""
 
-    Events are calls and returns by time, in a doubly linked list over arrays; event 0 is the head.
-    An operation without a return has only its call, and need not be placed.
-    """
-
-    def __init__(self, operations: list[Operation], model: Model, steps_max: int) -> None:
-        self._model = model
-        self._operations = operations
-        self._steps_max = steps_max
-        events = sorted(
-            [(operation.called, 0, number) for number, operation in enumerate(operations)]
-            + [
-                (operation.returned, 1, number)
-                for number, operation in enumerate(operations)
-                if operation.returned is not None
-            ]
+    def __init__(self, key: Hashable, operations: list[Operation], model: Model) -> None:
+        self.verdict, self.steps = Verdict.UNKNOWN, 0
+        self._key, self._operations, self._model = key, operations, model
+        uses = [*map(model.use, operations)] if isinstance(model, TellsUses) else len(operations) * [Use()]
+        self._uses = StateUses(operations, uses, model.start())
+        self._reads = mask_of([number for number, use in enumerate(uses) if use.gives is State.SAME])
+        self._deadlines = self._uses.deadlines()
+        self._calls = [each.called for each in operations]
+        self._returns = sorted(
+            (each.returned, number) for number, each in enumerate(operations) if each.returned is not None
         )
-        self._number = [END, *(number for _, _, number in events)]
-        self._is_return = [False, *(bool(kind) for _, kind, _ in events)]
-        self._next = [*range(1, len(events) + 1), END]
-        self._previous = [END, *range(len(events))]
-        self._call_of = {number: at for at, (_, kind, number) in enumerate(events, 1) if not kind}
-        self._return_of = {number: at for at, (_, kind, number) in enumerate(events, 1) if kind}
-        self._unreturned = len(self._return_of)
-        self._twins = self._twins_before()
+        self._longest = self._longest_before = first = _Order(0, model.start(), 0)
+        self._seen: set[tuple[int, Hashable]] = set()  # on the path, or known to lead nowhere
+        self._path = [(first, iter([first]))]
+        self._luck, self._shuffled_share = Random(0), 0.0
+        self._progress_at = self._retreat_at = 0  # in steps
 
-    def run(self, key: Hashable) -> Judgement:
-        step, operations = self._model.step, self._operations
-        following, number_of, is_return = self._next, self._number, self._is_return
-        state, placed, steps = self._model.start(), 0, 0
-        seen: set[tuple[int, Hashable]] = {(0, state)}
-        path: list[tuple[int, Hashable]] = []
-        longest: tuple[list[int], int] = ([], following[0])
-        at = following[0]
-        while self._unreturned:
-            if is_return[at]:  # nothing fits before this return: backtrack
-                if len(path) >= len(longest[0]):
-                    longest = ([number for number, _ in path], at)
-                if not path:
-                    return self._bad(key, steps, longest)
-                number, state = path.pop()
-                placed ^= 1 << number
-                self._put_back(number)
-                at = following[self._call_of[number]]
+    def run(self, until_steps: int) -> None:
+        """Continues until it has a verdict, or has made this many steps in all."""
+        path, seen = self._path, self._seen
+        if self._longest is not self._longest_before:
+            self._longest_before, self._progress_at = self._longest, self.steps
+            self._retreat_at = self.steps + 1
+        elif self.steps >= self._retreat_at:
+            self._retreat()
+        while path and self.steps <= until_steps:
+            order = next(path[-1][1], None)
+            if order is None:
+                path.pop()
+            elif order.returns == len(self._returns):
+                self.verdict = Verdict.LINEARIZABLE
+                return
+            elif order[:2] not in seen:
+                seen.add(order[:2])
+                path.append((order, self._continuations(order)))
+                if order.placed.bit_count() > self._longest.placed.bit_count():
+                    self._longest = order
+        if not path or self._conflict:
+            self.verdict = Verdict.NOT_LINEARIZABLE
+
+    def _retreat(self) -> None:
+        """A whole turn led no further. The wrong choice may lie too far back for backtracking, so
+        the last ones are made again, some of them by chance. Ever more rarely, so that it ends."""
+        path = self._path
+        self._retreat_at = self.steps + (self.steps - self._progress_at) // 8
+        if len(path) > 1:
+            self._shuffled_share = self._luck.choice((0.05, 0.1, 0.2, 0.4))
+            for _ in range(min(len(path) - 2, self._luck.randint(10, 150))):
+                self._seen.remove(path.pop()[0][:2])
+            path[-1] = (path[-1][0], self._continuations(path[-1][0]))
+
+    @cached_property
+    def _conflict(self) -> Sequence[int]:
+        return self._uses.conflict()
+
+    def _continuations(self, order: _Order) -> Iterator[_Order]:
+        """A read that fits is placed at once, and an operation without a return only where it
+        changes the state: that loses no order."""
+        candidates = self._candidates(order)
+        for number in _numbers_in(candidates & self._reads):
+            if self._operations[number].returned is not None and (longer := self._with(order, number)):
+                yield longer
+                return
+        for number in self._changes_to_try(order, candidates & ~self._reads):
+            each, longer = self._operations[number], self._with(order, number)
+            if longer is None or (longer.state == order.state and each.returned is None):
                 continue
-            steps += 1
-            if steps > self._steps_max:
-                return Judgement(Verdict.UNKNOWN, steps, key)
-            number = number_of[at]
-            after = step(state, operations[number])
-            twins = self._twins.get(number)
-            if twins is not None and (after == state or placed & twins != twins):
-                after = None
-            if after is not None and (entry := (placed | 1 << number, after)) not in seen:
-                seen.add(entry)
-                path.append((number, state))
-                placed, state = entry
-                self._take_out(number)
-                at = following[0]
-            else:
-                at = following[at]
-        return Judgement(Verdict.LINEARIZABLE, steps, key)
+            if not self._uses.is_dead_end(number, order.state, longer.state, longer.placed):
+                yield longer
 
-    def _twins_before(self) -> dict[int, int]:
-        """For each operation with an unknown outcome, the equal ones that were called before it.
+    def _changes_to_try(self, order: _Order, candidates: int) -> list[int]:
+        """The most urgent first. Of equal operations, the first to return is enough."""
+        firsts: dict[Hashable, int] = {}
+        for number in sorted(_numbers_in(candidates), key=self._deadlines.__getitem__):
+            each = self._operations[number]
+            what = (each.function, each.argument, each.key, each.result, each.returned is None)
+            firsts.setdefault(what, number)
+        numbers = list(firsts.values())
+        if order.returns < self._longest.returns and self._luck.random() < self._shuffled_share:
+            self._luck.shuffle(numbers)
+        return numbers
 
-        It is placed only after them, and only where it changes the state: that loses no order.
-        """
-        twins: dict[int, int] = {}
-        alike: dict[tuple[str, Hashable, Hashable], int] = {}
-        for number, operation in enumerate(self._operations):
-            if operation.returned is None:
-                what = (operation.function, operation.argument, operation.key)
-                twins[number] = alike.get(what, 0)
-                alike[what] = twins[number] | 1 << number
-        return twins
+    def _candidates(self, order: _Order) -> int:
+        """The operations that no other has to precede: they were called before the next return."""
+        called = bisect_right(self._calls, self._returns[order.returns][0])
+        return ((1 << called) - 1) & ~order.placed
 
-    def _bad(self, key: Hashable, steps: int, longest: tuple[list[int], int]) -> Judgement:
-        """The longest order, and the operations that were called but did not fit before the next
-        return."""
-        numbers, at = longest
-        placed = tuple(self._operations[number] for number in numbers)
-        open_ones = [
-            operation
-            for number, operation in enumerate(self._operations)
-            if number not in set(numbers) and self._call_of[number] < at
-        ]
-        return Judgement(Verdict.NOT_LINEARIZABLE, steps, key, placed, tuple(open_ones))
+    def _with(self, order: _Order, number: int) -> _Order | None:
+        self.steps += 1
+        state = self._model.step(order.state, self._operations[number])
+        if state is None:
+            return None
+        placed, returns = order.placed | 1 << number, order.returns
+        while returns < len(self._returns) and placed >> self._returns[returns][1] & 1:
+            returns += 1
+        return _Order(placed, state, returns, number, order)
 
-    def _take_out(self, number: int) -> None:
-        self._unlink(self._call_of[number])
-        returned = self._return_of.get(number)
-        if returned is not None:
-            self._unlink(returned)
-            self._unreturned -= 1
+    def judgement(self, steps: int) -> Judgement:
+        """Why it is not linearizable, or that this is unknown."""
+        operations = self._operations
+        if self.verdict is Verdict.UNKNOWN:
+            return Judgement(self.verdict, steps, self._key)
+        if self._path:
+            conflict = tuple(operations[number] for number in self._conflict)
+            return Judgement(self.verdict, steps, self._key, conflict=conflict)
+        placed: list[Operation] = []
+        order = longest = self._until_stuck(self._longest)
+        while order.before is not None:
+            placed.append(operations[order.last])
+            order = order.before
+        stuck = tuple(operations[number] for number in _numbers_in(self._candidates(longest)))
+        return Judgement(self.verdict, steps, self._key, tuple(reversed(placed)), stuck)
 
-    def _put_back(self, number: int) -> None:
-        returned = self._return_of.get(number)
-        if returned is not None:
-            self._unreturned += 1
-            self._link(returned)
-        self._link(self._call_of[number])
+    def _until_stuck(self, order: _Order) -> _Order:
+        """The search leaves a dead end at its entrance. Readers want to see its wall."""
+        while True:
+            numbers = sorted(_numbers_in(self._candidates(order)), key=self._deadlines.__getitem__)
+            longer = next(filter(None, (self._with(order, number) for number in numbers)), None)
+            if longer is None:
+                return order
+            order = longer
 
-    def _unlink(self, at: int) -> None:
-        before, after = self._previous[at], self._next[at]
-        self._next[before] = after
-        if after != END:
-            self._previous[after] = before
 
-    def _link(self, at: int) -> None:
-        before, after = self._previous[at], self._next[at]
-        self._next[before] = at
-        if after != END:
-            self._previous[after] = at
+def _numbers_in(mask: int) -> Iterator[int]:
+    while mask:
+        lowest = mask & -mask
+        yield lowest.bit_length() - 1
+        mask ^= lowest
 
 
 # Models: what one object does when calls come one after another ---------------------------------
@@ -199,6 +236,13 @@ class Model(Protocol):
     def start(self) -> Hashable: ...
 
     def step(self, state: Any, operation: Operation) -> Hashable | None: ...
+
+
+@runtime_checkable
+class TellsUses(Protocol):
+    """A model with which the search tries far fewer orders."""
+
+    def use(self, operation: Operation) -> Use: ...
 
 
 class Register:
@@ -224,6 +268,15 @@ class Register:
                 return self._compare_and_set(state, operation, known)
             case other:
                 raise ValueError(f"a register has read, write and cas, not {other!r}")
+
+    def use(self, operation: Operation) -> Use:
+        if operation.function == "read":
+            return Use((operation.result,), State.SAME)
+        if operation.function != "cas":
+            return Use(gives=(operation.argument,))
+        old, new = operation.argument
+        has_failed = operation.returned is not None and operation.result is Kind.FAIL
+        return Use(gives=State.SAME) if has_failed else Use((old,), (new,))
 
     def _compare_and_set(self, state: Any, operation: Operation, known: bool) -> Hashable | None:
         old, new = operation.argument
@@ -252,6 +305,11 @@ class TextMap:
             case other:
                 raise ValueError(f"a map of texts has get, put and append, not {other!r}")
 
+    def use(self, operation: Operation) -> Use:
+        if operation.function == "get":
+            return Use(operation.result, State.SAME)
+        return Use(gives=str(operation.argument)) if operation.function == "put" else Use(gives=State.LONGER)
+
 
 class FencedLock:
     """Locks by name: `acquire` -> a growing token, or None if held; `release(token)` -> bool.
@@ -278,6 +336,14 @@ class FencedLock:
                 return (0, largest) if freed else state
             case other:
                 raise ValueError(f"a lock has acquire and release, not {other!r}")
+
+    def use(self, operation: Operation) -> Use:
+        refused = None if operation.function == "acquire" else False
+        is_refused = operation.returned is not None and operation.result is refused
+        if is_refused:
+            return Use(gives=State.SAME)
+        is_granted = operation.returned is not None and operation.function == "acquire"
+        return Use(rank=operation.result if is_granted else None)
 
     def _acquire(self, state: tuple[int | None, int], operation: Operation) -> Hashable | None:
         holder, largest = state

@@ -6,7 +6,7 @@ import json
 import os
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import permutations
 from pathlib import Path
 from random import Random
@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 import pytest
 
+from quorker_jepsen_like import linearizability
 from quorker_jepsen_like.histories import (
     Kind,
     Line,
@@ -24,6 +25,7 @@ from quorker_jepsen_like.histories import (
     text_map_history,
 )
 from quorker_jepsen_like.linearizability import FencedLock, Model, Register, TextMap, Verdict, judge
+from quorker_jepsen_like.random_histories import ORDERS, THINGS, LiveRegister, busy_history, with_old_answer
 from quorker_sim.transcript.vectors import VECTORS_VARIABLE, vectors_root
 
 GOOD, BAD = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
@@ -122,10 +124,26 @@ def test_bad_key_is_named() -> None:
     assert "after process 1: append('a', 'x') -> None, none of these fits: process 1: get" in str(found)
 
 
+def hard_history(key: str | None = None) -> list[Operation]:
+    """No order fits, and only trying all of them shows it."""
+    appends = [Operation(number, "append", str(number), None, number, 100, key) for number in range(20)]
+    return [*appends, Operation(0, "get", None, "never written", 200, 201, key)]
+
+
+class PlainMap(TextMap):
+    use = None  # as a model that users wrote
+
+
 def test_abandoned_search_is_unknown() -> None:
-    history = [op("write", number, None, number, 100 + number) for number in range(20)]
-    history.append(op("read", None, "never written", 200, 201))
-    assert judge(history, Register(), steps_max=1_000).verdict is Verdict.UNKNOWN
+    assert judge(hard_history(), PlainMap(), steps_max=1_000).verdict is Verdict.UNKNOWN
+
+
+@pytest.mark.parametrize("bad", ["a", "z"])
+def test_hard_key_hides_no_bad_one(bad: str) -> None:
+    at = 0 if bad == "a" else 300
+    found = judge([*hard_history("m"), Operation(1, "get", None, "x", at - 2, at - 1, bad)], PlainMap())
+    assert (found.verdict, found.key) == (BAD, bad)
+    assert found.steps < 5_000
 
 
 @pytest.mark.parametrize("model", [Register(), TextMap(), FencedLock()], ids=lambda m: type(m).__name__)
@@ -249,6 +267,57 @@ def test_search_agrees_with_trying_every_order(subject: Subject) -> None:
         assert verdict(subject.model, *history) is expected, "\n".join(map(repr, history))
         found[expected] += 1
     assert min(found[GOOD], found[BAD]) > HISTORIES / 10
+
+
+@pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
+def test_search_that_retreats_all_the_time_agrees_too(subject: Subject, monkeypatch) -> None:
+    """It also asks for conflicts before it has tried everything."""
+    monkeypatch.setattr(linearizability, "STEPS_A_TURN", 2)
+    for seed in range(HISTORIES):
+        history = subject.history(Random(seed))
+        expected = GOOD if subject.has_order(frozenset(history), {}) else BAD
+        assert verdict(subject.model, *history) is expected, "\n".join(map(repr, history))
+
+
+# ---------------------------------------------------------------------- many clients
+
+
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize("name", THINGS)
+def test_50_clients_need_few_steps_whatever_the_order(name: str, order: str) -> None:
+    thing, model = THINGS[name]
+    history = busy_history(thing(), 1, order)
+    assert judge(history, model, steps_max=50_000).verdict is GOOD
+    assert judge(with_old_answer(history), model, steps_max=50_000).verdict is BAD
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_values_may_repeat(order: str) -> None:
+    assert judge(busy_history(LiveRegister(values=5), 1, order), Register()).verdict is GOOD
+
+
+@pytest.mark.parametrize("name", THINGS)
+def test_shortcuts_change_no_verdict(name: str, monkeypatch) -> None:
+    monkeypatch.setattr(linearizability, "STEPS_A_TURN", 5)
+    thing, model = THINGS[name]
+    found: Counter[Verdict] = Counter()
+    for seed in range(300):
+        random, history = Random(seed), busy_history(thing(), seed, "at random", clients=4, size=14)
+        one = random.choice(history)
+        other = random.choice([each for each in history if each.function == one.function])
+        history[history.index(one)] = replace(one, result=other.result)
+        history = [replace(each, returned=None) if random.random() < 0.1 else each for each in history]
+        expected = verdict(Together(model), *history)
+        assert verdict(model, *history) is expected, "\n".join(map(repr, history))
+        found[expected] += 1
+    assert min(found[GOOD], found[BAD]) > 10
+
+
+def test_conflict_is_named() -> None:
+    history = with_old_answer(busy_history(LiveRegister(), 1, "at random"))
+    found = judge(history, Register())
+    assert 2 <= len(found.conflict) < 30
+    assert str(found).startswith("not linearizable: no order explains process ")
 
 
 # ---------------------------------------------------------------------- reading histories

@@ -1,0 +1,105 @@
+"""Linearizable histories of many busy clients, and spoiled ones, to test and measure the search."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from random import Random
+from typing import Any, Final, Protocol
+
+from quorker_jepsen_like.histories import Kind, Operation
+from quorker_jepsen_like.linearizability import FencedLock, Model, Register, TextMap
+
+ORDERS: Final[dict[str, Callable[[Random], float]]] = {
+    "at the call": lambda random: random.random() / 100,
+    "at the return": lambda random: 1 - random.random() / 100,
+    "at either": lambda random: (random.choice((0, 99)) + random.random()) / 100,
+    "at random": lambda random: random.random(),
+}
+"""When operations take effect, as a share of their duration."""
+
+
+class Thing(Protocol):
+    """An object with a client that decides what to ask."""
+
+    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+        """(function, argument, result)"""
+        ...
+
+
+class LiveRegister:
+    """`values`: how many different ones are written; 0: each is new."""
+
+    def __init__(self, values: int = 0) -> None:
+        self._values = values
+        self._past: list[Any] = [None]
+
+    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+        function, now = random.choice(("read", "write", "cas")), self._past[-1]
+        new = random.randrange(self._values) if self._values else number
+        if function == "read":
+            return function, None, now
+        old = random.choice(self._past[-3:])
+        if function == "cas" and old != now:
+            return function, (old, new), Kind.FAIL
+        self._past.append(new)
+        return (function, new, None) if function == "write" else (function, (old, new), Kind.OK)
+
+
+class LiveText:
+    def __init__(self) -> None:
+        self._text = ""
+
+    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+        if random.random() < 0.5:
+            return "get", None, self._text
+        self._text = str(number)
+        return "put", self._text, None
+
+
+class LiveLock:
+    def __init__(self) -> None:
+        self._token = 0
+
+    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+        if not self._token:
+            self._token = number + 1
+            return "acquire", None, self._token
+        if random.random() < 0.8:
+            return "acquire", None, None
+        token, self._token = self._token, 0
+        return "release", token, True
+
+
+THINGS: Final[dict[str, tuple[Callable[[], Thing], Model]]] = {
+    "register": (LiveRegister, Register()),
+    "text": (LiveText, TextMap()),
+    "lock": (LiveLock, FencedLock()),
+}
+
+
+def busy_history(thing: Thing, seed: int, order: str, clients: int = 50, size: int = 1000) -> list[Operation]:
+    """Each client calls again as soon as it has its answer."""
+    random, free = Random(seed), [0] * clients
+    spans: list[tuple[float, int, int, int]] = []
+    for number in range(size):
+        client = number % clients
+        called = free[client] + 1
+        returned = free[client] = called + random.randint(1, 1_000_000)
+        spans.append((called + (returned - called) * ORDERS[order](random), client, called, returned))
+    return [
+        Operation(client, *thing.act(random, number), called, returned)
+        for number, (_, client, called, returned) in enumerate(sorted(spans))
+    ]
+
+
+def with_old_answer(history: Sequence[Operation]) -> list[Operation]:
+    """Near its end, a read or an acquisition gets an answer from the first tenth."""
+    places = [
+        place
+        for place, each in enumerate(history)
+        if each.function in ("read", "get", "acquire") and each.result
+    ]
+    spoiled, late = list(history), places[len(places) * 8 // 10]
+    spoiled[late] = replace(history[late], result=history[places[len(places) // 10]].result)
+    return spoiled

@@ -1,0 +1,143 @@
+"""Which operation needs the state that another one gives. It spares the search most orders.
+
+A state that only one operation gives lasts for one stretch of time, in which all operations that
+need it take effect. Two such stretches cannot overlap (Gibbons and Korach, "Testing shared
+memories", 1997).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable, Iterator, Sequence
+from enum import Enum, auto
+from itertools import chain, pairwise
+from math import inf
+from typing import NamedTuple
+
+from quorker_jepsen_like.histories import Operation
+
+
+class State(Enum):
+    """In place of a certain state."""
+
+    ANY = auto()
+    SAME = auto()
+    LONGER = auto()  # a text that begins with the one before
+
+
+class Use(NamedTuple):
+    """The only state in which an operation has its answer, and the state that it leaves.
+
+    Operations with a `rank` can only take effect in its order.
+    """
+
+    needs: Hashable = State.ANY
+    gives: Hashable = State.ANY
+    rank: int | None = None
+
+
+class Stretch(NamedTuple):
+    """A state begins by `first_return` at the latest, and lasts at least until `last_call`."""
+
+    first_return: float
+    last_call: float
+    numbers: Sequence[int]
+
+
+class StateUses:
+    """The uses of one object's operations, which are named by their place in `operations`."""
+
+    def __init__(self, operations: Sequence[Operation], uses: Sequence[Use], start: Hashable) -> None:
+        self._operations, self._uses, self._start = operations, uses, start
+        self._needing: dict[Hashable, list[int]] = defaultdict(list)
+        self._giving: dict[Hashable, list[int]] = defaultdict(list)
+        for number, use in enumerate(uses):
+            self._giving[use.gives].append(number)
+            if use.needs is not State.ANY and operations[number].returned is not None:
+                self._needing[use.needs].append(number)
+        self._reads_of_texts = self._starts_of_texts() if self._giving[State.LONGER] else []
+        if self._giving[State.ANY] or self._giving[State.LONGER]:  # any state may come from these
+            self._needing.clear()
+        ranked = sorted((use.rank, number) for number, use in enumerate(uses) if use.rank is not None)
+        self._after = {
+            number: 1 << before for (low, before), (high, number) in pairwise(ranked) if low < high
+        }
+        self._masks = {
+            state: (mask_of(numbers), mask_of(self._giving[state]))
+            for state, numbers in self._needing.items()
+        }
+
+    def _starts_of_texts(self) -> list[tuple[int, str, int]]:
+        """By their returns: each read, its text, and the operations that may have begun that."""
+        operations, found = self._operations, list[tuple[int, str, int]]()
+        givers = [(number, use.gives) for number, use in enumerate(self._uses) if isinstance(use.gives, str)]
+        for number in sorted(chain(*self._needing.values()), key=lambda each: _return_of(operations[each])):
+            text, end = str(self._uses[number].needs), _return_of(operations[number])
+            starts = [
+                each for each, start in givers if text.startswith(start) and operations[each].called <= end
+            ]
+            found.append((1 << number, text, mask_of(starts)))
+        return found
+
+    def is_dead_end(self, number: int, before: Hashable, state: Hashable, placed: int) -> bool:
+        """Whether others can no longer be placed, once this operation has led from `before` to
+        `state`. The set `placed` includes it."""
+        needing, giving = self._masks.get(before, (0, 0))
+        if self._after.get(number, 0) & ~placed or (
+            state != before and needing & ~placed and not giving & ~placed
+        ):
+            return True
+        return any(
+            not read & placed and not starts & ~placed and not text.startswith(str(state))
+            for read, text, starts in self._reads_of_texts
+        )
+
+    def deadlines(self) -> list[float]:
+        """By when each operation took effect: its return, or that of one that depends on it."""
+        found = [inf if each.returned is None else each.returned for each in self._operations]
+        for number in sorted(range(len(found)), key=found.__getitem__):
+            deadline, giver = found[number], self._only_giver(self._uses[number].needs)
+            while giver is not None and deadline < found[giver]:
+                found[giver] = deadline
+                giver = self._only_giver(self._uses[giver].needs)
+        return found
+
+    def _only_giver(self, state: Hashable) -> int | None:
+        is_single = state in self._needing and state != self._start and len(self._giving[state]) == 1
+        return self._giving[state][0] if is_single else None
+
+    def conflict(self) -> Sequence[int]:
+        """Operations that no order can explain together. Empty if these rules find none."""
+        operations = self._operations
+        for state, numbers in self._needing.items():
+            first_call = min((operations[giver].called for giver in self._giving[state]), default=inf)
+            early = [number for number in numbers if _return_of(operations[number]) < first_call]
+            if early and state != self._start:
+                return early
+        latest = Stretch(-inf, -inf, ())  # of those so far, the one that lasts longest
+        stretches = sorted(self._stretches())
+        for stretch in stretches:
+            if stretch.first_return < latest.last_call and latest.first_return < stretch.last_call:
+                return sorted({*latest.numbers, *stretch.numbers})
+            latest = max(latest, stretch, key=lambda each: each.last_call)
+        return ()
+
+    def _stretches(self) -> Iterator[Stretch]:
+        for state in self._giving.keys() | self._needing.keys():
+            givers, is_start = self._giving.get(state, []), state == self._start
+            if isinstance(state, State) or len(givers) + is_start != 1:
+                continue
+            numbers = [*givers, *self._needing.get(state, ())]
+            operations = [self._operations[number] for number in numbers]
+            first_return = -inf if is_start else min(map(_return_of, operations))
+            if operations:
+                yield Stretch(first_return, max(each.called for each in operations), numbers)
+
+
+def _return_of(operation: Operation) -> float:
+    return inf if operation.returned is None else operation.returned
+
+
+def mask_of(numbers: Sequence[int]) -> int:
+    """A set of operations as bits."""
+    return sum(1 << number for number in numbers)

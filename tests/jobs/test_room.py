@@ -136,6 +136,22 @@ def test_ended_jobs_stay_for_the_least_retention() -> None:
     run(lone)
 
 
+def test_least_retention_that_was_set_before_the_raise_holds() -> None:
+    """The old level does not note when jobs end, so they count as ended at the raise."""
+    lone = LoneStore(Limits(max_jobs=1))
+    lone.worker(ttl_ms=24 * HOUR)
+    keep_at_least(lone, HOUR)
+    lone.pass_time(1)
+    kept = run(lone)
+    lone.raise_level(4)
+    for _ in range(7):
+        assert lone.reply(ONE_MORE)[:2] == FULL
+        lone.pass_time(HOUR // 8)
+    lone.pass_time(HOUR // 4)
+    run(lone)
+    assert kept not in lone.store.jobs
+
+
 def test_longer_least_retention_keeps_what_was_free_to_go_free() -> None:
     lone = store_for(2)
     lone.worker(ttl_ms=24 * HOUR)

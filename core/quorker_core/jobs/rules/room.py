@@ -105,6 +105,12 @@ def note_age(tables: Tables, lt: int) -> None:
         del ages[0]
 
 
+def begin_ages(tables: Tables) -> None:
+    """Ended jobs make room from now on. Nobody noted when they ended, so all count as young."""
+    if least_retention_ms(tables):
+        tables.ages.append((tables.lt, 0))
+
+
 def evict(tables: Tables, job: Job) -> int:
     """Remove a job and its queue entries; returns how many of these there were."""
     orphans = tables.take_from_queues(job.id)

@@ -90,7 +90,8 @@ def measure_round(number: int, options: argparse.Namespace) -> dict[str, Figures
     found = {"short": measure_ours("short", first, options.seeds)}
     found["short, three members"] = measure_ours("short", first, options.seeds, only_three=True)
     found["paced"] = measure_ours("paced", first, max(1, options.seeds // 6))
-    found["jobs"] = measure_ours("jobs", first, max(1, options.seeds // 6))
+    found["jobs"] = measure_ours("jobs", first, max(1, options.seeds // 2))
+    found["long-jobs"] = measure_ours("long-jobs", first, max(1, options.seeds // 6))
     if options.simloop:
         python, checkout = map(Path, options.simloop)
         for name in RIVALS:

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from quorker_core.member.reads import UNKNOWN
-from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.mutants.cases import asking
 from quorker_sim.oracles.answers import Ages
 from quorker_sim.oracles.checks import Violation
@@ -65,5 +65,5 @@ def test_members_know_the_age_of_their_answers_under_faults() -> None:
 
     Contact with a leader does not show how much of the log is known.
     """
-    told = [run_case(case).sometimes for case in (asking(0), *(expand(seed, JOBS) for seed in range(6)))]
+    told = [run_case(case).sometimes for case in (asking(0), *(expand(seed, LONG_JOBS) for seed in range(6)))]
     assert sum("answer told its age" in each for each in told) >= 2

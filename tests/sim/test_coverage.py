@@ -13,7 +13,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_core.wire.disk.snapshot_files import SNAPSHOT_DIRECTORY
-from quorker_sim.campaign.coverage import NOTED, SITUATIONS, never_seen, wanted_of
+from quorker_sim.campaign.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
@@ -80,7 +80,7 @@ def test_missing_situation_is_reported_with_its_meaning() -> None:
 
 
 def test_short_campaign_reaches_most_situations() -> None:
-    seeds = {"short": 150, "churn": 40, "jobs": 12, "damage": 60, "files": 40}
+    seeds = {"short": 150, "churn": 40, "long-jobs": 12, "damage": 60, "files": 40}
     seen: Counter[str] = Counter()
     for profile, count in seeds.items():
         for seed in range(3_000, 3_000 + count):
@@ -89,6 +89,17 @@ def test_short_campaign_reaches_most_situations() -> None:
                 break
     assert set(never_seen(seeds, seen)) <= RARE
     assert set(seen) <= NOTED
+
+
+def test_runs_in_bursts_reach_their_situations() -> None:
+    missing = set(IN_BURSTS)
+    for seed in range(150):
+        case = expand(seed, PROFILES["jobs"])
+        if missing != {"more than 256 queues"} or any(op.kind is OpKind.SPREAD for op in case.ops):
+            missing -= set(run_case(case).sometimes)
+        if not missing:
+            break
+    assert not missing
 
 
 # ---------------------------------------------------------------------- rare turns of elections

@@ -15,7 +15,7 @@ import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, Point, Target, Trap
-from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.diagram import SCRIPTS, content_of, lanes_of, page_of
 from quorker_sim.stories.spans import Span, spans_of
@@ -56,7 +56,7 @@ def story_in(page: str) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def jobs() -> Story:
     story = Story()
-    run_case(expand(11, JOBS), story=story)
+    run_case(expand(11, LONG_JOBS), story=story)
     return story
 
 

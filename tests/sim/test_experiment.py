@@ -18,7 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target
-from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cases.replay import case_of
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load
 from quorker_sim.experiments.experiment import DOWN
@@ -140,7 +140,7 @@ def test_views_have_readable_names() -> None:
 
 
 def test_store_can_be_inspected() -> None:
-    r = run(expand(3, JOBS))
+    r = run(expand(3, LONG_JOBS))
     node = r.at("1s").leader or r.at("1s").node(1)
     assert isinstance(node.store, JobStore)
     assert node.store.applied_index == node.applied_index

@@ -12,7 +12,7 @@ import pytest
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import RequestVote, VoteResponse
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, Target, Trap
-from quorker_sim.cases.expansion import JOBS, JOBS_CHURN, SHORT, Profile, expand
+from quorker_sim.cases.expansion import JOBS_CHURN, LONG_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import OF_CLIENTS, OF_HOSTS
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.runs.cluster import Cluster, run_case
@@ -139,7 +139,7 @@ def test_clients_have_their_own_clocks() -> None:
 @pytest.mark.parametrize("point", [point for point in Point if point is not Point.SNAPSHOT_RECEIVED])
 def test_every_trap_can_spring_under_a_job_store(point: Point) -> None:
     """Snapshots come every few entries. A received one needs a member that lags."""
-    case = expand(11, JOBS)
+    case = expand(11, LONG_JOBS)
     case = replace(
         case,
         voters=3,
@@ -153,7 +153,7 @@ def test_every_trap_can_spring_under_a_job_store(point: Point) -> None:
 
 def test_member_can_crash_at_a_received_snapshot() -> None:
     cut = Fault(300 * MS, FaultKind.ISOLATE, 700 * MS, Target.FOLLOWER, 2)
-    case = expand(11, JOBS)
+    case = expand(11, LONG_JOBS)
     case = replace(
         case,
         voters=3,
@@ -173,7 +173,7 @@ def sprung(case: Case, point: Point) -> bool:
 
 
 @pytest.mark.parametrize(
-    ("profile", "kinds"), [(SHORT, {*OF_HOSTS} - OF_WALL_CLOCKS), (JOBS, {*OF_HOSTS, *OF_CLIENTS})]
+    ("profile", "kinds"), [(SHORT, {*OF_HOSTS} - OF_WALL_CLOCKS), (LONG_JOBS, {*OF_HOSTS, *OF_CLIENTS})]
 )
 def test_seeds_draw_every_possible_kind(profile: Profile, kinds: set[FaultKind]) -> None:
     drawn = {fault.kind for seed in range(300) for fault in expand(seed, profile).plan}

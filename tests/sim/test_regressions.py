@@ -12,7 +12,7 @@ import pytest
 
 from quorker_core.member.member import Member
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target
-from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cases.scenario import load
 from quorker_sim.mutants.cases import forwarded_reads
 from quorker_sim.mutants.mutant import always, around, before, bug, instead, planted
@@ -55,7 +55,7 @@ def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
     A client dialed a crashed member and kept the connection after its restart. The member did not
     know the client, so grants never arrived and the lease lasted forever.
     """
-    assert run_case(expand(8102006, JOBS)).violation is None
+    assert run_case(expand(8102006, LONG_JOBS)).violation is None
 
 
 def test_job_scheduled_by_a_fast_clock_is_not_awaited() -> None:
@@ -64,7 +64,7 @@ def test_job_scheduled_by_a_fast_clock_is_not_awaited() -> None:
     A client with a fast clock scheduled a job that arrived after all clocks were corrected. The run
     waited for a time that never came.
     """
-    assert run_case(expand(37, replace(JOBS, files_ppm=MILLION))).violation is None
+    assert run_case(expand(37, replace(LONG_JOBS, files_ppm=MILLION))).violation is None
 
 
 def test_members_campaign_again_after_their_disks_recover() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
-from quorker_sim.cases.expansion import CHURN, JOBS, LONG, SHORT, Profile, expand
+from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
 from quorker_sim.oracles.steady import obstacle
 from quorker_sim.runs.cluster import Cluster, Report, run_case
 from quorker_sim.stories.story import NEMESIS, Event, Kind, Story, line_of
@@ -17,7 +17,7 @@ from quorker_sim.world.kernel import MS, Kernel
 from quorker_sim.world.network import Network
 from quorker_sim.world.trace import Trace
 
-RUNS = [(SHORT, 40), (SHORT, 41), (CHURN, 4), (JOBS, 3), (JOBS, 11)]
+RUNS = [(SHORT, 40), (SHORT, 41), (CHURN, 4), (LONG_JOBS, 3), (LONG_JOBS, 11)]
 
 
 def told(case: Case) -> tuple[Story, Report]:
@@ -25,7 +25,7 @@ def told(case: Case) -> tuple[Story, Report]:
     return story, run_case(case, story=story)
 
 
-def suffering(*plan: Fault, profile: Profile = JOBS, seed: int = 0) -> Case:
+def suffering(*plan: Fault, profile: Profile = LONG_JOBS, seed: int = 0) -> Case:
     """Three members and clients with these faults only, on a perfect network."""
     case = expand(seed, replace(profile, sizes=(3,)))
     network = replace(case.network, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
@@ -76,13 +76,13 @@ def test_recording_changes_nothing_when_messages_are_late() -> None:
 
 
 def test_run_has_the_same_story_again() -> None:
-    assert told(expand(3, JOBS))[0].events == told(expand(3, JOBS))[0].events
+    assert told(expand(3, LONG_JOBS))[0].events == told(expand(3, LONG_JOBS))[0].events
 
 
 def test_lines_are_the_events_of_the_story() -> None:
     lines: list[str] = []
     story = Story()
-    run_case(expand(3, JOBS), lines.append, story=story)
+    run_case(expand(3, LONG_JOBS), lines.append, story=story)
     assert lines == [line_of(event) for event in story.events]
 
 
@@ -213,7 +213,7 @@ def test_slow_node_keeps_the_causes_of_its_answers() -> None:
 
 
 def test_holds_of_clients_begin_and_end() -> None:
-    story, _ = told(expand(3, JOBS))
+    story, _ = told(expand(3, LONG_JOBS))
     held: set[tuple[str, object, object]] = set()
     for event in story.events:
         name = (event.lane, event.details.get("what"), event.details.get("token"))

@@ -71,6 +71,16 @@ WITH_JOBS: Final = {
     "missed slots made up for": "missed slots of a recurring job fire later",
     "step of a schedule that no longer fits": "a recurring job changes after the leader found it due",
 }
+IN_BURSTS: Final = {
+    "three wait for one lock": "a lock has a holder and three waiters",
+    "read through a member that is behind": "a member that lacks entries is asked for a linearizable read",
+    "successor died during the transfer": "a member dies while the leader hands over to it",
+    "full store refused a job": "a store holds as many jobs as it may",
+    "ended job made room for a new one": "a full store evicts an ended job",
+    "more than 256 queues": "more queues than a byte can count",
+    "snapshot read in several chunks": "rows and the footer of a snapshot are split between chunks",
+    "token reported by another kind of call": "a granted job is reported as a fetched one, or the reverse",
+}
 ALL_AT_ONCE: Final = {
     "limited member of a batch ran again after its worker died": "batches, limits and lost workers in one job",
     "slot of a schedule ran again after its worker died": "recurring jobs and lost workers in one job",
@@ -112,6 +122,7 @@ PLACES: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] =
     (ANYWHERE, lambda _: True),
     (WITHOUT_JOBS, lambda profile: not profile.jobs),
     (WITH_JOBS, lambda profile: profile.jobs),
+    (IN_BURSTS, lambda profile: profile.bursts),
     (ALL_AT_ONCE, lambda profile: profile.mixed),
     (WITH_CHURN, lambda profile: profile.churn_ppm > 0),
     (WITH_NEW_MEMBERS, lambda profile: profile.jobs and profile.churn_ppm == MILLION),
@@ -124,7 +135,7 @@ PLACES: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] =
 SITUATIONS: Final = {name: text for group, _ in PLACES for name, text in group.items()}
 OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk damaged", "disk has space again", "disk nearly full",
-    "ended job made room for a new one", "found no room", "full leader handed over",
+    "found no room", "full leader handed over",
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
     "stopped leader handed over", "truncated",
 )  # fmt: skip

@@ -202,6 +202,8 @@ class OpKind(StrEnum):
     CANCEL_FETCH = "cancel-fetch"  # the client takes no jobs for a while; those on their way go back
     CANCEL_LOCK = "cancel-lock"  # the client waits for a lock, and stops waiting
     STRANGE = "strange"  # send the next malformed or extreme command of a list, from number `draw` on
+    SPREAD = "spread"  # enqueue a job in each of 300 queues that no worker serves, and pull from some
+    MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,6 +310,7 @@ class MachineKnobs:
     snapshot_every: int = within(0, 0, MANY)  # applied entries; 0: never
     keep_entries: int = within(0, 0, MANY)  # behind a snapshot
     apply_ns: int = within(0, 0, SECOND)
+    chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such pieces
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,6 +334,7 @@ class JobsKnobs:
     supports: int = within(3, 3, 4)  # the highest level that members can apply at the start
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
+    max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.dealt import dealt
+from quorker_sim.cases.expansion_bursts import in_bursts
 from quorker_sim.cases.expansion_clients import OF_LEADERS, asking_for_everything, asking_for_more
 from quorker_sim.cases.expansion_faults import (
     draw_fault,
@@ -61,16 +62,34 @@ class Profile:
     slower: int = 1  # factor for heartbeats and elections
     mixed: bool = False  # clients use every feature in every run
     upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
+    bursts: bool = False  # clients ask in bursts
+    drawn_as: str = ""  # its name when tests picked their seeds
 
 
 SHORT: Final = Profile("short", (3, 3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 200_000, steady_ppm=30_000)
 CHURN: Final = Profile("churn", (3, 3, 4, 2, 1, 5), (300, 900), 16, 40, MILLION)
 LONG: Final = Profile("long", (3, 5, 5, 4, 7), (3_000, 12_000), 80, 300, 400_000, steady_ppm=300_000)
-JOBS: Final = Profile("jobs", (3, 3, 3, 1, 5), (1_500, 4_000), 20, 60, 50_000, jobs=True, slower=3)
-JOBS_CHURN: Final = replace(JOBS, name="jobs-churn", sizes=(3, 3, 2, 1, 5), churn_ppm=MILLION)
+JOBS: Final = Profile(
+    "jobs",
+    (3, 3, 3, 3, 3, 1, 1, 5),
+    (800, 1_700),
+    16,
+    30,
+    50_000,
+    jobs=True,
+    steady_ppm=10_000,
+    slower=4,
+    bursts=True,
+)
+LONG_JOBS: Final = Profile(
+    "long-jobs", (3, 3, 3, 1, 5), (1_500, 4_000), 20, 60, 50_000, jobs=True, slower=3, drawn_as="jobs"
+)
+JOBS_CHURN: Final = Profile(
+    "jobs-churn", (3, 3, 2, 1, 5), (1_500, 4_000), 20, 60, MILLION, jobs=True, slower=3
+)
 DAMAGE: Final = Profile("damage", (3, 3, 3, 5), (400, 1_200), 12, 40, 0, damage_max=8)
 DAMAGED_JOBS: Final = replace(
-    JOBS, name="damaged-jobs", sizes=(3, 3, 5), faults_max=12, churn_ppm=0, damage_max=6
+    JOBS_CHURN, name="damaged-jobs", sizes=(3, 3, 5), faults_max=12, churn_ppm=0, damage_max=6
 )
 EVERYTHING: Final = replace(
     JOBS_CHURN, name="everything", sizes=(3, 3, 5), chaos_ms=(2_000, 4_000), faults_max=12, mixed=True
@@ -87,6 +106,7 @@ PROFILES: Final = {
         CHURN,
         LONG,
         JOBS,
+        LONG_JOBS,
         JOBS_CHURN,
         DAMAGE,
         DAMAGED_JOBS,
@@ -113,7 +133,7 @@ OF_WORK: Final = (
 
 def expand(seed: int, profile: Profile = SHORT) -> Case:
     """The case of a seed."""
-    draw = Stream(seed, "case", profile.name)
+    draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)
     spares = draw.between(1, 2) if churns else 0
@@ -138,6 +158,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     )
     case = _with_faults(case, profile)
     case = _with_ops(case, profile)
+    if profile.bursts:
+        case = in_bursts(case)
     if profile.damage_max:
         case = with_damage(case, profile.damage_max)
     if profile.upgrades:

@@ -115,7 +115,7 @@ DECK: Final = {
     K.JOIN: 2, K.DELETE: 2, K.JOURNAL: 3, K.DIVIDE: 2, K.PAUSE_SERVER: 2, K.RESCHEDULE: 2, K.PULL: 2, K.COLLECT: 2,
     K.OFFER: 2, K.FETCH: 2, K.CONTRACT: 1, K.CALL_OFF: 1, K.LEASED_LOCK: 1, K.OWNED_LOCK: 1, K.CLOSE: 1,
     K.READ_LOCAL: 1, K.READ_LINEAR: 1, K.READ_JOB: 1, K.CANCEL_FETCH: 2, K.CANCEL_LOCK: 2, K.STRANGE: 2, K.EDIT: 2,
-    K.SEND: 2,
+    K.SEND: 2, K.MIX_UP: 2,
 }  # fmt: skip
 """How often each occurs in a run. Queues are also paused and resumed."""
 STRIKES: Final = (

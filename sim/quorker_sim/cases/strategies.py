@@ -77,7 +77,12 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "segment_bytes": (4_096, 1_024, 16_384),
         "reserve_bytes": (0, 4_096),
     },
-    MachineKnobs: {"snapshot_every": (0, 4, 16), "keep_entries": (0, 3), "apply_ns": (0, MS)},
+    MachineKnobs: {
+        "snapshot_every": (0, 4, 16),
+        "keep_entries": (0, 3),
+        "apply_ns": (0, MS),
+        "chunk_bytes": (1 << 16, 100),
+    },
     ClockKnobs: {"rate_ppm": (0, 20_000, -20_000, 90_000, -90_000), "wall_offset_ms": (0, 1_000, -60_000)},
     JobsKnobs: {
         "clients": (1, 2, 3, 4),
@@ -95,6 +100,9 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "pending_groups": (0, 0, 0, 1, 4),
         "max_lost_deliveries": (10, 1, 2),
         "supports": (3, 4),
+        "max_jobs": (1_000_000, 1_000_000, 5),
+        "least_retention_ms": (0, 200),
+        "max_locks": (100_000, 1),
     },
 }
 """The values of each knob, the plainest first."""

@@ -102,8 +102,10 @@ class StoreAsks(Asks):
         self.submit(c.SetQueuePaused(op.queue, op.paused, "maintenance", f"c{self.client.id}"))
 
     def pull(self, op: Op) -> None:
-        queues = QUEUES if op.both_queues else QUEUES[:1]
-        self.submit(c.FetchJobs(queues, op.count), self._on_fetched, OUTCOME_MS)
+        self.pull_from(QUEUES if op.both_queues else QUEUES[:1], op.count)
+
+    def pull_from(self, queues: tuple[str, ...], count: int) -> None:
+        self.submit(c.FetchJobs(queues, count), self._on_fetched, OUTCOME_MS)
 
     def _on_fetched(self, value: Any, error: QuorkerError | None) -> None:
         for wire in value if error is None else ():

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import make_dataclass
+from dataclasses import make_dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
-from quorker_sim.cases.case import Case, FaultKind, Op
+from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.clients.asks import Asks, Made
 from quorker_sim.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.oracles.job_checks import EDITED
@@ -23,6 +23,7 @@ OF_CHAINS: Final[tuple[ON, ...]] = ("success", "any", "any", "deleted")
 OF_BATCHES: Final[tuple[ON, ...]] = ("success", "success", "any", "failure")
 BRIEF_MS: Final = 150
 KEPT: Final = 4  # of its newest batches
+MANY_QUEUES: Final = 300
 SMALL: Final = 1 << 12  # below this, a job's number means little patience
 ONCE: Final = c.RetryPolicy(attempts=0)
 LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
@@ -51,6 +52,13 @@ class JobAsks(Asks):
     def send(self, op: Op) -> None:
         for _ in range(op.count):
             self.enqueue(self.client.new_job(op))
+
+    def spread(self, op: Op) -> None:
+        """More queues than a byte can count. It pulls from the last ones, which ends their jobs."""
+        queues = [f"tenant-{number}" for number in range(MANY_QUEUES)]
+        made = [self.client.new_job(replace(op, kind=OpKind.SEND, queue=queue)) for queue in queues]
+        self.enqueue(*made)
+        self.client.store_asks.pull_from(tuple(self.draw(op, "asks, spread").sample(queues[-60:], 20)), 3)
 
     def delete(self, op: Op) -> None:
         if job_id := self.known_job(op.job):

@@ -103,6 +103,28 @@ class StorageApiAsks(Asks):
         elif way < 9:
             self.submit(c.RequeueFetched(token))
 
+    def mix_up(self, op: Op) -> None:
+        """Reports a granted job as a fetched one, and a fetched job as a granted one."""
+        draw = self.draw(op, "asks by contract", "mix up")
+
+        def report(fetched: tuple[str, Any, int] | None) -> None:
+            if fetched is not None:
+                job_id, _, token = fetched
+                self.client.note("token reported by another kind of call")
+                reports = (
+                    c.CompleteJob(job_id, token, b"done"),
+                    c.FailJob(job_id, token, "Error", "it happens", ""),
+                    c.ReleaseJob(job_id, token),
+                    c.WriteJournal(job_id, token, None, ("x",), 0),
+                )
+                self.submit(draw.choice(reports))
+                self.submit(c.RequeueFetched(token))
+
+        for grant in self.client.in_hand[:1]:
+            self.client.note("token reported by another kind of call")
+            self.submit(draw.choice((c.AckFetched, c.RequeueFetched, c.RenewFetched))(grant.token))
+        self._do(c.FetchNext(draw.choice(OF_A_WORKER)), report)
+
     def owned_lock(self, op: Op) -> None:
         """Takes or renews a lock, and mostly releases it before it expires."""
         draw = self.draw(op, "asks by contract", "owned lock")

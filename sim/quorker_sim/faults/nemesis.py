@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from quorker_core.raft.messages import NodeId
+from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed
@@ -108,6 +109,10 @@ class HostFaults(Faults):
     def crash(self, node: Host, fault: Fault) -> End | None:
         if node.raft is None:
             return missed
+        leader = leader_of(self._nodes)
+        role = leader.raft.acting_as if leader is not None and leader.raft is not None else None
+        if isinstance(role, Leader) and role.transfer_to == node.id:
+            self._world.note("successor died during the transfer")
         node.crash(fault.for_ns)
         return None
 

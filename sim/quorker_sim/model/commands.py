@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_sim.model import journals
 from quorker_sim.model.batches import ModelBatch
 from quorker_sim.model.collections import ModelCollections
@@ -25,6 +25,8 @@ ANY_ANSWER: Final = "witness [C1]"
 FULL: Final = (1, "store_full")
 WHOLE: Final = "batches are whole [J19]"
 TOKENS: Final = "tokens grow [C6]"
+CROWD: Final = 3
+MANY_QUEUES: Final = 256
 FENCED_REPORTS: Final = (c.CompleteJob, c.FailJob, c.ReleaseJob)
 
 
@@ -41,7 +43,7 @@ class ModelCommands:
         self.nonces: dict[int, int] = {}
         self.promise = ANY_ANSWER
         self.told: Reply = (0, None)
-        self._limits: Limits | None = None
+        self.limits = DEFAULT_LIMITS
         self._newest_tokens: dict[str, int] = {}
         self._session = 0
         self._seq = 0
@@ -267,7 +269,10 @@ class ModelCommands:
         job.token = self.take_token("jobs", grant.token)
 
     def _is_full(self, jobs: int, needed: Collection[str]) -> bool:
-        return not self.state.fits(jobs, needed, told=self.told[:2] != FULL)
+        is_full = not self.state.fits(jobs, needed, told=self.told[:2] != FULL)
+        if is_full:
+            self.state.note("full store refused a job")
+        return is_full
 
     def _enqueue(self, command: c.EnqueueJobs) -> Reply:
         parents = [job.parent_id for job in command.jobs]
@@ -278,7 +283,10 @@ class ModelCommands:
             return (1, refusal, "")
         if self.told[0]:
             raise self.differ("reply to new jobs", self.told, "made")
-        return (0, self._make_all(command.jobs, self.told[1]))
+        made = self._make_all(command.jobs, self.told[1])
+        if len(self.state.queues) > MANY_QUEUES:
+            self.state.note("more than 256 queues")
+        return (0, made)
 
     def _make_all(self, jobs: tuple[c.NewJob, ...], ids: Any) -> tuple[str, ...]:
         made: list[str] = []
@@ -468,6 +476,8 @@ class ModelCommands:
         state = self.state
         state.expire_lock(command.resource)
         lock = state.locks.get(command.resource)
+        if lock is None and state.has_all_locks:
+            return (*FULL, "")
         if lock is None:
             token = self.take_token(command.resource, self._number("granted"))
             expires = state.lt + command.ttl_ms if command.ttl_ms else 0
@@ -478,6 +488,8 @@ class ModelCommands:
             return (1, "lock_held", "")
         ticket = self._number("waiting")
         lock.waiters.append((ticket, self._session, command.ttl_ms))
+        if len(lock.waiters) >= CROWD:
+            state.note("three wait for one lock")
         return (0, ("waiting", ticket))
 
     def _number(self, word: str) -> int:
@@ -519,10 +531,11 @@ class ModelCommands:
         return (0, (evicted, orphans, reclaimed, locks, collections, self.told[1][5]))
 
     def _limit(self, command: c.SetLimits) -> Reply:
-        limits = self._limits = Limits.from_values(command.values, self._limits)
+        limits = self.limits = Limits.from_values(command.values, self.limits)
         state = self.state
         state.piece, state.history_max = limits.piece, limits.history_max
         state.grace_ms, state.jobs_max = limits.timeout_grace_ms, limits.max_jobs
+        state.locks_max = limits.max_locks
         state.untaken_ms = limits.untaken_ms or state.untaken_ms
         state.kept["Succeeded"], state.kept["Deleted"] = limits.succeeded_ttl_ms, limits.deleted_ttl_ms
         state.kept["Failed"] = limits.failed_ttl_ms

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands.batch import CommandBatch, decode_group
@@ -77,7 +78,9 @@ class ReferenceModel(ModelCommands):
     def on_raise(self, index: int, *, wall_follows: bool) -> None:
         """Other rules hold from here on. `wall_follows`: the leader's clock, also backwards."""
         state = self.state
-        state.index, state.untaken_ms, state.makes_room = index, DAY_MS, True
+        state.index, state.untaken_ms = index, DAY_MS
+        state.begin_to_make_room()
+        self.limits = replace(self.limits, untaken_ms=DAY_MS)
         if wall_follows and not state.follows_clock:
             state.follows_clock = self.recurring.follows_clock = True
             for job in state.jobs.values():

@@ -25,9 +25,17 @@ class ModelRoom(ModelStarts):
     def __init__(self, note: Callable[[str], None]) -> None:
         super().__init__(note)
         self.makes_room = False
-        self.jobs_max = DEFAULT_LIMITS.max_jobs
+        self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
         self.least_ms = self.least_since = 0
         self.gone: Iterator[str] = iter(())
+
+    def begin_to_make_room(self) -> None:
+        """With a least retention, jobs that ended before count as ended now."""
+        if self.least_ms and not self.makes_room:
+            self.least_since = -1
+            for job in self.jobs.values():
+                job.entered_lt = self.lt
+        self.makes_room = True
 
     def set_least(self, least_ms: int) -> None:
         """Called at the end of each entry."""
@@ -55,6 +63,10 @@ class ModelRoom(ModelStarts):
             return True
         age_ms = self.lt - job.entered_lt
         return job.entered_lt + surely <= self.least_since or age_ms >= self.least_ms * (1 + surely)
+
+    @property
+    def has_all_locks(self) -> bool:
+        return len(self.locks) >= self.locks_max
 
     def fits(self, jobs: int, needed: Collection[str], *, told: bool) -> bool:
         """`told`: what the store says, for the time in which it may say either."""

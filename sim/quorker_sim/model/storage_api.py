@@ -230,6 +230,8 @@ class ModelStore(ModelRoom):
     def _try_lock(self, op: c.TryLock) -> int:
         self.expire_lock(op.resource)
         lock = self.locks.get(op.resource)
+        if lock is None and self.has_all_locks:
+            return 0
         if lock is None:
             expires = self.lt + max(1, op.lease_ms)
             lock = ModelLock(0, int(self._told or 0), 0, expires, self.change(), owner=op.owner)

@@ -27,7 +27,17 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.dealt import dealt
-from quorker_sim.cases.expansion import CHURN, DAMAGE, FILES, JOBS, JOBS_CHURN, SHORT, Profile, expand
+from quorker_sim.cases.expansion import (
+    CHURN,
+    DAMAGE,
+    FILES,
+    JOBS,
+    JOBS_CHURN,
+    LONG_JOBS,
+    SHORT,
+    Profile,
+    expand,
+)
 from quorker_sim.cases.fault_rules import HOUR_MS, YEAR_MS
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION, Stream
@@ -92,6 +102,11 @@ def churning_at_work(seed: int) -> Case:
 
 def busy(seed: int) -> Case:
     """Members with a job store, and clients that work."""
+    return expand(seed, LONG_JOBS)
+
+
+def bursting(seed: int) -> Case:
+    """The same for a shorter time, with operations in bursts."""
     return expand(seed, JOBS)
 
 
@@ -246,7 +261,7 @@ def forwarded_reads(seed: int) -> Case:
 
 def asking(seed: int) -> Case:
     """Clients of isolated, frozen or slow members read from their memory while others write."""
-    draw, case = Stream(seed, "asking"), expand(seed, JOBS)
+    draw, case = Stream(seed, "asking"), expand(seed, LONG_JOBS)
     kinds = (OpKind.READ_LOCAL, OpKind.READ_LOCAL, OpKind.READ_LINEAR, OpKind.ENQUEUE)
     ops = _asked(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
     ways = (FaultKind.ISOLATE, FaultKind.PAUSE, FaultKind.DEAF)

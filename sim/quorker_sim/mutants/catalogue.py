@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.mutants import disks, drivers, jobs, raft, upgrades
+from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, upgrades
 from quorker_sim.mutants.mutant import Mutant
 
 AREAS: Final = {
@@ -32,6 +32,7 @@ AREAS: Final = {
     "starts": jobs.STARTS,
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
+    "bursts": bursts.BURSTS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
 

@@ -177,7 +177,7 @@ STORE: Final = (
             jobs.update({job_id: job._replace(failures=0) for job_id, job in jobs.items()})),
         oracles=(*DIFFERENT, *MODEL), case=cases.busy),
     bug("snapshots-are-not-copies", "A snapshot is encoded while the store continues.",
-        around(JobStore, "snapshot", lambda take, store: SimpleNamespace(chunks=lambda: take(store).chunks())),
+        around(JobStore, "snapshot", lambda take, store: SimpleNamespace(chunks=lambda size: take(store).chunks(size))),
         oracles=DIFFERENT, case=cases.busy, known="etcd 13766: a state that is newer than its index"),
     bug("completed-jobs-run-again-unwatched", "Some completions count as releases, so the job runs again.",
         around(HANDLERS, c.CompleteJob.OP, _complete_or_release),

@@ -1,6 +1,7 @@
 """Finds jobs that still have to run at the end [L3], so that no lease or continuation is stuck.
 
-Jobs that storage API calls moved need not end, nor what waits for them.
+Jobs that storage API calls moved need not end, nor those in queues without workers, nor what waits
+for them.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Final
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.records import BATCH_REFERENCE, Job
+from quorker_sim.cases.case import QUEUES
 
 WAITING: Final = frozenset({"Enqueued", "Scheduled", "Processing", "Awaiting"})
 
@@ -43,7 +45,7 @@ class OwedJobs:
 
     def _waits_for_another(self, job: Job) -> bool:
         if job.state != "Awaiting":
-            return job.state == "Enqueued" and self._waits_for_a_fetch(job)
+            return job.state == "Enqueued" and (job.spec.queue not in QUEUES or self._waits_for_a_fetch(job))
         if job.spec.parent_id.startswith(BATCH_REFERENCE):
             return self._waits_for_batch(job)
         parent = self._store.jobs.get(job.spec.parent_id)

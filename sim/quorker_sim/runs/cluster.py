@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from quorker_core.jobs.snapshot import BadSnapshot
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.clients.workload import Workload
@@ -31,6 +32,7 @@ BUGS: Final = (
     ArithmeticError,
     AssertionError,
     AttributeError,
+    BadSnapshot,
     LookupError,
     RuntimeError,
     TypeError,

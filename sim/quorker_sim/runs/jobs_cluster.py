@@ -5,7 +5,7 @@ At the end each member must serve a client, all jobs must end, and all stores mu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from typing import Final, cast
 
 from quorker_core.jobs.commands.batch import decode_entry
@@ -18,7 +18,7 @@ from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import QUEUES, ClockKnobs, Fault, FaultKind, JobsKnobs, Op
+from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
 from quorker_sim.clients.client import Dialer, SimClient
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.faults.network import End, Strike, missed
@@ -183,6 +183,9 @@ class JobsCluster(Phases[ReplicaNode]):
             self._correct_walls()
         else:
             self.set_walls()
+        for each in self.nodes.values():
+            if each.raft is not None:
+                each.replica.store.wanted = each.limits()
         for node_id in core:
             if isinstance(node := self.nodes[node_id], UpgradableNode):
                 node.install(NEWEST, crash=True)
@@ -231,15 +234,25 @@ class JobsCluster(Phases[ReplicaNode]):
         """After a power cut, the disks alone must return every acknowledged job [D1]."""
         commit_index, committed = self.world.oracles.commit_index, self.world.oracles.committed
         term = committed[-1].term if committed else 1
-        stores = [
-            store
+        disks = {
+            what_it_applies(node.disk.durable, commit_index): node.disk.durable
             for node in self.nodes.values()
-            if (store := recovered(node.disk.durable, commit_index, term)) is not None
+        }
+        stores = [
+            store for each in disks.values() if (store := recovered(each, commit_index, term)) is not None
         ]
         if not stores:
             raise Violation("acknowledged is not lost [D1]", f"no disk leads to index {commit_index}")
         for store in stores:
             self.jobs.scan(store)
+
+
+def what_it_applies(durable: DurableLog, commit_index: int) -> Hashable:
+    """Equal for disks from which the same store is recovered."""
+    entries = [
+        (entry.index, entry.term, entry.data) for entry in durable.entries if entry.index <= commit_index
+    ]
+    return durable.snapshot, durable.state, *entries
 
 
 def recovered(durable: DurableLog, commit_index: int, term: int) -> JobStore | None:
@@ -392,8 +405,9 @@ class JobsCalm:
     def _open_queues(self, leader: ReplicaNode) -> None:
         """Repeated, because a late copy of an old command may pause them again."""
         client = next(iter(self._clients.values()))
-        for queue in QUEUES:
-            client.submit(SetQueuePaused(queue, paused=False), LOOK_MS)
+        for queue in leader.replica.store.queues.values():
+            if queue.paused:
+                client.submit(SetQueuePaused(queue.name, paused=False), LOOK_MS)
         for name in leader.replica.store.paused_servers:
             client.submit(SetServerPaused(name, paused=False), LOOK_MS)
 

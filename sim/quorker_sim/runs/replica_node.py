@@ -137,11 +137,18 @@ class ReplicaNode(Host):
 
     def _store_of(self, content: bytes) -> JobStore:
         """The founders' first snapshot has no bytes: its store is empty."""
-        return JobStore.restore([content], self.limits()) if content else JobStore(self.limits())
+        size = self.world.case.machine.chunk_bytes
+        chunks = [content[start : start + size] for start in range(0, len(content), size)]
+        if len(chunks) > 1:
+            self.world.note("snapshot read in several chunks")
+        return JobStore.restore(chunks, self.limits()) if content else JobStore(self.limits())
 
     def limits(self) -> Limits:
+        """After the chaos an operator makes room, because a full store owes nothing."""
+        room = JobsKnobs() if self.world.calm else self.knobs
         return Limits(
-            max_jobs=self.knobs.max_jobs,
+            max_jobs=room.max_jobs,
+            max_locks=room.max_locks,
             timeout_grace_ms=self.knobs.ttl_ms,
             piece=self.knobs.piece,
             history_max=self.knobs.history_max,
@@ -365,6 +372,8 @@ class ReplicaNode(Host):
             floor = self.world.oracles.commit_index if query.linearizable else 0
             wait = Wait(query.min_index, is_linearizable=query.linearizable)
             wait.done = lambda: self._answer(connection, query, floor)
+            if self.replica.store_index < floor:
+                self.world.note("read through a member that is behind")
             if self.member.waits.begin(wait):
                 wait.done()
 
@@ -469,7 +478,8 @@ class ReplicaNode(Host):
             self.inbox.append(lambda: self._saved(call))
             return
         self._saving = False
-        content = b"".join(effect.view.chunks())  # encoded only now: the view must not have changed meanwhile
+        size = self.world.case.machine.chunk_bytes
+        content = b"".join(effect.view.chunks(size))  # only now: the view must not have changed meanwhile
         self.jobs.on_snapshot(self.id, effect.meta.index, content)
         saved = self.disk.save_snapshot(effect.meta, content)
         if self.raft is None or self.reaches(Point.SNAPSHOT_SAVED):

@@ -1,0 +1,122 @@
+"""Runs in which clients ask in bursts, and meet trouble that evenly spread operations rarely meet.
+
+Operations of one burst share log entries, so such a run also costs less.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from quorker_core.jobs.levels import NEWEST
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, by_time
+from quorker_sim.cases.dealt import dealt
+from quorker_sim.cases.expansion_faults import with_plan
+from quorker_sim.cases.limits import OF_MEMBERSHIP
+from quorker_sim.world.kernel import MS, US
+from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.randomness import Stream
+
+K = OpKind
+WORD: Final = 1 << 16
+WORK_MS_MAX: Final = 400  # such jobs may outlast the chaos already
+APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # as the amount of a filter
+
+
+def in_bursts(case: Case) -> Case:
+    """Gathers the clients' operations into a few bursts. Each kind of trouble is in some runs."""
+    for purpose, share_ppm, change in (
+        ("tokens of other calls", 200_000, _mixing_up),
+        ("small store", 200_000, _in_small_store),
+        ("many queues", 30_000, _spreading),
+        ("bursts", 1_000_000, _gathered),
+        ("one lock and one key", 300_000, _contending),
+        ("lagging member", 250_000, _reading_behind),
+        ("dying successor", 200_000, _handing_over),
+        ("newest level", 500_000, _at_newest_level),
+        ("small chunks", 500_000, _in_small_chunks),
+    ):
+        if (draw := Stream(case.seed, "in bursts", purpose)).chance(share_ppm):
+            case = change(draw, case, case.jobs or JobsKnobs())
+    return replace(case, ops=by_time(case.ops))
+
+
+def _first_leader_ns(case: Case) -> int:
+    """By then most runs have a leader."""
+    return min(2 * case.raft.election_ms * MS, case.chaos_ns // 2)
+
+
+def _gathered(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
+    """Some bursts begin right before a fault, which then finds their commands under way."""
+    first_ns, width_ns = _first_leader_ns(case), draw.log_uniform(100 * US, 10 * MS)
+    begins = [draw.between(first_ns, case.chaos_ns - width_ns) for _ in range(draw.between(2, 5))]
+    struck = [fault.at_ns for fault in case.plan if first_ns < fault.at_ns <= case.chaos_ns - width_ns]
+    begins += [at_ns - draw.below(3 * case.network.median_ns) for at_ns in draw.sample(struck, 2)]
+    ops = [
+        op if op.kind in OF_MEMBERSHIP else replace(op, at_ns=draw.choice(begins) + draw.below(width_ns))
+        for op in case.ops
+    ]
+    return replace(case, ops=tuple(ops), jobs=replace(jobs, work_ms=min(jobs.work_ms, WORK_MS_MAX)))
+
+
+def _asked(draw: Stream, case: Case, kinds: tuple[OpKind, ...], count: int) -> list[Op]:
+    clients = (case.jobs or JobsKnobs()).clients
+    return [dealt(0, draw.choice(kinds), draw.between(1, clients), draw.below(WORD)) for _ in range(count)]
+
+
+def _contending(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
+    """All clients want one lock at once, and many enqueue under one unique key."""
+    at_ns, clients = draw.between(_first_leader_ns(case), case.chaos_ns), range(1, jobs.clients + 1)
+    locks = [Op(at_ns, K.LOCK, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
+    unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _asked(draw, case, (K.ENQUEUE,), 6)]
+    return replace(case, ops=(*case.ops, *locks, *unique))
+
+
+def _mixing_up(draw: Stream, case: Case, _: JobsKnobs) -> Case:
+    return replace(case, ops=(*case.ops, *_asked(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10)))
+
+
+def _spreading(draw: Stream, case: Case, _: JobsKnobs) -> Case:
+    return replace(case, ops=(*case.ops, *_asked(draw, case, (K.SPREAD,), 1)))
+
+
+def _reading_behind(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
+    """Member 1 hears its leader, but gets no entries. Its own client reads while another writes."""
+    at_ns = draw.between(_first_leader_ns(case), case.chaos_ns * 3 // 4)
+    for_ns = draw.between(case.chaos_ns // 16, case.chaos_ns // 4)
+    write = dealt(at_ns + MS, K.COLLECT, 2, draw.below(WORD))
+    reads = [
+        dealt(at_ns + draw.below(for_ns), draw.choice((K.READ_LINEAR, K.READ_LOCAL)), 1, draw.below(WORD))
+        for _ in range(6)
+    ]
+    case = replace(case, ops=(*case.ops, write, *reads), jobs=replace(jobs, colocated=max(1, jobs.colocated)))
+    return with_plan(case, [Fault(at_ns, FaultKind.FILTER, for_ns, node=1, amount=APPENDS)])
+
+
+def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
+    """The successor dies or freezes before it is asked, while it campaigns, or when it has won. In
+    half of the runs it dies at the end, and never comes back."""
+    at_ns, node = draw.between(_first_leader_ns(case), case.chaos_ns * 7 // 8), draw.between(1, case.voters)
+    later_ns = draw.log_uniform(10 * US, 4 * (case.network.median_ns + case.disk.median_ns))
+    kind = draw.choice((FaultKind.CRASH, FaultKind.CRASH, FaultKind.PAUSE))
+    end = Fault(min(at_ns + later_ns, case.chaos_ns), kind, draw.log_uniform(MS, case.chaos_ns), node=node)
+    if case.voters > 2 and not case.spares and draw.chance(500_000):
+        case = replace(case, dead_in_calm=1)
+        (node,) = Stream(case.seed, "calm").sample(case.nodes, 1)  # as `Phases` will draw it
+        at_ns = case.chaos_ns - draw.between(MS, 10 * MS)
+        end = Fault(at_ns + 10 * US, FaultKind.CRASH, case.chaos_ns, node=node)
+    return with_plan(case, [Fault(at_ns, FaultKind.TRANSFER, 0, Target.ANY, node), end])
+
+
+def _at_newest_level(_: Stream, case: Case, jobs: JobsKnobs) -> Case:
+    return replace(case, jobs=replace(jobs, supports=NEWEST))
+
+
+def _in_small_store(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
+    limits = {"max_jobs": draw.log_uniform(3, 30), "max_locks": draw.between(1, 2)}
+    jobs = replace(jobs, least_retention_ms=draw.choice((0, 0, 200)), **limits)
+    return replace(case, jobs=jobs, ops=(*case.ops, *_asked(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8)))
+
+
+def _in_small_chunks(draw: Stream, case: Case, _: JobsKnobs) -> Case:
+    return replace(case, machine=replace(case.machine, chunk_bytes=draw.log_uniform(32, 1_024)))

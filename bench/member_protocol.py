@@ -39,9 +39,9 @@ class Member:
 
 
 @contextmanager
-def running(script: str, arguments: list[list[str]]) -> Generator[list[Member]]:
+def running(script: str, arguments: list[list[str]], python: str = sys.executable) -> Generator[list[Member]]:
     """A member for each list of arguments. They are killed at the end of the block."""
-    members = [Member(script, each) for each in arguments]
+    members = [Member(script, each, python) for each in arguments]
     try:
         yield members
     finally:

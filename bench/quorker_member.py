@@ -1,4 +1,7 @@
-"""A quorker member that measures the tasks that it enqueues with `.aenqueue()`."""
+"""A quorker member that measures the tasks that it enqueues with `.aenqueue()`.
+
+It imports the names of 0.1.0, so that it runs on that version, too.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,10 @@ from machine import summary
 from member_protocol import commands
 from sampling import Sampler
 
-from quorker import App
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
-from quorker_transport.connection import Connection
-from quorker_transport.memory_pauses import tune_gc
+from quorker.app import App
+from quorker.core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker.transport.connection import Connection
+from quorker.transport.memory_pauses import calm_collector
 
 PAYLOAD = b"x" * 200
 WORKER_SLOTS = 128
@@ -122,7 +125,8 @@ async def main() -> None:
         workers=WORKER_SLOTS,
         queues=[own_queue],
     ) as attached:
-        tune_gc()  # as `quorker node` does
+        if config["tuned"]:
+            calm_collector()
         connection = attached.connection
         async for command in commands():
             cpu = process.cpu_times()
@@ -147,6 +151,9 @@ async def perform(command: dict[str, Any], connection: Connection) -> dict[str, 
             return await fill(connection, command["count"])
         case "until_written":
             return await until_written(connection)
+        case "caught_up":
+            await connection.query("clock", {}, consistency="linearizable")
+            return {}
         case "cpu":
             used = psutil.Process().cpu_times()
             return {"cpu": used.user + used.system}

@@ -1,0 +1,32 @@
+"""Installs a released wheel beside this version, for mixed clusters and comparisons."""
+
+from __future__ import annotations
+
+import fcntl
+import subprocess
+import sys
+import sysconfig
+import venv
+from hashlib import sha256
+from pathlib import Path
+
+
+def python_with(wheel: Path) -> Path:
+    """A Python that has this wheel. The first process that needs it installs it; others wait."""
+    folder = Path(sys.prefix) / "released" / sha256(wheel.read_bytes()).hexdigest()[:16]
+    folder.parent.mkdir(exist_ok=True)
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "installed").exists():
+            _install(wheel, folder)
+    return folder / "bin/python"
+
+
+def _install(wheel: Path, folder: Path) -> None:
+    """It shares the other packages of this environment, so nothing is downloaded."""
+    venv.create(folder, clear=True)
+    pip = (sys.executable, "-m", "pip", "--python", folder / "bin/python", "--disable-pip-version-check")
+    subprocess.run([*pip, "install", "--quiet", "--no-index", "--no-deps", wheel], check=True)
+    (site_packages,) = folder.glob("lib/python*/site-packages")
+    (site_packages / "shared.pth").write_text(sysconfig.get_path("purelib"))
+    (folder / "installed").touch()

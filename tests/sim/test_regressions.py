@@ -20,6 +20,7 @@ from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.jobs_cluster import JobsCalm
 from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
@@ -31,6 +32,7 @@ MISTAKES = {
     "child-of-one-that-waits-for-good": [
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
     ],
+    "removed-member-unseats-leaders": [instead(JobsCalm, "_stop_removed", always(None))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),

@@ -5,7 +5,7 @@ At the end each member must serve a client, all jobs must end, and all stores mu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Container, Hashable, Mapping
 from typing import Final, cast
 
 from quorker_core.jobs.commands.batch import decode_entry
@@ -331,6 +331,7 @@ class JobsCalm:
             if conf_state.voters_outgoing and not conf_state.auto_leave:
                 leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))
             named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
+            self._stop_removed(leader, named)
             members = [node for node in self._nodes.values() if node.id in named and node.raft is not None]
             self._why = self._owed(leader, members)
             self.done = not self._why
@@ -345,6 +346,20 @@ class JobsCalm:
             self._world.kernel.stop()
         else:
             self._world.kernel.after(LOOK_MS * MS, self._look)
+
+    def _stop_removed(self, leader: ReplicaNode, named: Container[NodeId]) -> None:
+        """A removed member that still takes itself for a voter may unseat every leader (§4.2.3).
+        Real members have two settings against it; without them, an operator has to stop it."""
+        knobs, replica = self._world.case.raft, leader.replica
+        is_final = not replica.is_changing_members and replica.store_index == self._world.oracles.commit_index
+        if is_final and not (knobs.pre_vote and knobs.check_quorum):
+            for node in self._nodes.values():
+                if (
+                    node.id not in named
+                    and node.raft is not None
+                    and node.id in node.raft.configuration.voters
+                ):
+                    node.crash(None)
 
     def _owed(self, leader: ReplicaNode, members: list[ReplicaNode]) -> str:
         """What is missing, in order."""

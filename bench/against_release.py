@@ -29,6 +29,8 @@ from quorker_jepsen_like.released import python_with
 
 WHEEL: Final = FOLDER.parent / "tests/released/quorker-0.1.0-py3-none-any.whl"
 PATIENCE_SECONDS: Final = 300.0
+WHOLE_JOBS: Final = 1500
+TURNS: Final = 6  # in each round of speed: short turns see the same machine
 UNTUNED_JOBS: Final = 150_000
 Pair = tuple[Figures, Figures]
 """The figures of 0.1.0, and those of this version."""
@@ -37,15 +39,15 @@ Pair = tuple[Figures, Figures]
 def measure_speed(members: list[Member]) -> Figures:
     leader, _ = find_leader(members, PATIENCE_SECONDS)
     before = sum(cpu_seconds(members))
-    whole = leader.ask("whole", concurrency=64, count=4000)
-    cpu_ms = (sum(cpu_seconds(members)) - before) * 1000 / 4000
+    whole = leader.ask("whole", concurrency=64, count=WHOLE_JOBS)
+    cpu_ms = (sum(cpu_seconds(members)) - before) * 1000 / WHOLE_JOBS
     return {
         "whole jobs a second, 64 callers": whole["per_second"],
         "CPU ms of all members for a whole job": cpu_ms,
-        "enqueues a second, 64 callers": leader.ask("enqueue", concurrency=64, count=6000)["per_second"],
-        "whole jobs a second, 1 caller": leader.ask("whole", concurrency=1, count=200)["per_second"],
-        "sequential enqueue, p50 ms": leader.ask("enqueue", concurrency=1, count=300)["p50_ms"],
-        "enqueue to start when idle, p50 ms": leader.ask("idle", count=30)["p50_ms"],
+        "enqueues a second, 64 callers": leader.ask("enqueue", concurrency=64, count=2000)["per_second"],
+        "whole jobs a second, 1 caller": leader.ask("whole", concurrency=1, count=60)["per_second"],
+        "sequential enqueue, p50 ms": leader.ask("enqueue", concurrency=1, count=100)["p50_ms"],
+        "enqueue to start when idle, p50 ms": leader.ask("idle", count=10)["p50_ms"],
     }
 
 
@@ -127,7 +129,7 @@ def main() -> None:
     print(f"{'':42}{'0.1.0':>12}{'this version':>14}   ratio")
     with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as name:
         folder = Path(name)
-        show(on_clusters(pythons, folder / "speed", measure_speed, given.rounds))
+        show(on_clusters(pythons, folder / "speed", measure_speed, TURNS * given.rounds))
         show(on_clusters(pythons, folder / "pauses", measure_pauses, given.rounds, UNTUNED_JOBS))
         show(in_turns(partial(measure_import, released), partial(measure_import, own), given.rounds))
         old = measure_store(released, folder / "released", given.stored)

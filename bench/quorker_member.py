@@ -155,8 +155,7 @@ async def perform(command: dict[str, Any], connection: Connection) -> dict[str, 
             await connection.query("clock", {}, consistency="linearizable")
             return {}
         case "cpu":
-            used = psutil.Process().cpu_times()
-            return {"cpu": used.user + used.system}
+            return {"cpu": time.process_time()}
         case "memory":
             return {"rss_mib": psutil.Process().memory_info().rss / 2**20}
         case "sample":

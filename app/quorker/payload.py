@@ -24,6 +24,7 @@ PLAIN_TYPES: Final = (
     *(type(None), bool, int, float, str, bytes, bytearray, memoryview, list, tuple, dict),
     *(_codec.Timestamp, _codec.ExtType),
 )
+_TEXT: Final = frozenset({str})
 _NESTING: Final = frozenset({list, dict})
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**64 - 1
@@ -94,7 +95,7 @@ def call_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any
 
 
 def _keywords(value: Any) -> dict[str, Any]:
-    if not isinstance(value, dict) or not all(isinstance(key, str) for key in cast("Any", value)):
+    if type(value) is not dict or not _TEXT.issuperset(map(type, cast("Any", value))):
         raise ProtocolError("not keyword arguments")
     keywords: dict[str, Any] = value  # pyright: ignore[reportUnknownVariableType]  # checked in the line above
     return keywords

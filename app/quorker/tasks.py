@@ -121,7 +121,8 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
-        command, timeout = self._command(job), self.options.enqueue_seconds
+        command = EnqueueJobs((job,)) if batch is None else self._command(job)
+        timeout = self.options.enqueue_seconds
         if self.host.filters_for(self.name).is_for_clients:
             plan = make_jobs(command, self.host.filters_for, timeout)
             return JobHandle((await ask(self.host, plan))[0], self.host)
@@ -169,7 +170,7 @@ class Task(Generic[P, R]):
         """The job that `enqueue` would make. Raises `BadPayload` for wrong arguments."""
         if kwargs or len(args) not in self._arities:
             self._require_call(args, kwargs)
-        if self.options.parent_id.startswith("#"):
+        if self.options.parent_id and self.options.parent_id.startswith("#"):
             self._require_block()
         if self._is_plain:
             packed = encode_call(args, kwargs, bytes_max=self.host.payload_bytes_max)

@@ -75,8 +75,6 @@ class FilteredAttempt:
     async def run(self, attempt: Callable[[], Awaitable[Done | Failure]]) -> Done | Failure | Delete:
         """Returns `Delete` if a filter cancelled the job. Raises the errors of the task and of
         hooks before it."""
-        if not self._chain.around_attempts:
-            return await attempt()
         enter_job(self._job)
         self._began = trio.current_time()
         performing = Performing(self._job, self._grant.args)
@@ -114,8 +112,6 @@ async def elect(
     chain: FilterChain, grant: JobGrant, job: JobContext, ended: Done | Failure | Delete
 ) -> Outcome:
     """The outcome of the attempt, as the filters decide. A hook that raises does not count."""
-    if chain.elects_failures_only and isinstance(ended, Done):
-        return Succeed(ended.result)
     if isinstance(ended, Done):
         election = Election(grant, job, Succeed(ended.result))
     else:
@@ -144,8 +140,8 @@ def command_of(outcome: Outcome, grant: JobGrant) -> Command:
     """The command that reports the outcome. With the token of the attempt, the store refuses it if
     another worker has the job."""
     match outcome:
-        case Succeed(packed):
-            return CompleteJob(grant.job_id, grant.token, packed)
+        case Succeed():  # to take it apart here would cost more than the command
+            return CompleteJob(grant.job_id, grant.token, outcome.packed)
         case Fail(failure, may_retry, delay_ms):
             error = failure.kind, failure.message, failure.trace
             return FailJob(grant.job_id, grant.token, *error, final=not may_retry, delay_ms=delay_ms)

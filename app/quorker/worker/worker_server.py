@@ -304,6 +304,8 @@ class WorkerServer:
             ended: Done | Failure | Delete = _unknown_task(job.grant.task, self._app.tasks)
         else:
             ended = await self._attempt(job, task, context, chain)
+        if isinstance(ended, Done) and chain.elects_failures_only:
+            return Succeed(ended.result)
         if job.stop_reason and not isinstance(ended, Done):
             return GiveBack(job.put_off_ms)  # refused if another worker has the job
         return await elect(chain, job.grant, context, ended)
@@ -318,11 +320,12 @@ class WorkerServer:
         timeout = None if task.runs_in == "process" else timeout_seconds(job.grant)
         if timeout is not None:
             job.scope.deadline = trio.current_time() + timeout
-        filtered = FilteredAttempt(chain, job.grant, context)
+        filtered = FilteredAttempt(chain, job.grant, context) if chain.around_attempts else None
         ended: Done | Failure | Delete | None = None
         try:
             with job.scope:
-                ended = await filtered.run(partial(self._executor.run, task, job.grant, context))
+                attempt = partial(self._executor.run, task, job.grant, context)
+                ended = await (attempt() if filtered is None else filtered.run(attempt))
         except LeaseOver as error:
             self.on_cancel(job.grant.token, str(error))
         except PutOff as error:
@@ -330,14 +333,16 @@ class WorkerServer:
             self.on_cancel(job.grant.token, str(error))
         except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
             ends_worker = part_for_worker(error)
-            if ends_worker is not None:
+            if ends_worker is not None and filtered is not None:
                 await filtered.follow_at_shutdown("the worker is shutting down")
+            if ends_worker is not None:
                 raise ends_worker from None
             ended = describe(error)
         returned_early = job.knows_time_is_up and isinstance(ended, Done)  # before the event loop looked
         if ended is None or returned_early:
             ended = _timed_out(task, timeout)
-        await filtered.follow(ended, job.stop_reason)
+        if filtered is not None:
+            await filtered.follow(ended, job.stop_reason)
         return ended
 
     async def _report(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
-from itertools import chain, starmap
+from itertools import chain, islice, starmap
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -27,6 +27,7 @@ FORMAT: Final = "quorker jobs"
 END_MARK: Final = b"QEND"
 FOOTER_BYTES: Final = 4 + 8 + 32
 CHUNK_BYTES: Final = 65536
+ROWS_AT_ONCE: Final = 16  # few, as one may be large
 ROW_ITEMS_MAX: Final = 2**20
 TEXT_BYTES_MAX: Final = 2**22
 
@@ -52,15 +53,16 @@ class SnapshotView(NamedTuple):
     def chunks(self, limit_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
         """The canonical bytes in pieces of `limit_bytes` (the last may be shorter), encoded
         lazily."""
-        packer = _codec.Packer()
+        pack = _codec.Packer().pack
         seen, rows = sha256(), 0
         buffer = bytearray()
         jobs = starmap(snapshot_rows.job_row, self.jobs.items())
-        for row in chain(self.before(), jobs, self.behind()):
-            packed: bytes = packer.pack(row)
+        packed_rows: Iterator[bytes] = map(pack, chain(self.before(), jobs, self.behind()))
+        while some := [*islice(packed_rows, ROWS_AT_ONCE)]:
+            packed = b"".join(some)
             seen.update(packed)
             buffer += packed
-            rows += 1
+            rows += len(some)
             while len(buffer) >= limit_bytes:
                 yield bytes(buffer[:limit_bytes])
                 del buffer[:limit_bytes]

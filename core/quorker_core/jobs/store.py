@@ -69,7 +69,7 @@ def link(tables: Tables, data: bytes) -> bytes:
             tables.wt,
             tables.order,
             tables.state_bytes,
-            len(tables.jobs),
+            len(tables.jobs.rows),
             len(tables.leases),
             len(tables.locks),
             len(tables.sessions),

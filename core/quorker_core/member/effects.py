@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from quorker_core.frozen import record
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.snapshot import SnapshotView
 from quorker_core.member.divergence import Contradicted, Diverged
@@ -24,7 +25,7 @@ from quorker_core.raft.effects import (
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Forward:
     """Forward this group of commands to the leader."""
 
@@ -42,7 +43,7 @@ class Refused:
     retry_after_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Applied:
     """One batch was applied. `outcome` holds the replies and notices for clients of this node."""
 

@@ -37,10 +37,10 @@ class JobCounts:
         """One entry was applied. `order`: that of the store before. Few calls for each job, as
         `bench/metrics_cost.py` counts them."""
         rows, queues, tasks = store.jobs.rows, self._queues, self._tasks
-        for _, spec, created, *_ in reversed(rows.values()):
-            if created <= order:
+        for new in reversed(rows.values()):
+            if new[2] <= order:  # its `created`
                 break
-            self.enqueued[queues[spec.queue]] += 1
+            self.enqueued[queues[new[1].queue]] += 1
         for job_id in store.outcome.finished:
             row = rows.get(job_id)
             if row is not None:

@@ -425,8 +425,9 @@ class Replica:
 
     def _go_on(self) -> None:
         self._settle()
-        while (self.now_ms >= self._maintenance_at_ms and self._maintain()) or (
-            self._groups and self._propose()
+        while type(self.raft.acting_as) is Leader and (
+            (self.now_ms >= self._maintenance_at_ms and self._maintain())
+            or (self._groups and self._propose())
         ):
             self._settle()
 
@@ -437,19 +438,21 @@ class Replica:
 
     def _take(self, effect: Effect) -> None:
         match effect:
-            case Persist(entries=entries):
-                for entry in entries:
+            case Send():  # the frequent ones take nothing apart, which is slow
+                self._effects.append(effect)
+            case Persist():
+                for entry in effect.entries:
                     if entry.kind is LEVEL:
                         self._need_level(level_in(entry))
                 self._effects.append(effect)
-            case Send() | ReadReady() | ReadFailed() | ConfigChanged() | Fatal():
+            case Apply():
+                self._postponed.extend(effect.entries)
+            case Accepted():
+                self._round_index[effect.context] = effect.index
+            case ReadReady() | ReadFailed() | ConfigChanged() | Fatal():
                 self._effects.append(effect)
             case DiskWentBack() | RejoinChanged():
                 self._effects.append(effect)
-            case Apply(entries):
-                self._postponed.extend(entries)
-            case Accepted(context, index, _):
-                self._round_index[context] = index
             case Dropped(context, reason, _):
                 self._on_dropped(context, reason)
             case InstallState(meta):

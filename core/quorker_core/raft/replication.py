@@ -191,7 +191,7 @@ def _on_accepted(raft: RaftState, leader: Leader, known: Progress, message: Appe
     if not moved and not probe_met:
         return
     _advance_state(raft, known, message.index)
-    if maybe_commit(raft):
+    if message.index > raft.commit_index and maybe_commit(raft):
         on_commit(raft, leader)
     elif known.can_bump_commit(raft.commit_index):
         request_append(raft, leader, message.sender, send_if_empty=True)

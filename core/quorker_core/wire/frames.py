@@ -144,7 +144,8 @@ class FrameReader:
         source, start = self._source, self._at
         available = len(source) - start
         if available < HEADER_BYTES:
-            self._fill_partial(HEADER_BYTES)
+            if available:
+                self._fill_partial(HEADER_BYTES)
             return None
         length, kind = _HEAD.unpack_from(source, start)
         self._check_length(length, kind)

@@ -71,6 +71,9 @@ def _getter(cls: type[Any]) -> Callable[[Any], tuple[Any, ...]]:
 _PLAIN_FIELDS: Final[dict[type[Any], Callable[[Any], tuple[Any, ...]]]] = {
     cls: _getter(cls) for cls in _PLAIN.values()
 }
+_APPEND_FIELDS: Final[Callable[[AppendEntries], tuple[int, ...]]] = attrgetter(
+    "sender", "to", "term", "previous_index", "previous_term", "commit_index", "session", "flight"
+)
 _PLAIN_TYPES: Final[dict[int, tuple[type, ...]]] = {
     kind: tuple(bool if field.type == "bool" else int for field in fields(cls))
     for kind, cls in _PLAIN.items()
@@ -87,12 +90,9 @@ class RaftEncoder:
         self._packed = _NO_ENTRIES
 
     def encode(self, message: Message) -> bytes:
+        if type(message) is AppendEntries:  # a `match` would take longer than the encoding
+            return _joined(_APPEND, pack(_APPEND_FIELDS(message)), self._pack_entries(message.entries))
         match message:
-            case AppendEntries(
-                sender, to, term, previous_index, previous_term, entries, commit_index, session, flight
-            ):
-                head = pack((sender, to, term, previous_index, previous_term, commit_index, session, flight))
-                return _joined(_APPEND, head, self._pack_entries(entries))
             case ForwardProposal(sender, to, term, entries):
                 return _joined(_PROPOSAL, pack((sender, to, term)), _pack_entries(entries))
             case InstallSnapshot(sender, to, term, snapshot, session):
@@ -157,9 +157,8 @@ def _plain(kind: int, head: list[Any], rest: Data) -> Message:
         raise ProtocolError(f"raft message kind {kind} is unknown")
     if len(rest) or len(head) != len(types):
         raise ProtocolError(f"raft message of kind {kind} has the wrong shape")
-    for place, expected in enumerate(types):
-        if type(head[place]) is not expected or not 0 <= head[place] <= INT_MAX:
-            raise ProtocolError(f"raft message of kind {kind} has a field of the wrong type or range")
+    if tuple(map(type, head)) != types or min(head) < 0 or max(head) > INT_MAX:
+        raise ProtocolError(f"raft message of kind {kind} has a field of the wrong type or range")
     message: Message = _PLAIN[kind](*head)
     return message
 

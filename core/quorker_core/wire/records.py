@@ -189,6 +189,8 @@ def _values(value: dict[Any, Any]) -> list[Any]:
 
 _INT_BYTES_MAX: Final = 9
 _HEAD_BYTES_MAX: Final = 5 + _INT_BYTES_MAX
+_ARRAY_OF_THREE: Final = 0x93
+_UINT_BYTES: Final = {0x00: 0, 0xCE: 4, 0xCF: 8}  # that follow the first byte of usual sessions
 
 
 def group_names(group: bytes) -> tuple[int, tuple[int, ...]]:
@@ -211,6 +213,9 @@ def group_names(group: bytes) -> tuple[int, tuple[int, ...]]:
 
 def session_of(group: bytes) -> int:
     """The session of a group that `group_names` accepts, at a cost independent of its length."""
+    size = _UINT_BYTES.get(group[1])
+    if group[0] == _ARRAY_OF_THREE and size is not None:  # an `Unpacker` takes five times as long
+        return int.from_bytes(group[2 : 2 + size], "big")
     reader = _codec.Unpacker(None, read_size=_HEAD_BYTES_MAX)  # else it allocates 1 MiB
     reader.feed(group[:_HEAD_BYTES_MAX])
     reader.read_array_header()

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from secrets import randbits
+from time import perf_counter
 from typing import Any, Final
 
 import outcome
@@ -56,10 +57,10 @@ class SendCounts:
         self.jobs: Counter[str] = Counter()
         self._queues = Labels()
 
-    def on_answer(self, command: Command, since_ms: int, error: QuorkerError | None) -> None:
+    def on_answer(self, command: Command, since: float, error: QuorkerError | None) -> None:
         if type(command) is not EnqueueJobs and type(command) is not EnqueueBatch:
             return
-        self.seconds["" if error is None else type(error).__name__].add((monotonic_ms() - since_ms) / 1000)
+        self.seconds["" if error is None else type(error).__name__].add(perf_counter() - since)
         for job in command.jobs if error is None else ():
             self.jobs[self._queues[job.queue]] += 1
 
@@ -105,15 +106,15 @@ class SessionDriver:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
         if type(command) is CloseSession:
             self._closing = True
-        now = monotonic_ms()
+        since = perf_counter()
         task = trio.lowlevel.current_task()
 
         def resolve(value: Any, error: QuorkerError | None) -> None:
-            self.sent.on_answer(command, now, error)
+            self.sent.on_answer(command, since, error)
             trio.lowlevel.reschedule(task, outcome.Value(value) if error is None else outcome.Error(error))
 
         limit = self.default_timeout if timeout is None else timeout
-        seq = self._submit(command, now, int(limit * 1000), resolve)
+        seq = self._submit(command, monotonic_ms(), int(limit * 1000), resolve)
 
         def abort(_: Any) -> trio.lowlevel.Abort:
             self.session.abandon(seq)

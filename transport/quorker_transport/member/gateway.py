@@ -17,7 +17,7 @@ from quorker_core.member.backup import PIECE_BYTES
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import Replies, RouteChanged, Said
 from quorker_core.member.reads import UNKNOWN, Wait
-from quorker_core.raft.messages import NOBODY, NodeId
+from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, NodeId
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
 from quorker_core.wire.records import pack, unpack
@@ -88,8 +88,10 @@ class Gateway:
         replica.observe_time(monotonic_ms())
         for message in messages:
             match message:
-                case Propose(_, groups):
-                    for group in groups:
+                case AppendEntries() | AppendResponse():  # nearly all, so before the others
+                    replica.receive(message)
+                case Propose():
+                    for group in message.groups:
                         replica.submit(group, peer)
                 case ProposeRefused():
                     self._node.member.on_refused(message)

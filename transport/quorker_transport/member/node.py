@@ -272,8 +272,8 @@ class Node:
         """See `Client`."""
         session = self.own.session
         match said:
-            case Replies(replies):
-                for session_id, seq, reply in replies:
+            case Replies():
+                for session_id, seq, reply in said.replies:
                     if session_id and session_id == session.session_id:
                         self._answered = True
                         self.own.on_reply(seq, reply)

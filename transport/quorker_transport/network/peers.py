@@ -289,6 +289,8 @@ class PeerLinks:
 
     def flush_late(self) -> None:
         """Like `flush`, with the delayed commit indexes."""
+        if not self._late and not self._unflushed:
+            return
         late, self._late = self._late, {}
         for link in late.values():
             if link.commit is not None:
@@ -299,9 +301,10 @@ class PeerLinks:
 
     def flush(self) -> None:
         """Send all messages since the last flush, as one piece for each member."""
-        unflushed, self._unflushed = self._unflushed, {}
-        for link in unflushed.values():
-            link.flush(self._encoder)
+        if self._unflushed:
+            unflushed, self._unflushed = self._unflushed, {}
+            for link in unflushed.values():
+                link.flush(self._encoder)
 
     # ------------------------------------------------------------------ dialling
 

@@ -12,6 +12,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final, Protocol
 
 import trio
@@ -25,6 +26,8 @@ from quorker_transport.clock import monotonic_ms
 READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
+_OF_PINGS: Final = frozenset({requests.PING, _PONG})
+_KIND, _PAYLOAD = itemgetter(0), itemgetter(1)
 
 
 class ConnectionLost(Exception):
@@ -171,7 +174,7 @@ class FrameStream:
 
     def send(self, frames: Sequence[Outgoing]) -> bool:
         """Send all frames, or return False: queue full, frame too large, or closed."""
-        if self._closed or any(len(payload) > self._config.send_limit for _, payload in frames):
+        if self._closed or max(map(len, map(_PAYLOAD, frames)), default=0) > self._config.send_limit:
             self.dropped += len(frames)
             return False
         if self._blocked:
@@ -240,8 +243,7 @@ class FrameStream:
             nursery.start_soon(self._write)
             if self._config.pings:
                 nursery.start_soon(self._ping)
-            await self._guarded_read(on_frames)
-            nursery.cancel_scope.cancel()
+            nursery.start_soon(self._guarded_read, on_frames, nursery.cancel_scope)
 
     def close(self) -> None:
         """End the connection; drops queued frames."""
@@ -259,12 +261,14 @@ class FrameStream:
             self._failure = error
         self.close()
 
-    async def _guarded_read(self, on_frames: Callable[[list[Frame]], None]) -> None:
-        """Keep the error for `run`, so that it raises no group."""
+    async def _guarded_read(self, on_frames: Callable[[list[Frame]], None], others: trio.CancelScope) -> None:
+        """A task of its own, as each wake passes all coroutines that await it. Keeps the error for
+        `run`, so that it raises no group."""
         try:
             await self._read(on_frames)
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self._fail(error)
+        others.cancel()
 
     async def _read(self, on_frames: Callable[[list[Frame]], None]) -> None:
         data = b""
@@ -331,12 +335,12 @@ class FrameStream:
             self.send_latest(requests.PING, requests.encode(Ping(number, monotonic_ms())))
 
     def _without_pings(self, frames: list[Frame]) -> list[Frame]:
-        if all(kind not in (requests.PING, _PONG) for kind, _ in frames):
+        if _OF_PINGS.isdisjoint(map(_KIND, frames)):
             return frames
         for kind, payload in frames:
-            if kind in (requests.PING, _PONG):
+            if kind in _OF_PINGS:
                 self._on_ping(requests.decode(kind, payload))
-        return [frame for frame in frames if frame[0] not in (requests.PING, _PONG)]
+        return [frame for frame in frames if frame[0] not in _OF_PINGS]
 
     def _on_ping(self, record: requests.Speech) -> None:
         if isinstance(record, Ping):

@@ -25,13 +25,17 @@ def enqueue_all(tables: Tables, specs: tuple[NewJob, ...]) -> list[str]:
     wt, log_index, order, template_of = tables.wt, tables.applied_index, tables.order, tables.jobs.template_of
     rows: list[JobRow] = []
     lines: dict[str, list[tuple[int, str]]] = {}
+    template: NewJob | None = None
+    line: list[tuple[int, str]] = []
     size = (JOB_BYTES + STATE_BYTES) * len(specs)
     for job_id, spec in zip(ids, specs, strict=True):
         args = spec.args
         size += len(args)
-        rows.append((args, template_of(spec), order + 1, wt, log_index))
+        if template is None or spec.task != template.task or spec.queue != template.queue:
+            template, line = template_of(spec), lines.setdefault(spec.queue, [])
+        rows.append((args, template, order + 1, wt, log_index))
         order += 2
-        lines.setdefault(spec.queue, []).append((order, job_id))
+        line.append((order, job_id))
     tables.order = order
     tables.add_plain(ids, rows, size)
     for name, line in lines.items():

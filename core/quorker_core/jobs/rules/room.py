@@ -32,7 +32,7 @@ def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | No
     """A full store refuses new jobs first; work that finishes jobs continues. `needed`: ids of jobs
     that the command names."""
     limits = tables.limits
-    count, size = len(tables.jobs), tables.state_bytes
+    count, size = len(tables.jobs.rows), tables.state_bytes
     if (count + jobs <= limits.max_jobs and size < limits.max_state_bytes) or _enough(tables, jobs, needed):
         return None
     if count + jobs > limits.max_jobs:
@@ -88,8 +88,8 @@ def _is_old(tables: Tables, job: Job) -> bool:
 
 def least_retention_ms(tables: Tables) -> int:
     """How long ended jobs are kept at least. 0, the default, also for a senseless setting."""
-    setting = tables.collections.hashes.field(SETTINGS_KEY, LEAST_RETENTION) or ""
-    return int(setting) if DIGITS.fullmatch(setting) else 0
+    setting = tables.collections.hashes.field(SETTINGS_KEY, LEAST_RETENTION)
+    return int(setting) if setting and DIGITS.fullmatch(setting) else 0
 
 
 def note_age(tables: Tables, lt: int) -> None:

@@ -361,7 +361,9 @@ def index_of(token: int) -> int:
 @lru_cache(maxsize=16)
 def _head(high: int) -> str:
     """The first ten characters, which all ids of one log entry share."""
-    return "".join([_PAIRS[high >> shift & 1023] for shift in range(40, -1, -10)])
+    pairs = _PAIRS
+    first = pairs[high >> 40 & 1023] + pairs[high >> 30 & 1023] + pairs[high >> 20 & 1023]
+    return first + pairs[high >> 10 & 1023] + pairs[high & 1023]
 
 
 class Shares:

@@ -102,7 +102,9 @@ class _Search:
         self._returns = sorted(
             (each.returned, number) for number, each in enumerate(operations) if each.returned is not None
         )
-        self._longest = self._longest_before = first = _Order(0, model.start(), 0)
+        first = _Order(0, model.start(), 0)
+        self._longest: _Order = first
+        self._longest_before: _Order = first  # when this turn began
         self._seen: set[tuple[int, Hashable]] = set()  # on the path, or known to lead nowhere
         self._path = [(first, iter([first]))]
         self._luck, self._shuffled_share = Random(0), 0.0

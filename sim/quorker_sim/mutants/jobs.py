@@ -114,6 +114,13 @@ def _sort_replies(apply: Any, store: JobStore, index: int, data: bytes) -> Any:
     return outcome
 
 
+def _view_later(take: Any, store: JobStore) -> SimpleNamespace:
+    def chunks(size: int) -> Any:
+        return take(store).chunks(size)
+
+    return SimpleNamespace(chunks=chunks)
+
+
 FENCED: Final = ("fenced [T4]",)
 ONE_HOLDER: Final = "one holder [J3]"
 UNFINISHED: Final = ("liveness", "store invariant")
@@ -177,7 +184,7 @@ STORE: Final = (
             jobs.update({job_id: job._replace(failures=0) for job_id, job in jobs.items()})),
         oracles=(*DIFFERENT, *MODEL), case=cases.busy),
     bug("snapshots-are-not-copies", "A snapshot is encoded while the store continues.",
-        around(JobStore, "snapshot", lambda take, store: SimpleNamespace(chunks=lambda size: take(store).chunks(size))),
+        around(JobStore, "snapshot", _view_later),
         oracles=DIFFERENT, case=cases.busy, known="etcd 13766: a state that is newer than its index"),
     bug("completed-jobs-run-again-unwatched", "Some completions count as releases, so the job runs again.",
         around(HANDLERS, c.CompleteJob.OP, _complete_or_release),

@@ -23,7 +23,18 @@ _NO_ASYNCIO: Final = (
 """Errors of asyncio code outside of its event loop: from asyncio, and from trio."""
 _NO_TRIO: Final = "must be called from async context"
 _RUNNERS: Final = frozenset(
-    {"asyncio", "contextlib", "django", "django_tasks", "dramatiq", "importlib", "outcome", "quorker", "trio"}
+    {
+        "asyncio",
+        "celery",
+        "contextlib",
+        "django",
+        "django_tasks",
+        "dramatiq",
+        "importlib",
+        "outcome",
+        "quorker",
+        "trio",
+    }
 )
 _CUT: Final = "\n... cut ...\n"
 

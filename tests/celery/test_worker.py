@@ -11,6 +11,7 @@ from celery import chain, chord, group
 from celery.contrib.testing import worker as testing
 from celery.exceptions import TaskRevokedError
 
+from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_jepsen_like.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,6 +34,27 @@ def test_unchanged_project_runs(app, start_worker):
 
     (answer,) = app.control.inspect(timeout=SECONDS, limit=1).active_queues().values()
     assert {queue["name"] for queue in answer} == {"celery", "Shop.Mail"}
+
+
+@pytest.mark.parametrize("task", ["add", "add_late"])
+def test_failed_task_is_a_failed_job_with_its_error(app, start_worker, task):
+    client = app.backend.client
+
+    def failures():
+        (row,) = client.query("jobs_by_tag", "linearizable", tag=sent.id)["rows"]
+        history = client.query("job_details", job_id=row["id"])["history"]
+        return row["id"], [dict(each["data"]) for each in history if each["name"] == "Failed"]
+
+    start_worker()
+    sent = app.send_task(f"shop_tasks.{task}", (1, None))
+    until(lambda: failures()[1], "its job has failed")
+    job_id, (failure,) = failures()
+    assert failure["error_type"] == "TypeError"
+    assert "unsupported operand" in failure["message"]
+    assert "shop_tasks.py" in failure["trace"].splitlines()[1]
+
+    client.submit(RequeueJob(job_id))
+    until(lambda: len(failures()[1]) == 2, "it has run again")
 
 
 def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):

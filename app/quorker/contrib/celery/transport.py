@@ -9,6 +9,7 @@ from contextlib import suppress
 from importlib.metadata import version
 from typing import Any
 
+import celery.signals  # type: ignore[import-untyped]
 import kombu.exceptions
 import kombu.transport.virtual
 
@@ -16,6 +17,7 @@ from quorker.contrib.broker.client import ClusterClient, client_of
 from quorker.contrib.broker.reader import QueueReader
 from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery.channel import Channel as QuorkerChannel
+from quorker.contrib.celery.failures import on_task_failure
 from quorker.contrib.celery.inbox import Inbox
 from quorker.contrib.celery.pools import refuse_pools
 from quorker_core.errors import NotApplied
@@ -23,6 +25,8 @@ from quorker_core.jobs.commands.catalogue import JobGrant
 
 _virtual: Any = kombu.transport.virtual
 _errors: Any = kombu.exceptions
+
+celery.signals.task_failure.connect(on_task_failure)  # a worker loads its transport before it forks
 
 
 class Transport(_virtual.Transport):  # type: ignore[misc]

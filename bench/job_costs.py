@@ -34,7 +34,7 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2820, 2930),
+        "calls": (2715, 2825),
         "task switches": (15.6, 16.5),
         "messages": (4.2, 4.5),
         "bytes sent": (308, 325),
@@ -43,19 +43,19 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "fsyncs": (2, 2),
     },
     (1, "follower"): {
-        "calls": (1196, 1245),
+        "calls": (1110, 1155),
         "task switches": (4.2, 4.5),
         "messages": (2.1, 2.3),
         "bytes sent": (48, 52),
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (640, 690),
+        "calls": (617, 667),
         "task switches": (3.5, 3.9),
         "bytes sent": (110, 116),
         "bytes written": (59, 63),
     },
-    (300, "follower"): {"calls": (103, 118)},
+    (300, "follower"): {"calls": (99, 114)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""

@@ -19,6 +19,12 @@ def add_late(a, b):
     return a + b
 
 
+@app.task(bind=True)
+def bring_along(self, number):
+    self.add_to_chord(add.s(number, number))
+    return 1
+
+
 @app.task
 def total(numbers):
     return sum(numbers)

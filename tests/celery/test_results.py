@@ -7,7 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from celery import Celery
 from celery.app.task import Context
+from celery.utils.functional import regen
 from kombu.exceptions import EncodeError
+
+from quorker.contrib.celery import chords
 
 SECONDS = 60
 
@@ -53,10 +56,11 @@ def test_too_large_result_is_refused(app):
 
 def test_part_of_a_chord_that_runs_twice_counts_once(app, url):
     """As after the death of a worker, with late acknowledgement."""
-    callback = app.signature("shop.total", queue="totals") | {"chord_size": 2}
+    callback = app.signature("shop.total", queue="totals")
     sender = Celery("shop", broker=url, backend=url, set_as_current=False)
     parts = [sender.AsyncResult(part) for part in ("first", "second")]
     sender.backend.apply_chord(("parts", parts), callback)
+    sender.backend.set_chord_size("parts", 2)
 
     def finish(part):
         app.backend.mark_as_done(part, 1, Context(id=part, group="parts", chord=callback))
@@ -68,9 +72,10 @@ def test_part_of_a_chord_that_runs_twice_counts_once(app, url):
 
 def test_end_of_a_chord_costs_few_log_entries(app):
     """Not one for each part."""
-    callback = app.signature("shop.total", queue="many") | {"chord_size": 30}
+    callback = app.signature("shop.total", queue="many")
     parts = [app.AsyncResult(f"part-{number}") for number in range(30)]
     app.backend.apply_chord(("large", parts), callback)
+    app.backend.set_chord_size("large", 30)
 
     def finish(part):
         before = app.backend.client.query("health")["applied_index"]
@@ -83,14 +88,42 @@ def test_end_of_a_chord_costs_few_log_entries(app):
 
 
 def test_chord_that_is_applied_again_calls_back_again(app):
-    callback = app.signature("shop.total", queue="again") | {"chord_size": 2}
+    callback = app.signature("shop.total", queue="again")
     parts = [app.AsyncResult(part) for part in ("one", "two")]
 
     def run():
         app.backend.apply_chord(("frozen", parts), callback)
+        app.backend.set_chord_size("frozen", 2)
         for part in parts:
             app.backend.mark_as_done(part.id, 1, Context(id=part.id, group="frozen", chord=callback))
         with app.connection_for_read() as connection:
             return connection.default_channel.queue_declare("again", passive=True).message_count
 
     assert [run(), run()] == [1, 2]
+
+
+def test_parts_of_a_chord_read_nothing_that_grows_with_it(app, monkeypatch):
+    """Each one read the whole header, so a thousand took minutes."""
+    callback, size = app.signature("shop.total", queue="wide"), chords.ROWS_MAX + 1
+    app.backend.apply_chord(("wide", [app.AsyncResult(f"wide-{number}") for number in range(size)]), callback)
+    app.backend.set_chord_size("wide", size)
+    client, read = app.backend.client, []
+    query = client.query
+    monkeypatch.setattr(
+        client, "query", lambda *args, **named: read.append(query(*args, **named)) or read[-1]
+    )
+    for number in reversed(range(size)):
+        assert max(map(len, map(repr, read)), default=0) < 100
+        read.clear()
+        part = Context(id=f"wide-{number}", group="wide", group_index=number, chord=callback)
+        app.backend.on_chord_part_return(part, "SUCCESS", number)
+    with app.connection_for_read() as connection:
+        (results,), *_ = connection.default_channel.basic_get("wide", no_ack=True).decode()
+    assert results == list(range(size))
+    assert not query("hash_entries", key=f"{app.backend.get_key_for_chord('wide')}.wide-0")
+
+
+def test_generated_header_is_not_read_ahead(app):
+    unread = iter([app.AsyncResult("generated")])
+    app.backend.apply_chord(("lazy", regen(unread)), app.signature("shop.total"))
+    assert len(list(unread)) == 1

@@ -9,7 +9,7 @@ import celery
 import pytest
 from celery import chain, chord, group
 from celery.contrib.testing import worker as testing
-from celery.exceptions import TaskRevokedError
+from celery.exceptions import ChordError, TaskRevokedError
 
 from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_jepsen_like.waiting import until
@@ -29,6 +29,10 @@ def test_unchanged_project_runs(app, start_worker):
     assert chord([add.clone((n, n)) for n in range(5)])(total).get(SECONDS) == 20
     one, two, three, four, five = (add.clone((0, number)).set(immutable=True) for number in range(1, 6))
     assert chain(group(one, chain(two, group(three, four))), five)().get(SECONDS) == 5
+    assert chord([app.signature("shop_tasks.bring_along", (n,)) for n in (10, 20)])(total).get(SECONDS) == 62
+    failed = chord([add.clone((1, 1)), add.clone((1, None))])(total).get(SECONDS, propagate=False)
+    assert isinstance(failed, ChordError)
+    assert "raised TypeError" in str(failed)
     with pytest.raises(TypeError, match="unsupported operand"):
         add.clone((1, None)).delay().get(SECONDS)
 

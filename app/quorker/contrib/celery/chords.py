@@ -1,0 +1,166 @@
+"""Collects the outcomes of the parts of a chord, and sends its callback after the last one.
+
+Celery's own way for stores of keys reads the whole header after each part, so a chord of a
+thousand parts would take minutes.
+"""
+
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+# The classes of kombu and Celery have no types.
+
+from __future__ import annotations
+
+import logging
+from itertools import count
+from typing import Any, Final
+
+import celery.canvas  # type: ignore[import-untyped]
+import celery.exceptions  # type: ignore[import-untyped]
+import celery.result  # type: ignore[import-untyped]
+from celery.states import EXCEPTION_STATES, PROPAGATE_STATES  # type: ignore[import-untyped]
+
+from quorker.contrib.broker.client import ClusterClient
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.catalogue import (
+    AddToSet,
+    ExpireHash,
+    ExpireSet,
+    IncrementCounter,
+    RemoveHash,
+    RemoveSet,
+    SetHolds,
+    SetRangeInHash,
+    Transaction,
+)
+
+log = logging.getLogger("quorker.broker")
+_canvas: Any = celery.canvas
+_errors: Any = celery.exceptions
+_results: Any = celery.result
+
+STORE_SECONDS: Final = 60.0  # the task has run, so its result is worth waiting for
+WEEK_MS: Final = 7 * 24 * 3600 * 1000  # for chords without an expiry
+ROWS_MAX: Final = 500  # of a query or a transaction
+LAST_PLACE: Final = 1e15  # of a part that does not know its own
+
+
+class Chord:
+    """Under its key are a set of the finished parts, in the order of the header; a counter of those
+    minus the parts that were added later; and a hash with its `size`, and whether it is `over`."""
+
+    def __init__(self, backend: Any, group_id: str) -> None:
+        self._backend = backend
+        self._client: ClusterClient = backend.client
+        self._group_id = group_id
+        self._key: str = backend.get_key_for_chord(group_id)
+        seconds = getattr(backend, "chord_expires", backend.expires)  # Celery 5.7 has a setting for chords
+        self._expires_ms = int((seconds or 0) * 1000) or WEEK_MS
+
+    def begin(self, results: Any) -> None:
+        """A frozen chord keeps its id, and its parts count again each time it is applied. The
+        callback gets nested lists for groups inside the header, so that is kept."""
+        key = self._key
+        if self._client.query("set_count", key=key):
+            number = self._client.query("counter", key=key)
+            self._client.submit(
+                Transaction((), (RemoveSet(key), RemoveHash(key), IncrementCounter(key, -number)))
+            )
+        is_generated = type(results) not in (list, tuple)  # to read it would hold back its first parts
+        if not is_generated and any(isinstance(each, _results.GroupResult) for each in results):
+            self._backend.app.GroupResult(self._group_id, results).save(backend=self._backend)
+            self._backend.expire(self._backend.get_key_for_group(self._group_id), self._expires_ms / 1000)
+
+    def set_size(self, size: int) -> None:
+        """Called before the last part is sent."""
+        self._note("size", str(size))
+
+    def add_part(self) -> None:
+        """Called by a part that still runs."""
+        self._client.submit(IncrementCounter(self._key, -1, self._expires_ms), STORE_SECONDS)
+
+    def finish_part(self, request: Any, state: str, result: Any) -> None:
+        """A part that runs twice counts once. If a worker died with the last part, the next run of
+        that part sends the callback."""
+        finished = self._count(request, state, result)
+        notes: dict[str, str] = self._client.query("hash_entries", key=self._key) or {}
+        if notes.get("size") == str(finished) and "over" not in notes:
+            parts = self._parts()
+            self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), parts)
+            self._note("over", "")
+            for start in range(0, len(parts), ROWS_MAX):
+                removals = [RemoveHash(self._key_of(part)) for part in parts[start : start + ROWS_MAX]]
+                self._client.submit(Transaction((), tuple(removals)))
+
+    def _note(self, name: str, value: str) -> None:
+        calls = SetRangeInHash(self._key, ((name, value),)), ExpireHash(self._key, self._expires_ms)
+        self._client.submit(Transaction((), calls), STORE_SECONDS)
+
+    def _key_of(self, part: str) -> str:
+        """Of its outcome. Its own result may be ignored, or expire sooner."""
+        return f"{self._key}.{part}"
+
+    def _count(self, request: Any, state: str, result: Any) -> int:
+        backend, key, own_key, expires_ms = (
+            self._backend,
+            self._key,
+            self._key_of(request.id),
+            self._expires_ms,
+        )
+        outcome = backend.text_of(backend.encode([state, backend.encode_result(result, state)]))
+        place = LAST_PLACE if request.group_index is None else float(request.group_index)
+        calls = (
+            SetRangeInHash(own_key, (("value", outcome),)),
+            ExpireHash(own_key, expires_ms),
+            AddToSet(key, request.id, place),
+            ExpireSet(key, expires_ms),
+            ExpireHash(key, expires_ms),
+            IncrementCounter(key, 1, expires_ms),
+        )
+        try:
+            values = self._client.submit(
+                Transaction((SetHolds(key, request.id, False),), calls), STORE_SECONDS
+            )
+        except Rejected as refused:
+            if refused.reason != "precondition_failed":
+                raise
+            return int(self._client.query("counter", key=key))
+        return int(values[-1])
+
+    def _parts(self) -> list[str]:
+        found: list[str] = []
+        for first in count(0, ROWS_MAX):
+            found += self._client.query("set_range", key=self._key, first=first, last=first + ROWS_MAX - 1)
+            if len(found) < first + ROWS_MAX:
+                break
+        return found
+
+    def _call_back(self, callback: Any, parts: list[str]) -> None:
+        """Or fails it, as Celery does."""
+        try:
+            callback.delay(self._results(parts))
+        except Exception as error:  # a part failed, its result is unreadable, or nothing can be sent
+            log.exception("chord %s failed", self._group_id)
+            failed = error if isinstance(error, _errors.ChordError) else _errors.ChordError(repr(error))
+            self._backend.chord_error_from_stack(callback, failed)
+
+    def _results(self, parts: list[str]) -> list[Any]:
+        """Raises `ChordError` for the first part that failed."""
+        backend = self._backend
+        stored = backend.mget([self._key_of(part) for part in parts])
+        flat = [self._result(part, *backend.decode(each)) for part, each in zip(parts, stored, strict=True)]
+        nested = _results.GroupResult.restore(self._group_id, backend=backend, app=backend.app)
+        if nested is None:
+            return flat
+        with _results.allow_join_result():
+            joined: list[Any] = nested.join_native(timeout=backend.app.conf.result_chord_join_timeout)
+        nested.delete(backend)
+        return joined
+
+    def _result(self, part: str, state: str, value: Any) -> Any:
+        if state not in EXCEPTION_STATES:
+            return value
+        error = self._backend.exception_to_python(value)
+        if state in PROPAGATE_STATES:
+            raise _errors.ChordError(
+                f"Dependency {part} raised {error!r}"
+            ) from error  # programs read these words
+        return error

@@ -29,7 +29,17 @@ OF_OTHER_SERVERS = (
     "test_redis_backend.py",
 )
 NEEDS_REDIS = re.compile(r"""(if not \S*result_backend\.startswith\()(['"]redis['"]|\('redis', 'rpc'\))\)""")
-REASONS = {}
+REASONS = {
+    "test_fixture_teardown_releases_backend_connections": "counts the connections of Redis",
+    "test_reconnect_cleanup_is_bounded": "puts a proxy in front of Redis",
+    "test_cold_shutdown_teardown_is_bounded": "puts a proxy in front of Redis",
+    "test_chord_on_error": "reads the keys of Redis",
+    "test_asyncresult_forget_cancels_subscription": "reads the channels of Redis",
+    "test_asyncresult_get_cancels_subscription": "reads the channels of Redis",
+    "test_scheduled": "tasks with an ETA wait in the store, not in a worker",
+    "test_replaced_task_nesting_level_0": "it resets what it checks after sending, and a worker may be quicker",
+    "test_pidbox_reset_after_repeated_control_errors": "passes alone; after the others Celery refuses its `get`",
+}
 """Why a test passes on Redis only, by its name."""
 
 

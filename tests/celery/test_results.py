@@ -127,3 +127,22 @@ def test_generated_header_is_not_read_ahead(app):
     unread = iter([app.AsyncResult("generated")])
     app.backend.apply_chord(("lazy", regen(unread)), app.signature("shop.total"))
     assert len(list(unread)) == 1
+
+
+def test_part_that_runs_twice_at_the_same_time_fails_no_chord(app, monkeypatch):
+    """One of the two removes the outcomes while the other is about to read them."""
+    backend, callback = app.backend, app.signature("shop.total", queue="racing")
+    callback_id, part = callback.freeze().id, Context(id="racer", group="race", chord=callback)
+    backend.apply_chord(("race", [app.AsyncResult("racer")]), callback)
+    backend.set_chord_size("race", 1)
+
+    def overtaken(keys):
+        monkeypatch.undo()
+        backend.on_chord_part_return(part, "SUCCESS", 1)
+        return backend.mget(keys)
+
+    monkeypatch.setattr(backend, "mget", overtaken)
+    backend.on_chord_part_return(part, "SUCCESS", 1)
+    assert backend.get_state(callback_id) == "PENDING"
+    with app.connection_for_read() as connection:
+        assert connection.default_channel.queue_declare("racing", passive=True).message_count == 1

@@ -81,14 +81,21 @@ class Chord:
         """A part that runs twice counts once. If a worker died with the last part, the next run of
         that part sends the callback."""
         finished = self._count(request, state, result)
-        notes: dict[str, str] = self._client.query("hash_entries", key=self._key) or {}
-        if notes.get("size") == str(finished) and "over" not in notes:
-            parts = self._parts()
-            self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), parts)
-            self._note("over", "")
-            for start in range(0, len(parts), ROWS_MAX):
-                removals = [RemoveHash(self._key_of(part)) for part in parts[start : start + ROWS_MAX]]
-                self._client.submit(Transaction((), tuple(removals)))
+        if self._read_note("size") != str(finished):
+            return
+        keys = {part: self._key_of(part) for part in self._parts()}
+        outcomes = dict(zip(keys, self._backend.mget([*keys.values()]), strict=True))
+        if self._read_note("over") is not None:  # only now: another process may have removed them
+            return
+        self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), outcomes)
+        self._note("over", "")
+        removals = tuple(map(RemoveHash, keys.values()))
+        for start in range(0, len(removals), ROWS_MAX):
+            self._client.submit(Transaction((), removals[start : start + ROWS_MAX]))
+
+    def _read_note(self, name: str) -> str | None:
+        note: str | None = self._client.query("hash_value", key=self._key, field=name)
+        return note
 
     def _note(self, name: str, value: str) -> None:
         calls = SetRangeInHash(self._key, ((name, value),)), ExpireHash(self._key, self._expires_ms)
@@ -133,20 +140,19 @@ class Chord:
                 break
         return found
 
-    def _call_back(self, callback: Any, parts: list[str]) -> None:
+    def _call_back(self, callback: Any, outcomes: dict[str, Any]) -> None:
         """Or fails it, as Celery does."""
         try:
-            callback.delay(self._results(parts))
+            callback.delay(self._results(outcomes))
         except Exception as error:  # a part failed, its result is unreadable, or nothing can be sent
             log.exception("chord %s failed", self._group_id)
             failed = error if isinstance(error, _errors.ChordError) else _errors.ChordError(repr(error))
             self._backend.chord_error_from_stack(callback, failed)
 
-    def _results(self, parts: list[str]) -> list[Any]:
+    def _results(self, outcomes: dict[str, Any]) -> list[Any]:
         """Raises `ChordError` for the first part that failed."""
         backend = self._backend
-        stored = backend.mget([self._key_of(part) for part in parts])
-        flat = [self._result(part, *backend.decode(each)) for part, each in zip(parts, stored, strict=True)]
+        flat = [self._result(part, *backend.decode(each)) for part, each in outcomes.items()]
         nested = _results.GroupResult.restore(self._group_id, backend=backend, app=backend.app)
         if nested is None:
             return flat

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.member.member import Member
+from quorker_core.raft import election
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target
 from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cases.scenario import load
@@ -33,6 +34,7 @@ MISTAKES = {
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
     ],
     "removed-member-unseats-leaders": [instead(JobsCalm, "_stop_removed", always(None))],
+    "voter-that-never-heard-of-its-leader": [instead(election, "_would_ask", always(True))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),

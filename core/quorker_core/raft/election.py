@@ -188,7 +188,7 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
     """A message from an earlier term. Its sender learns our term: a stale leader would stay one."""
     config = raft.config
     if isinstance(message, (AppendEntries, Heartbeat)):
-        if config.check_quorum or config.pre_vote or not _is_promotable(raft):  # else we campaign
+        if config.check_quorum or config.pre_vote or not _would_ask(raft, message.sender):
             life = raft.rejoin_name
             raft.hold(
                 AppendResponse(
@@ -201,6 +201,11 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
             raft.send(answer)
         elif not config.pre_vote:  # else its pre-vote gets our term
             raft.hold(answer)
+
+
+def _would_ask(raft: RaftState, peer: NodeId) -> bool:
+    """Whether our next request for votes goes to `peer`, and so tells it our term."""
+    return _is_promotable(raft) and peer in raft.configuration.voters
 
 
 def heed_leader(raft: RaftState, leader: NodeId) -> bool:

@@ -126,7 +126,7 @@ async def measure(folder: Path, seconds: float, rate: float) -> Visitors:
 
 
 async def _start(cluster: ProcessCluster, visitors: Visitors, phase: str) -> None:
-    visitors.phase = "starting"
+    await visitors.stay("starting", ALLOWED_SECONDS)  # three starts take the cores from waiting pages
     await cluster.start_all()
     await trio.sleep(RECOVERY_SECONDS)
     await visitors.stay(phase, STEADY_SECONDS)

@@ -17,6 +17,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import Command, decode
+from quorker_core.member.log_time import batch_in
 from quorker_core.raft.messages import NOBODY
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.config import NodeConfig
@@ -186,7 +187,6 @@ async def local_cluster(
 def written(node: Node, first: int) -> list[Command]:
     """Every command in the log of this member, from that index on."""
     log = node.replica.raft.log
-    groups = [
-        group for entry in log.entries(first, log.last_index + 1) for group in decode_entry(entry.data).groups
-    ]
+    batches = map(batch_in, log.entries(first, log.last_index + 1))
+    groups = [group for batch in batches if batch for group in decode_entry(batch).groups]
     return [decode(wire) for group in groups for _, wire in decode_group(group).commands]

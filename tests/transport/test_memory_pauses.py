@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
+import weakref
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +12,11 @@ import pytest
 from quorker_transport import memory_pauses
 
 CHUNKS = [bytes([number]) for number in range(3 * memory_pauses.CHUNKS_BETWEEN_FREEZES)]
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.itself = self
 
 
 @pytest.fixture
@@ -45,14 +51,15 @@ def test_records_are_frozen_while_a_snapshot_loads() -> None:
 @pytest.mark.usefixtures("unfrozen")
 def test_snapshot_freezes_old_objects_but_no_young_garbage() -> None:
     memory_pauses.tune_gc()
-    cycle: list[object] = []
-    cycle.append(cycle)
     kept = [[number] for number in range(10_000)]
     before = gc.get_freeze_count()
+    gc.collect(0)  # so that no pass makes the cycle old
+    cycle = Cycle()
+    garbage = weakref.ref(cycle)
     del cycle
     memory_pauses.freeze_store()
     assert gc.get_freeze_count() - before > len(kept) / 2, "others that were frozen may be freed meanwhile"
-    assert gc.collect() == 0, "the cycle was collected before"
+    assert garbage() is None
 
 
 def test_thread_switches_are_frequent_only_within_the_block() -> None:

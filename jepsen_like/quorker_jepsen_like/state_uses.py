@@ -94,7 +94,7 @@ class StateUses:
 
     def deadlines(self) -> list[float]:
         """By when each operation took effect: its return, or that of one that depends on it."""
-        found = [inf if each.returned is None else each.returned for each in self._operations]
+        found = [_return_of(each) for each in self._operations]
         for number in sorted(range(len(found)), key=found.__getitem__):
             deadline, giver = found[number], self._only_giver(self._uses[number].needs)
             while giver is not None and deadline < found[giver]:

@@ -333,9 +333,9 @@ class WorkerServer:
             self.on_cancel(job.grant.token, str(error))
         except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
             ends_worker = part_for_worker(error)
-            if ends_worker is not None and filtered is not None:
-                await filtered.follow_at_shutdown("the worker is shutting down")
             if ends_worker is not None:
+                if filtered is not None:
+                    await filtered.follow_at_shutdown("the worker is shutting down")
                 raise ends_worker from None
             ended = describe(error)
         returned_early = job.knows_time_is_up and isinstance(ended, Done)  # before the event loop looked

@@ -106,12 +106,8 @@ class Chord:
         return f"{self._key}.{part}"
 
     def _count(self, request: Any, state: str, result: Any) -> int:
-        backend, key, own_key, expires_ms = (
-            self._backend,
-            self._key,
-            self._key_of(request.id),
-            self._expires_ms,
-        )
+        backend, key, expires_ms = self._backend, self._key, self._expires_ms
+        own_key = self._key_of(request.id)
         outcome = backend.text_of(backend.encode([state, backend.encode_result(result, state)]))
         place = LAST_PLACE if request.group_index is None else float(request.group_index)
         calls = (

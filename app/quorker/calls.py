@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
 
 from quorker.checks import checked_option
 from quorker.errors import BadPayload
@@ -30,6 +30,11 @@ class Call(Generic[R_co]):
     def then(self, call: Callback[T], on: After = "success") -> Call[T]:
         """The other call as a continuation: it starts when this job has finished as `on` says."""
         return Call(call_of(call).waiting(on), self)
+
+    if not TYPE_CHECKING:  # type checkers refuse the operator only if they do not see this
+
+        def __or__(self, other: object) -> NoReturn:
+            raise TypeError("calls have no `|`: write first.then(second)")
 
     def following(self, job_id: str, on: After) -> NewJob:
         """The job as a continuation of an existing one."""

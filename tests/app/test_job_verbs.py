@@ -287,6 +287,12 @@ def test_terminal_is_asked_before_changes(
         (("tail", "--interval", "nan"), "--interval is nan: give 1 to 3600 seconds"),
         (("tail", "--count", "0"), "--limit is 0: give at least 1"),
         (("tail", "--tag", "x"), "Unknown option: --tag"),
+        (("-A", "tasks", "worker"), "'-A' belongs to Celery: name the app after the command"),
+        (("beat",), "'beat' belongs to Celery: leave it out"),
+        (("worker", "-A", "tasks"), "'-A' belongs to Celery"),
+        (("worker", "tasks:app", "--concurrency=4"), "'--concurrency' belongs to Celery: write --workers"),
+        (("tail", "-c"), "Unknown option: -c"),
+        (("job", "purge"), 'Unknown command "purge"'),
         (("completion", "tcsh"), 'Choose from: "bash", "zsh", "fish"'),
     ],
 )  # fmt: skip

@@ -131,6 +131,8 @@ def test_methods_of_celery_name_their_replacement(app: App) -> None:
         AttributeError, match=r"write enqueue_on_commit\(sample, \.\.\.\) of quorker\.contrib"
     ):
         task.delay_on_commit(1)
+    with pytest.raises(TypeError, match=r"write first\.then\(second\)"):
+        task.call(1) | task.call(2)
     with pytest.raises(AttributeError, match=r"'AsyncTask' object has no attribute 'dealy'$"):
         task.dealy(1)
     assert copy(task).name == "sample"

@@ -13,6 +13,7 @@ from cyclopts import App as Program
 from cyclopts import CycloptsError, Parameter
 
 from quorker.cli import sim
+from quorker.cli.celery_words import advice_for
 from quorker.cli.output import print_note
 from quorker.failure import sole_member
 from quorker.task_logging import FORMAT
@@ -105,7 +106,7 @@ def exit_code_of(act: Callable[[], Any]) -> int:
         code = act()
         sys.stdout.flush()
     except CycloptsError as wrong:
-        return _say(" ".join(str(wrong).split()), EXIT_USAGE)
+        return _say(advice_for(wrong) or " ".join(str(wrong).split()), EXIT_USAGE)
     except BaseException as raised:
         failed = failure_code(raised)
         if failed is None:

@@ -18,10 +18,7 @@ from quorker_core.wire.records import group_names, pack, unpack
 from quorker_core.wire.requests import (
     Answer,
     Attach,
-    Cancel,
-    ChangeMember,
     ClientRequest,
-    CopyStore,
     Notice,
     ProposeRefused,
     Query,
@@ -147,7 +144,7 @@ class Member(Recorder):
                 client.send(Answer(number, members.store.applied_index, 0, pack(self.status())))
             case Wait():
                 self.waits.append((client, request))
-            case Query() | StatusRequest() | Cancel() | ChangeMember() | CopyStore():
+            case _:
                 pass
 
     def _on_submit(self, client: ClientLink, group: bytes) -> None:

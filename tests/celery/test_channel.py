@@ -10,6 +10,7 @@ from kombu.exceptions import OperationalError
 from quorker import App, InvalidInput, JobFailed
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.url import read_urls, without_secret
+from quorker.contrib.celery import inbox
 from quorker_core.errors import ConfigurationError
 
 
@@ -84,6 +85,38 @@ def test_broadcast_reaches_each_listener(url, channel):
             one.drain_events(timeout=60)
             other.drain_events(timeout=60)
     assert received == ["all", "all"]
+
+
+def test_mailbox_gets_what_matches_its_pattern(channel):
+    events = Exchange("events", type="topic")
+    received = []
+    mailbox = Queue("mine", events, "worker.*", durable=False, auto_delete=True)
+    with channel.Consumer([mailbox], callbacks=[lambda _, message: received.append(message)]):
+        for key in ("task.sent", "worker", "workers.up", "worker.a.b", "worker.up"):
+            channel.Producer().publish(b"\xff" + key.encode(), exchange=events, routing_key=key)
+        channel.connection.client.drain_events(timeout=60)
+    (message,) = received
+    assert message.body == b"\xffworker.up"
+    message.reject()  # nothing holds it
+
+
+def test_mailbox_that_is_not_drained_stays_bounded(channel, monkeypatch):
+    monkeypatch.setattr(inbox, "OFFERS_MAX", 3)
+    news = Exchange("flood", type="fanout")
+    received = []
+    with channel.Consumer(
+        [Broadcast("flood", exchange=news)], callbacks=[lambda body, _: received.append(body)]
+    ):
+        for number in range(5):
+            channel.Producer().publish(number, exchange=news)
+        channel.connection.client.drain_events(timeout=60)
+    assert received == [0, 1, 2]
+
+
+def test_passing_queue_of_a_direct_exchange_keeps_messages(url):
+    with Connection(url) as one, Connection(url) as other:
+        one.SimpleBuffer("buffer").put("a")
+        assert other.SimpleBuffer("buffer").get(timeout=60).payload == "a"
 
 
 def test_task_without_queue_is_refused(channel):

@@ -40,6 +40,27 @@ def test_unchanged_project_runs(app, start_worker):
     assert {queue["name"] for queue in answer} == {"celery", "Shop.Mail"}
 
 
+def test_events_and_remote_control_cost_the_log_nothing(app, start_worker):
+    def stored():
+        """Mail as jobs would need enqueues, and sessions to receive them."""
+        rows = app.backend.client.query("sessions", "linearizable")
+        return [row["queues"] for row in rows if row["queues"]], app.backend.client.query(
+            "jobs_by_task", task="celery.message"
+        )["rows"]
+
+    seen = []
+    with app.connection() as connection:
+        receiver = app.events.Receiver(connection, {"*": lambda event: seen.append(event["type"])})
+        with receiver.consumer_context(wakeup=False) as (draining, _, _):
+            start_worker("--task-events")
+            app.send_task("shop_tasks.add", (1, 2))
+            while "task-succeeded" not in seen:
+                draining.drain_events(timeout=SECONDS)
+            assert len(app.control.ping(timeout=SECONDS, limit=1)) == 1
+            assert stored() == ([["celery"]], [])
+    assert {"worker-online", "task-received", "task-started"} <= set(seen)
+
+
 @pytest.mark.parametrize("task", ["add", "add_late"])
 def test_failed_task_is_a_failed_job_with_its_error(app, start_worker, task):
     client = app.backend.client

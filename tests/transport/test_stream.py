@@ -126,6 +126,17 @@ async def test_queue_is_bounded_by_bytes(extra: int, taken: bool) -> None:
     assert sender.send([(20, b"x" * (500 + extra))]) is taken
 
 
+@pytest.mark.parametrize("bound", [{"messages": 10}, {"queued": 1000}])
+async def test_offers_leave_half_of_the_queue(bound: dict[str, int]) -> None:
+    near, _ = trio.testing.memory_stream_pair()
+    sender = framed(near, **bound)
+    assert sender.send([(20, b"in flight")])
+    for _ in range(8):
+        sender.offer((20, b"x" * 100))
+    assert sender.dropped == 3
+    assert sender.send([(20, b"x" * 100)] * 5)
+
+
 async def test_only_a_large_payload_is_dropped() -> None:
     near, _ = trio.testing.memory_stream_pair()
     sender = framed(near, limit=100)

@@ -21,6 +21,7 @@ from quorker_core.wire.requests import (
     SENT_TO_CLIENTS,
     Answer,
     Attach,
+    Broadcast,
     Cancel,
     ChangeMember,
     ClientAnswer,
@@ -29,6 +30,8 @@ from quorker_core.wire.requests import (
     Encoder,
     Failed,
     Failure,
+    Heard,
+    Listen,
     Notice,
     PeerMessage,
     Ping,
@@ -71,6 +74,9 @@ SAMPLES: list[Speech] = [
     Cancel(1),
     ChangeMember(1, 1, 4, "10.0.0.4:7701", True, False, 1000),
     CopyStore(1, True, True, 1000),
+    Listen(("news", "")),
+    Broadcast(1, "news", b"data", 1000),
+    Heard("news", b"data"),
     Reply(9, b"\x90"),
     Answer(1, 9, 0, b"\xc0"),
     Failed(1, Failure.BUSY, "busy", "detail", 100, 2),
@@ -97,7 +103,7 @@ def test_each_role_has_its_message_kinds(role: Role) -> None:
     """An observer cannot submit, a client cannot send Raft's messages, a member cannot act as a
     client."""
     common = {Ping, Pong, Unsupported}
-    reads = {Query, StatusRequest, Wait, Cancel, CopyStore}
+    reads = {Query, StatusRequest, Wait, Cancel, CopyStore, Listen}
     allowed: dict[Role, set[Any]] = {
         Role.PEER: common | {*get_args(PeerMessage)},
         Role.CLIENT: common | {*get_args(ClientRequest)},

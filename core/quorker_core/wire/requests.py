@@ -28,6 +28,7 @@ from quorker_core.wire.records import (
 )
 
 TEXT_MAX: Final = 4096  # characters of any text field
+BROADCAST_BYTES_MAX: Final = 768 << 10
 REPLY_ELEMENTS_MAX: Final = 1 << 20  # replies come from members, which are trusted
 
 Group: TypeAlias = bytes
@@ -217,6 +218,26 @@ class CopyStore:
     timeout_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class Listen:
+    """Send this connection a `Heard` for each broadcast whose topic starts with one of `prefixes`.
+
+    It replaces the `Listen` before it.
+    """
+
+    prefixes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Broadcast:
+    """For the clients that listen now, at any member. It is not stored, and may get lost."""
+
+    request: int
+    topic: str
+    data: bytes
+    timeout_ms: int
+
+
 # ---------------------------------------------------------------------- to clients
 
 
@@ -278,11 +299,21 @@ class Notice:
     payload: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Heard:
+    """A `Broadcast` on its way to the other members, and from each to its listening clients."""
+
+    topic: str
+    data: bytes
+
+
 PeerMessage: TypeAlias = (
-    Message | Propose | ProposeRefused | SnapshotBegin | SnapshotChunk | SnapshotEnd | SnapshotResult
+    Message | Propose | ProposeRefused | SnapshotBegin | SnapshotChunk | SnapshotEnd | SnapshotResult | Heard
 )
-ClientRequest: TypeAlias = Attach | Submit | Query | StatusRequest | Wait | Cancel | ChangeMember | CopyStore
-ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused
+ClientRequest: TypeAlias = (
+    Attach | Submit | Query | StatusRequest | Wait | Cancel | ChangeMember | CopyStore | Listen | Broadcast
+)
+ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | Heard
 Speech: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
 
 # Kind bytes are part of the protocol: append, never renumber. Every connection uses 1 to 15.
@@ -295,9 +326,17 @@ _PEER_KINDS: Final[dict[int, type[Any]]] = {
     20: SnapshotChunk,
     21: SnapshotEnd,
     22: SnapshotResult,
+    23: Heard,
 }
-_READ_KINDS: Final[dict[int, type[Any]]] = {34: Query, 35: StatusRequest, 36: Wait, 37: Cancel, 39: CopyStore}
-_WRITE_KINDS: Final[dict[int, type[Any]]] = {32: Attach, 33: Submit, 38: ChangeMember}
+_READ_KINDS: Final[dict[int, type[Any]]] = {
+    34: Query,
+    35: StatusRequest,
+    36: Wait,
+    37: Cancel,
+    39: CopyStore,
+    40: Listen,
+}
+_WRITE_KINDS: Final[dict[int, type[Any]]] = {32: Attach, 33: Submit, 38: ChangeMember, 41: Broadcast}
 _ANSWER_KINDS: Final[dict[int, type[Any]]] = {48: Reply, 49: Answer, 50: Failed, 51: Notice}
 _COMMON_KINDS: Final[dict[int, type[Any]]] = {PING: Ping, 7: Pong, 8: Unsupported}
 _CLASSES: Final[dict[int, type[Any]]] = {
@@ -314,7 +353,7 @@ ACCEPTED_FROM: Final[dict[Role, frozenset[int]]] = {
     Role.CLIENT: frozenset({*_COMMON_KINDS, *_READ_KINDS, *_WRITE_KINDS}),
     Role.OBSERVER: frozenset({*_COMMON_KINDS, *_READ_KINDS}),
 }
-SENT_TO_CLIENTS: Final = frozenset({*_COMMON_KINDS, *_ANSWER_KINDS, _KINDS[ProposeRefused]})
+SENT_TO_CLIENTS: Final = frozenset({*_COMMON_KINDS, *_ANSWER_KINDS, _KINDS[ProposeRefused], _KINDS[Heard]})
 KNOWN: Final = frozenset({RAFT, *_CLASSES})
 AGE_UNKNOWN: Final = INT_MAX
 
@@ -331,6 +370,10 @@ def _check_bool(value: Any) -> bool:
 
 def _check_ints(value: Any) -> tuple[int, ...]:
     return tuple(map(checked_int, list_of(value)))
+
+
+def _check_texts(value: Any) -> tuple[str, ...]:
+    return tuple(map(_check_text, list_of(value)))
 
 
 def _check_groups(value: Any) -> tuple[bytes, ...]:
@@ -362,6 +405,7 @@ _CHECKS: Final[dict[str, Callable[[Any], Any]]] = {
     "bytes": checked_bytes,
     "bool": _check_bool,
     "tuple[int, ...]": _check_ints,
+    "tuple[str, ...]": _check_texts,
     "tuple[Group, ...]": _check_groups,
     "InstallSnapshot": _check_install,
     "Group": _check_group,

@@ -14,7 +14,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from dataclasses import dataclass, field, fields
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
@@ -39,13 +39,17 @@ from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
 from quorker_core.wire.records import list_of, pack, unpack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
+    BROADCAST_BYTES_MAX,
     Attach,
+    Broadcast,
     Cancel,
     ChangeMember,
     ClientRequest,
     CopyStore,
     Failed,
     Failure,
+    Heard,
+    Listen,
     Notice,
     ProposeRefused,
     Query,
@@ -82,6 +86,9 @@ TICK_MS_MAX: Final = 250
 RETRY_TICK_MS: Final = 20
 VALUE_ELEMENTS_MAX: Final = requests.REPLY_ELEMENTS_MAX
 
+Hear: TypeAlias = Callable[[str, bytes], None]
+"""Gets the topic and the data of a broadcast. It must not block."""
+
 
 @dataclass(slots=True, eq=False)
 class _Asked:
@@ -108,6 +115,7 @@ class Client:
         self._rearmed = trio.Event()  # a deadline moved forward
         self._next_request = 1
         self._asked: dict[int, _Asked] = {}
+        self._listening: dict[Hear, tuple[str, ...]] = {}  # to these prefixes of topics
         self._heard_ms = 0
         self._dozes = False  # nothing is due until somebody asks
 
@@ -225,6 +233,37 @@ class Client:
         tasks: Sequence[str] = (),
     ) -> AbstractAsyncContextManager[JobReceiver]:
         return self.driver.work(queues, slots, on_cancel, division, tasks)
+
+    # ------------------------------------------------------------------ broadcasts
+
+    async def broadcast(self, topic: str, data: bytes) -> None:
+        """Send `data` to the clients that listen to `topic` now. It is not stored: a client that
+        changes its member meanwhile may miss it, and if this one does, it may arrive twice."""
+        if len(data) > BROADCAST_BYTES_MAX or len(topic) > requests.TEXT_MAX:
+            raise InvalidInput(
+                f"a broadcast has {len(data)} bytes and a topic of {len(topic)} characters, at most "
+                f"{BROADCAST_BYTES_MAX} and {requests.TEXT_MAX}: store large data elsewhere and pass its key"
+            )
+        share_ms = int(self.default_timeout * MEMBER_SHARE_MS)
+        await self._ask(lambda number: Broadcast(number, topic, data, share_ms), self.default_timeout)
+
+    async def listen(self, hear: Hear, prefixes: Sequence[str]) -> None:
+        """From now on, `hear` gets the broadcasts whose topic starts with one of `prefixes`, and
+        no others. Waits for the member only if there are new ones."""
+        before = self._listening.pop(hear, ())
+        if prefixes:
+            self._listening[hear] = tuple(prefixes)
+        self._send_listen()
+        if not set(prefixes) <= set(before):
+            await self.query("clock", {})  # a member takes requests in their order
+
+    def _send_listen(self) -> None:
+        self.route.send(Listen(tuple({prefix for each in self._listening.values() for prefix in each})))
+
+    def _on_heard(self, heard: Heard) -> None:
+        for hear, prefixes in self._listening.items():
+            if heard.topic.startswith(prefixes):
+                hear(heard.topic, heard.data)
 
     # ------------------------------------------------------------------ reads
 
@@ -360,6 +399,8 @@ class Client:
         session.on_route_changed()
         if session.state is SessionState.OPEN:
             self.route.send(Attach(session.session_id))
+        if self._listening:
+            self._send_listen()
         for asked in self._asked.values():
             self._send(asked)
         self._flush()
@@ -388,6 +429,8 @@ class Client:
                     self._on_unsupported(kind)
                 case Notice():
                     grants += self._on_notice(record)
+                case Heard():
+                    self._on_heard(record)
                 case _:
                     raise ProtocolError(f"a member sent {type(record).__name__}, which answers nothing")
         if grants:

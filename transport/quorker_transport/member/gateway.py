@@ -25,12 +25,15 @@ from quorker_core.wire.requests import (
     AGE_UNKNOWN,
     Answer,
     Attach,
+    Broadcast,
     Cancel,
     ChangeMember,
     ClientRequest,
     CopyStore,
     Failed,
     Failure,
+    Heard,
+    Listen,
     PeerMessage,
     Propose,
     ProposeRefused,
@@ -44,6 +47,7 @@ from quorker_core.wire.requests import (
 )
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.snapshots import SnapshotMover
+from quorker_transport.member.broadcasts import Broadcasts
 from quorker_transport.member.node import Node
 from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.reachability import explained
@@ -63,6 +67,7 @@ class Gateway:
         self._start = start
         self._on_refused = on_refused
         self._clients: dict[ClientLink, ConnectedClient] = {}
+        self._broadcasts = Broadcasts()
 
     # ------------------------------------------------------------------ members
 
@@ -103,6 +108,8 @@ class Gateway:
                     self.mover.on_end(peer, message)
                 case SnapshotResult():
                     self.mover.on_result(message)
+                case Heard():
+                    self._broadcasts.deliver(message)
                 case _:
                     replica.receive(message)
         self._node.wake()
@@ -110,7 +117,7 @@ class Gateway:
     # ------------------------------------------------------------------ clients
 
     def on_client_connected(self, client: ClientLink) -> None:
-        self._clients[client] = ConnectedClient(self._node, client, self._start)
+        self._clients[client] = ConnectedClient(self._node, client, self._start, self._broadcasts)
 
     def on_client_requests(self, client: ClientLink, requests: list[ClientRequest]) -> None:
         for request in requests:
@@ -130,9 +137,10 @@ class Gateway:
 class ConnectedClient:
     """The client of one connection."""
 
-    def __init__(self, node: Node, link: ClientLink, start: Start) -> None:
+    def __init__(self, node: Node, link: ClientLink, start: Start, broadcasts: Broadcasts) -> None:
         self._node = node
         self._link = link
+        self._broadcasts = broadcasts
         self._start = start
         self._requests: dict[int, trio.CancelScope] = {}
         self._last_submit = 0
@@ -160,6 +168,10 @@ class ConnectedClient:
                 self._begin(number, lambda: self._status(number))
             case ChangeMember():
                 self._begin(request.request, lambda: self._change_member(request))
+            case Listen(prefixes):
+                self._broadcasts.listen(self._link, prefixes)
+            case Broadcast():
+                self._begin(request.request, lambda: self._broadcast(request))
             case _:
                 self._begin(request.request, lambda: self._wait(request))
 
@@ -215,6 +227,13 @@ class ConnectedClient:
         index, pieces = self._copied
         return Answer(asked.request, index, 0, next(pieces, b""))
 
+    async def _broadcast(self, asked: Broadcast) -> Answer:
+        """A member without a leader may be cut off from the listeners, so it waits for one."""
+        if self._node.replica.raft.leader == NOBODY:
+            await self._query(Query(asked.request, "clock", pack({}), True, 0, asked.timeout_ms))
+        self._broadcasts.spread(Heard(asked.topic, asked.data), self._node.links)
+        return self._done(asked.request)
+
     async def _status(self, number: int) -> Answer:
         status = self._node.status_now()
         fields = {name: getattr(status, name) for name in status.__slots__}
@@ -239,6 +258,7 @@ class ConnectedClient:
 
     def close(self) -> None:
         self._node.member.detach(self)
+        self._broadcasts.listen(self._link, ())
         for scope in self._requests.values():
             scope.cancel()
 

@@ -25,6 +25,7 @@ from quorker_core.wire.requests import (
     KNOWN,
     RAFT,
     Answer,
+    Broadcast,
     ChangeMember,
     ClientAnswer,
     ClientRequest,
@@ -50,7 +51,7 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream
 
 log = logging.getLogger("quorker.transport.listener")
 
-NUMBERED: Final = (Submit, Query, StatusRequest, Wait, ChangeMember, CopyStore)
+NUMBERED: Final = (Submit, Query, StatusRequest, Wait, ChangeMember, CopyStore, Broadcast)
 TOLD_MAX: Final = 1_000
 LOCAL: Final = "local"  # the address of a connection that is not TCP
 
@@ -101,6 +102,10 @@ class ClientLink:
         """Never blocks. Disconnects a client whose queue is full: it repeats its requests."""
         if not self._stream.send([self._fitting(record) for record in records]):
             self.close()
+
+    def offer(self, record: ClientAnswer) -> None:
+        """Like `send`, but a slow client misses it and stays connected."""
+        self._stream.offer(self._encoder.encode(record))
 
     async def wait_sent(self) -> None:
         """Wait until the kernel has taken everything sent so far."""

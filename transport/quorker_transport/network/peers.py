@@ -277,6 +277,13 @@ class PeerLinks:
         link.flush(self._encoder)
         return link.stream.send((self._encoder.encode(record),))
 
+    def offer_to_all(self, record: PeerMessage) -> None:
+        """Send this at once to the members that are connected and keep up."""
+        frame = self._encoder.encode(record)
+        for link in self._links.values():
+            if link.stream is not None:
+                link.stream.offer(frame)
+
     async def wait_room(self, to: NodeId) -> bool:
         """Wait until the kernel has taken everything sent to this member; False if not connected.
 

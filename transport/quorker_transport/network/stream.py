@@ -182,6 +182,15 @@ class FrameStream:
         self._write_now(self._writer.join(frames))
         return not self._closed
 
+    def offer(self, frame: Outgoing) -> None:
+        """Send this unless it would fill more than half of the queue."""
+        config, (_, payload) = self._config, frame
+        has_room = 2 * (self._queued_bytes + len(payload)) <= config.queued_bytes_max
+        if has_room and 2 * len(self._queue) < config.queued_messages_max:
+            self.send((frame,))
+        else:
+            self.dropped += 1
+
     def send_latest(self, slot: int, frame: Outgoing) -> None:
         """Send this before the queue. While blocked, only the newest frame of each slot is kept."""
         if self._blocked:

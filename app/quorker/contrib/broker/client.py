@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import atexit
 import threading
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -17,7 +17,7 @@ from quorker.gateway import LoopGateway, QueryRequest, RunThere, Submit
 from quorker.plans import Plan, carry_out_blocking
 from quorker.unsupported import refuse_green_threads
 from quorker_core.jobs.commands.catalogue import Command
-from quorker_transport.client.client import Client, open_client
+from quorker_transport.client.client import Client, Hear, open_client
 from quorker_transport.connection import Consistency
 from quorker_transport.forks import call_in_forked_child
 
@@ -79,6 +79,14 @@ class ClusterClient:
 
     def query(self, name: str, consistency: Consistency = "local", **args: Any) -> Any:
         return self._gateway.request_blocking(QueryRequest(name, args, consistency))
+
+    def broadcast(self, topic: str, data: bytes) -> None:
+        """See `Client.broadcast`."""
+        self._gateway.request_blocking(RunThere(partial(self._client.broadcast, topic, data)))
+
+    def listen(self, hear: Hear, prefixes: Sequence[str]) -> None:
+        """See `Client.listen`. `hear` is called in the thread of this client."""
+        self._gateway.request_blocking(RunThere(partial(self._client.listen, hear, prefixes)))
 
     def run(self, plan: Plan[T]) -> T:
         return carry_out_blocking(plan, self._gateway)

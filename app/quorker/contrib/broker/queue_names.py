@@ -19,8 +19,4 @@ def stored_queue(name: str) -> str:
     if bounds.is_queue(name):
         return name
     readable = _FORBIDDEN.sub("-", name.lower()).strip("-")[:_READABLE_CHARS]
-    return f"{readable}-{short_digest(name)}".lstrip("-")
-
-
-def short_digest(name: str) -> str:
-    return sha256(name.encode()).hexdigest()[:_DIGEST_CHARS]
+    return f"{readable}-{sha256(name.encode()).hexdigest()[:_DIGEST_CHARS]}".lstrip("-")

@@ -13,10 +13,9 @@ import trio
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection
 from quorker.contrib.broker.client import open_session
 from quorker.environment import ClientSettings
-from quorker.gateway import LoopGateway, RunThere
+from quorker.gateway import LoopGateway
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, KeepAlive, SlotAllocation
-from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
 
 log = logging.getLogger("quorker.broker")
@@ -47,21 +46,15 @@ class QueueReader:
         self._on_arrival = on_arrival
         self._lost: set[int] = set()
         self._limited: trio.Event
-        self._client: Client
-        self._gateway: LoopGateway
         self._receiver: JobReceiver
         self._process = os.getpid()
         self._thread = LoopThread(self._open)
         self._token = self._thread.start().token
 
-    def change(self, queues: tuple[str, ...], slots: Slots, *, wait: bool = False) -> None:
-        """Read these queues instead, and hold up to `slots` messages. `wait`: until all members see
-        it."""
+    def change(self, queues: tuple[str, ...], slots: Slots) -> None:
+        """Read these queues instead, and hold up to `slots` messages."""
         self._wanted = queues, slots
-        if not wait:
-            self._run_there(self._ask)
-        elif os.getpid() == self._process:
-            self._gateway.request_blocking(RunThere(self._subscribe))
+        self._run_there(self._ask)
 
     def limit(self, slots: int) -> None:
         """Hold up to `slots` messages, if that is still wanted in a moment."""
@@ -94,17 +87,14 @@ class QueueReader:
         self._limited = trio.Event()
         queues, slots = self._asked = self._wanted
         async with (
-            open_session(self._settings) as self._client,
-            self._client.worker(
-                queues, _total(slots), self._on_lost, _shares(queues, slots)
-            ) as self._receiver,
+            open_session(self._settings) as client,
+            client.worker(queues, _total(slots), self._on_lost, _shares(queues, slots)) as self._receiver,
             trio.open_nursery() as nursery,
         ):
-            await self._client.submit(KeepAlive())  # it follows the subscription
+            await client.submit(KeepAlive())  # it follows the subscription
             nursery.start_soon(self._receive)
             nursery.start_soon(self._follow)
-            self._gateway = LoopGateway(self._client, nursery, NO_MEMBERS)
-            yield OpenConnection(self._gateway, "", 0)
+            yield OpenConnection(LoopGateway(client, nursery, NO_MEMBERS), "", 0)
             with trio.move_on_after(REPORT_SECONDS):
                 await self._receiver.wait_reported()
             nursery.cancel_scope.cancel()
@@ -119,10 +109,6 @@ class QueueReader:
             await trio.sleep(SETTLE_SECONDS)
             self._limited = trio.Event()
             self._ask()
-
-    async def _subscribe(self) -> None:
-        self._ask()
-        await self._client.submit(KeepAlive())
 
     def _ask(self) -> None:
         if self._wanted != self._asked:

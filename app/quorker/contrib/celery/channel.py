@@ -1,8 +1,6 @@
 """A channel of kombu: sends messages as jobs, and receives them with a session of its own.
 
-A queue that is deleted with its consumer is a mailbox: for remote control, its replies, events and
-broadcasts. Its name says to what it is bound, so the sessions of the cluster are the table of
-bindings, and no message waits for a consumer that is gone.
+Only the messages of mailboxes are no jobs: see `mailboxes.py`.
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
@@ -10,8 +8,8 @@ bindings, and no message waits for a consumer that is gone.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from operator import itemgetter
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import kombu.exceptions
@@ -19,9 +17,8 @@ import kombu.transport.virtual
 
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.reader import QueueReader
-from quorker.contrib.celery.messages import job_of, message_of
-from quorker.contrib.celery.names import any_mailbox, mailbox
-from quorker.plans import all_rows
+from quorker.contrib.celery.mailboxes import OF_REMOTE_CONTROL, Mail, Mailboxes, binding_of, topic_of
+from quorker.contrib.celery.messages import NOT_HELD, job_of, mail_of, message_in, message_of
 from quorker.queues import purge_matches, waiting_search
 from quorker_core.errors import OperationError
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, SESSION_SLOTS_MAX
@@ -51,6 +48,14 @@ class Consumer(NamedTuple):
     callback: Callable[[Any], object]
 
 
+@contextmanager
+def _as_kombu_error() -> Generator[None]:
+    try:
+        yield
+    except OperationError as error:
+        raise OperationalError(str(error)) from error
+
+
 class Channel(_virtual.Channel):  # type: ignore[misc]
     """`connection` is the transport."""
 
@@ -62,8 +67,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         super().__init__(connection, **kwargs)
         self._prefetch = 0
         self._reader: QueueReader | None = None
-        self._passing: dict[str, bool] = {}  # queues that end with their consumer: is it the only one
-        self._mailboxes: dict[str, str] = {}  # stored names, by kombu's
+        self._passing: dict[str, bool] = {}  # queues that end with their consumer: are they durable
+        self._mailboxes: Mailboxes | None = None
         self._consuming: dict[str, Consumer] = {}  # by consumer tag
         self._held: dict[int, tuple[JobGrant, Report]] = {}  # by delivery tag
 
@@ -77,73 +82,58 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
         """One command for all queues. Returns when it is on the disks of a majority."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
-        queues, mailboxes = self._route(exchange, routing_key)
-        jobs = [job_of(message, stored_queue(queue)) for queue in queues]
-        jobs += [job_of(message, queue, is_mail=True) for queue in mailboxes]
-        if not jobs and "task" in message["headers"] and self._type_of(exchange) != "fanout":
+        jobs = [job_of(message, stored_queue(queue)) for queue in self._queues_for(exchange, routing_key)]
+        is_task, kind = "task" in message["headers"], self._type_of(exchange)
+        if is_task and not jobs and kind != "fanout":
             raise OperationalError(
                 f"no queue is known here for exchange {exchange!r} and routing key {routing_key!r}, so the task was "
                 "not sent: name its queue, as in apply_async(queue=...)"
             )
-        for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
-            self._submit(EnqueueJobs(tuple(jobs[start : start + JOBS_PER_COMMAND_MAX])))
+        with _as_kombu_error():
+            for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
+                self.cluster.submit(EnqueueJobs(tuple(jobs[start : start + JOBS_PER_COMMAND_MAX])))
+            if kind == "fanout" or (kind == "topic" and not is_task) or exchange.endswith(OF_REMOTE_CONTROL):
+                self.cluster.broadcast(topic_of(exchange, routing_key), mail_of(message))
 
     def _submit(self, command: Command) -> Any:
-        try:
+        with _as_kombu_error():
             return self.cluster.submit(command)
-        except OperationError as error:
-            raise OperationalError(str(error)) from error
 
     def _type_of(self, exchange: str) -> str:
         return str(self.state.exchanges.get(exchange, {}).get("type", "direct"))
 
-    def _route(self, exchange: str, routing_key: str) -> tuple[list[str], list[str]]:
-        """The queues that are bound in this process, and stored names of mailboxes."""
+    def _queues_for(self, exchange: str, routing_key: str) -> list[str]:
+        """Those that are bound in this process."""
         if not exchange:
-            return [routing_key], []
-        kind = self._type_of(exchange)
-        queues = sorted(self._lookup(exchange, routing_key)) if exchange in self.state.exchanges else []
-        if queues and kind != "fanout":
-            return queues, []
-        prefix = mailbox(exchange, routing_key) if kind == "direct" else any_mailbox(exchange)
-        # Events may miss a new listener, but a reply must not.
-        if kind != "topic":
-            self.cluster.query("clock", "linearizable")
-        found = self.cluster.run(all_rows(itemgetter("queues"), "sessions"))
-        return queues, sorted({each for names in found for each in names if each.startswith(prefix)})
+            return [routing_key]
+        return sorted(self._lookup(exchange, routing_key)) if exchange in self.state.exchanges else []
 
     # ------------------------------------------------------------------ queues
 
-    def queue_declare(
-        self,
-        queue: str = "",
-        passive: bool = False,
-        durable: bool = False,
-        auto_delete: bool = False,
-        **kwargs: Any,
-    ) -> Any:
-        if auto_delete:
-            self._passing[queue] = not durable
-        return super().queue_declare(queue, passive, auto_delete=auto_delete, durable=durable, **kwargs)
+    def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:
+        if kwargs.get("auto_delete"):
+            self._passing[queue] = bool(kwargs.get("durable"))
+        return super().queue_declare(queue, passive, **kwargs)
 
     def queue_bind(
         self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **kwargs: Any
     ) -> None:
         """A mailbox exists from now on, so that a reply can arrive before its consumer reads."""
-        is_shared = self._type_of(exchange) == "direct" and not self._passing.get(queue)
-        if is_shared or queue not in self._passing:
-            super().queue_bind(queue, exchange, routing_key, arguments, **kwargs)
+        kind = self._type_of(exchange)
+        is_passing = queue in self._passing and (kind == "fanout" or not self._passing[queue])
+        if exchange.endswith(OF_REMOTE_CONTROL) or (is_passing and kind != "direct"):
+            self._mailboxes = self._mailboxes or self.connection.open_mailboxes(self)
+            self._mailboxes.bind(queue, binding_of(exchange, kind, routing_key))
         else:
-            self._mailboxes[queue] = mailbox(exchange, routing_key, queue)
-            self._follow(wait=True)
+            super().queue_bind(queue, exchange, routing_key, arguments, **kwargs)
 
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **kwargs: Any
     ) -> None:
-        if self._mailboxes.pop(queue, None) is None:
-            super().queue_delete(queue, if_unused, if_empty, **kwargs)
+        if self._mailboxes is not None and queue in self._mailboxes:
+            self._mailboxes.remove(queue)
         else:
-            self._follow()
+            super().queue_delete(queue, if_unused, if_empty, **kwargs)
 
     def _size(self, queue: str) -> int:
         waiting, _ = self.cluster.query("queue_counts", queue=stored_queue(queue))
@@ -175,28 +165,33 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         if self._consuming.pop(consumer_tag, None) is not None:
             self._follow()
 
-    def _follow(self, *, wait: bool = False) -> None:
-        """Read what is consumed now. Mailboxes without a consumer only collect."""
-        consumed = [stored_queue(each.queue) for each in self._consuming.values()]
-        queues = tuple(dict.fromkeys((*consumed, *self._mailboxes.values())))
-        slots = self._slots if consumed else 0
+    def _follow(self) -> None:
+        """Read the queues that are consumed now."""
+        consumed = [each.queue for each in self._consuming.values()]
+        queues = tuple(dict.fromkeys(stored_queue(each) for each in consumed if not self._is_mailbox(each)))
+        slots = self._slots if queues else 0
         if self._reader is not None:
-            self._reader.change(queues, slots, wait=wait)
+            self._reader.change(queues, slots)
         elif queues:
             self._reader = self.connection.open_reader(queues, slots, self)
 
+    def _is_mailbox(self, queue: str) -> bool:
+        return self._mailboxes is not None and queue in self._mailboxes
+
     def deliver(self, grant: JobGrant) -> None:
-        """Called where the connection is drained."""
+        """Called where the connection is drained, like `deliver_mail`."""
         if self._reader is None or self._reader.has_lost(grant):
             return
-        consumer = next((each for each in self._consuming.values() if self._reads(each, grant.queue)), None)
-        if consumer is None:  # it was cancelled meanwhile
+        readers = (each for each in self._consuming.values() if stored_queue(each.queue) == grant.queue)
+        if (consumer := next(readers, None)) is None:  # it was cancelled meanwhile
             self._report_read(grant, ReleaseJob(grant.job_id, grant.token))
         elif (message := self._take(grant, self._report_read, consumer.no_ack)) is not None:
             consumer.callback(message)
 
-    def _reads(self, consumer: Consumer, stored: str) -> bool:
-        return stored in (stored_queue(consumer.queue), self._mailboxes.get(consumer.queue))
+    def deliver_mail(self, mail: Mail) -> None:
+        """Without a consumer, it is dropped."""
+        if consumer := next((each for each in self._consuming.values() if each.queue == mail.queue), None):
+            consumer.callback(self.Message(message_in(mail.data), channel=self))
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """The next message, or None."""
@@ -233,6 +228,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         """Without `requeue`, it is kept as a failed job, which people can requeue."""
+        if delivery_tag == NOT_HELD:
+            return
         grant, report = self._held.pop(delivery_tag)
         if requeue:
             report(grant, ReleaseJob(grant.job_id, grant.token))
@@ -250,7 +247,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
             return
         self.closed = True
         self._consuming.clear()
-        self._mailboxes.clear()
+        if self._mailboxes is not None:
+            self._mailboxes.remove()
         if self._reader is not None:
             self._reader.close()
         self.connection.close_channel(self)

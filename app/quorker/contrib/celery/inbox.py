@@ -5,9 +5,11 @@ from __future__ import annotations
 import socket
 from collections import deque
 from contextlib import suppress
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
+
+OFFERS_MAX: Final = 10_000
 
 
 class Inbox(Generic[T]):
@@ -25,6 +27,11 @@ class Inbox(Generic[T]):
         self._items.extend(items)
         with suppress(OSError):  # full, so it is readable; or closed
             self._theirs.send(b"\0")
+
+    def offer(self, item: T) -> None:
+        """Drops it while too many wait, as when a long task blocks the only thread of a worker."""
+        if len(self._items) < OFFERS_MAX:
+            self.put([item])
 
     def take(self, timeout: float | None) -> list[T]:
         """All that has arrived, at least one item. Raises `TimeoutError`."""

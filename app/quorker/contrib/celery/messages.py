@@ -1,4 +1,4 @@
-"""Messages of kombu as jobs of quorker, and back."""
+"""Messages of kombu as jobs of quorker or as mail, and back."""
 
 from __future__ import annotations
 
@@ -13,22 +13,20 @@ from quorker.payload import decode_call, encode_call
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
-from quorker_core.jobs.commands.new_job import RetentionByEnd, StartRules
 from quorker_core.jobs.queries.jobs import HIDDEN_HEADER
 
 _json: Any = kombu.utils.json  # writes dates, decimals and UUIDs, too
 
 ACKNOWLEDGED_MS: Final = 10 * 60 * 1000  # the store keeps it for people; memory limits how long
-MAIL_MS: Final = 60 * 1000
 TAG_CHARS_MAX: Final = 64  # of a job
+NOT_HELD: Final = 0  # the delivery tag of mail, which no grant has
 NO_TASK: Final = "celery.message"
 _NOT_IN_TASK: Final = re.compile(r"[^A-Za-z0-9_.:-]")
 _SHOWN: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
 """Shown arguments of the job, and the headers that have them."""
 
 
-def job_of(message: Mapping[str, Any], queue: str, *, is_mail: bool = False) -> NewJob:
-    """`is_mail`: for a consumer that is there now, and worthless later."""
+def job_of(message: Mapping[str, Any], queue: str) -> NewJob:
     headers: dict[str, Any] = dict(message["headers"])
     properties: Mapping[str, Any] = message["properties"]
     task, task_id = str(headers.get("task") or NO_TASK), str(headers.get("id") or "")
@@ -49,8 +47,7 @@ def job_of(message: Mapping[str, Any], queue: str, *, is_mail: bool = False) -> 
         at_wt=_due_wt(headers.get("eta")),
         headers=((HIDDEN_HEADER, "message"),),
         tags=tags_of(task_id),
-        retention_ms=RetentionByEnd(1, 1, 1) if is_mail else ACKNOWLEDGED_MS,
-        start=StartRules(within_ms=MAIL_MS) if is_mail else None,
+        retention_ms=ACKNOWLEDGED_MS,
     )
 
 
@@ -73,6 +70,16 @@ def message_of(grant: JobGrant) -> dict[str, Any]:
     message["properties"]["delivery_tag"] = grant.token
     if grant.deliveries > 1:
         info["redelivered"] = True
+    return message
+
+
+def mail_of(message: Mapping[str, Any]) -> bytes:
+    return str(_json.dumps(message)).encode()
+
+
+def message_in(mail: bytes) -> dict[str, Any]:
+    message: dict[str, Any] = _json.loads(mail)
+    message["properties"]["delivery_tag"] = NOT_HELD
     return message
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from importlib.metadata import version
-from typing import Any
+from typing import Any, TypeAlias
 
 import celery.signals  # type: ignore[import-untyped]
 import kombu.exceptions
@@ -19,12 +19,14 @@ from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery.channel import Channel as QuorkerChannel
 from quorker.contrib.celery.failures import on_task_failure
 from quorker.contrib.celery.inbox import Inbox
+from quorker.contrib.celery.mailboxes import Mail, Mailboxes
 from quorker.contrib.celery.pools import refuse_pools
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import JobGrant
 
 _virtual: Any = kombu.transport.virtual
 _errors: Any = kombu.exceptions
+Arrival: TypeAlias = tuple[QuorkerChannel, JobGrant | Mail]
 
 celery.signals.task_failure.connect(on_task_failure)  # a worker loads its transport before it forks
 
@@ -50,7 +52,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         refuse_pools()
         super().__init__(client, **kwargs)
         self._settings = read_urls(client.alt or [client.hostname])
-        self._inbox: Inbox[tuple[Any, JobGrant]] | None = None
+        self._inbox: Inbox[Arrival] | None = None
 
     def driver_version(self) -> str:
         return version("quorker")
@@ -80,7 +82,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
     # ------------------------------------------------------------------ receiving
 
     @property
-    def inbox(self) -> Inbox[tuple[Any, JobGrant]]:
+    def inbox(self) -> Inbox[Arrival]:
         if self._inbox is None:
             self._inbox = Inbox()
         return self._inbox
@@ -93,11 +95,17 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
 
         return QueueReader(self._settings, queues, slots, put)
 
+    def open_mailboxes(self, channel: QuorkerChannel) -> Mailboxes:
+        inbox = self.inbox
+        return Mailboxes(self.cluster, lambda mail: inbox.offer((channel, mail)))
+
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
         """Wait for a message, and deliver all that have arrived. Raises `TimeoutError`."""
-        for channel, grant in self.inbox.take(timeout):
-            if not channel.closed:
-                channel.deliver(grant)
+        for channel, arrived in self.inbox.take(timeout):
+            if isinstance(arrived, Mail):
+                channel.deliver_mail(arrived)
+            elif not channel.closed:
+                channel.deliver(arrived)
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
         loop.add_reader(self.inbox.fileno(), self._on_readable)

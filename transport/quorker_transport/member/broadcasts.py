@@ -1,0 +1,31 @@
+"""Passes broadcasts from a client to the listening clients of all members, in memory only."""
+
+from __future__ import annotations
+
+from quorker_core.wire.requests import Heard
+from quorker_transport.network.listener import ClientLink
+from quorker_transport.network.peers import PeerLinks
+
+
+class Broadcasts:
+    """A crowded connection gets none: jobs and Raft's messages need the rest of its queue."""
+
+    def __init__(self) -> None:
+        self._prefixes: dict[ClientLink, tuple[str, ...]] = {}
+
+    def listen(self, client: ClientLink, prefixes: tuple[str, ...]) -> None:
+        """Replaces what the client listened to."""
+        if prefixes:
+            self._prefixes[client] = prefixes
+        else:
+            self._prefixes.pop(client, None)
+
+    def spread(self, heard: Heard, links: PeerLinks) -> None:
+        """One from a client of this member."""
+        links.offer_to_all(heard)
+        self.deliver(heard)
+
+    def deliver(self, heard: Heard) -> None:
+        for client, prefixes in self._prefixes.items():
+            if heard.topic.startswith(prefixes):
+                client.offer(heard)

@@ -109,8 +109,11 @@ def test_mailbox_that_is_not_drained_stays_bounded(channel, monkeypatch):
     ):
         for number in range(5):
             channel.Producer().publish(number, exchange=news)
-        channel.connection.client.drain_events(timeout=60)
-    assert received == [0, 1, 2]
+        for count in (1, 2, 3):
+            channel.connection.client.drain_events(timeout=60)
+            assert received == list(range(count))
+        with pytest.raises(TimeoutError):
+            channel.connection.client.drain_events(timeout=0)
 
 
 def test_passing_queue_of_a_direct_exchange_keeps_messages(url):

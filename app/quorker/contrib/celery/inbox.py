@@ -33,15 +33,20 @@ class Inbox(Generic[T]):
         if len(self._items) < OFFERS_MAX:
             self.put([item])
 
-    def take(self, timeout: float | None) -> list[T]:
-        """All that has arrived, at least one item. Raises `TimeoutError`."""
+    def take(self, timeout: float | None) -> T:
+        """The oldest item. Raises `TimeoutError`."""
         while not self._items:
             self._ours.settimeout(timeout)
             try:
                 self._ours.recv(4096)
             except BlockingIOError:
                 raise TimeoutError("no message has arrived") from None
-        return [self._items.popleft() for _ in range(len(self._items))]
+            if len(self._items) > 1:
+                self.put([])  # readable for the others
+        return self._items.popleft()
+
+    def __len__(self) -> int:
+        return len(self._items)
 
     def close(self) -> None:
         self._ours.close()

@@ -100,16 +100,18 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         return Mailboxes(self.cluster, lambda mail: inbox.offer((channel, mail)))
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
-        """Wait for a message, and deliver all that have arrived. Raises `TimeoutError`."""
-        for channel, arrived in self.inbox.take(timeout):
-            if isinstance(arrived, Mail):
-                channel.deliver_mail(arrived)
-            elif not channel.closed:
-                channel.deliver(arrived)
+        """Deliver one message, as on Redis: callers count these calls. Raises `TimeoutError`."""
+        channel, arrived = self.inbox.take(timeout)
+        if isinstance(arrived, Mail):
+            channel.deliver_mail(arrived)
+        elif not channel.closed:
+            channel.deliver(arrived)
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
         loop.add_reader(self.inbox.fileno(), self._on_readable)
 
     def _on_readable(self) -> None:
+        """Only what waits now, so that a flood does not hold up the worker's other work."""
         with suppress(TimeoutError):
-            self.drain_events(self, timeout=0)
+            for _ in range(len(self.inbox) + 1):  # the last call empties the descriptor
+                self.drain_events(self, timeout=0)

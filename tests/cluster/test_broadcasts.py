@@ -11,7 +11,6 @@ from quorker_jepsen_like.local_cluster import written
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 
-
 pytestmark = pytest.mark.trio
 
 

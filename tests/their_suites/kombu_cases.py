@@ -6,10 +6,9 @@ from contextlib import suppress
 import kombu
 import kombu.serialization  # registers quorker://
 import pytest
+from t.integration import common
 
 from quorker.members.loopback_addresses import free_addresses
-
-from . import common
 
 URL = os.environ["TEST_BROKER"]
 
@@ -36,16 +35,16 @@ def invalid_connection():
     return kombu.Connection(f"{URL.partition(':')[0]}://{free_addresses(1)[0]}")
 
 
-class test_basics(common.BasicFunctionality): ...
+class TestBasics(common.BasicFunctionality): ...
 
 
-class test_exchanges(common.BaseExchangeTypes): ...
+class TestExchanges(common.BaseExchangeTypes): ...
 
 
-class test_time_to_live(common.BaseTimeToLive): ...
+class TestTimeToLive(common.BaseTimeToLive): ...
 
 
-class test_priorities(common.BasePriority):
+class TestPriorities(common.BasePriority):
     PRIORITY_ORDER = "desc" if URL.startswith("redis") else "asc"
 
     @pytest.fixture(autouse=True)
@@ -62,7 +61,7 @@ class test_priorities(common.BasePriority):
         connection.drain_events = drain_all
 
 
-class test_messages(common.BaseMessage): ...
+class TestMessages(common.BaseMessage): ...
 
 
-class test_event_loop(common.BaseEventLoop): ...
+class TestEventLoop(common.BaseEventLoop): ...

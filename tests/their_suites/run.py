@@ -31,7 +31,7 @@ NEEDS_REDIS = re.compile(r"""(if not \S*result_backend\.startswith\()(['"]redis[
 
 def prepare_kombu(home):
     shutil.copy(HERE / "kombu_cases.py", home / "t/integration/test_quorker.py")
-    return ["-o", "python_classes=test_*"], ["t/integration/test_quorker.py"]
+    return ["-o", "python_classes=Test*"], ["t/integration/test_quorker.py"]
 
 
 def prepare_dramatiq(home):
@@ -81,7 +81,7 @@ def run(home, url, redis_url, arguments):
     servers = {"TEST_BROKER": url, "TEST_BACKEND": url, "REDIS_HOST": host, "REDIS_PORT": port}
     report = home / f"{url.partition(':')[0]}.xml"
     report.unlink(missing_ok=True)
-    options = "-q --tb=short --rootdir=. -p no:quorker -p no:trio --timeout=300".split()
+    options = ["-q", "--tb=short", "--rootdir=.", "-p", "no:quorker", "-p", "no:trio", "--timeout=300"]
     command = [sys.executable, "-m", "pytest", *options, f"--junitxml={report}", *arguments]
     subprocess.run(command, cwd=home, env=os.environ | servers, check=False)
     return {name_of(case): outcome_of(case) for case in ElementTree.parse(report).iter("testcase")}

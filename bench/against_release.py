@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from member_protocol import FOLDER, Member
-from rounds import parser_of
+from rounds import in_turns, parser_of
 from run import Figures, cpu_seconds, find_leader, quorker_cluster
 
 from quorker.members.loopback_addresses import free_addresses
@@ -32,7 +32,7 @@ PATIENCE_SECONDS: Final = 300.0
 WHOLE_JOBS: Final = 1500
 TURNS: Final = 6  # in each round of speed: short turns see the same machine
 UNTUNED_JOBS: Final = 150_000
-Pair = tuple[Figures, Figures]
+Pair = list[Figures]
 """The figures of 0.1.0, and those of this version."""
 
 
@@ -88,16 +88,6 @@ def measure_store(python: str, folder: Path, stored: int) -> Figures:
         }
 
 
-def in_turns(released: Callable[[], Figures], own: Callable[[], Figures], rounds: int) -> list[Pair]:
-    """After one round that warms both up."""
-    pairs: list[Pair] = []
-    for number in range(rounds + 1):
-        first = (released, own)[number % 2]()
-        second = (own, released)[number % 2]()
-        pairs.append((second, first) if number % 2 else (first, second))
-    return pairs[1:]
-
-
 def on_clusters(
     pythons: list[str], folder: Path, measure: Callable[[list[Member]], Figures], rounds: int, stored: int = 0
 ) -> list[Pair]:
@@ -109,7 +99,7 @@ def on_clusters(
         ]
         for members in clusters if stored else ():
             find_leader(members, PATIENCE_SECONDS)[0].ask("fill", count=stored)
-        return in_turns(partial(measure, clusters[0]), partial(measure, clusters[1]), rounds)
+        return in_turns([partial(measure, members) for members in clusters], rounds)
 
 
 def show(pairs: list[Pair]) -> None:
@@ -125,15 +115,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=8)
     parser.add_argument("--stored", type=int, default=100_000)
     given = parser.parse_args()
-    released, own = pythons = [str(python_with(WHEEL)), sys.executable]
+    pythons = [str(python_with(WHEEL)), sys.executable]
     print(f"{'':42}{'0.1.0':>12}{'this version':>14}   ratio")
     with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as name:
         folder = Path(name)
         show(on_clusters(pythons, folder / "speed", measure_speed, TURNS * given.rounds))
         show(on_clusters(pythons, folder / "pauses", measure_pauses, given.rounds, UNTUNED_JOBS))
-        show(in_turns(partial(measure_import, released), partial(measure_import, own), given.rounds))
-        old = measure_store(released, folder / "released", given.stored)
-        show([(old, measure_store(own, folder / "own", given.stored))])
+        show(in_turns([partial(measure_import, python) for python in pythons], given.rounds))
+        show([[measure_store(each, folder / str(place), given.stored) for place, each in enumerate(pythons)]])
 
 
 if __name__ == "__main__":

@@ -13,12 +13,13 @@ import sys
 import tempfile
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from compare_peers import CannotInstall, install_redis, redis
 from member_protocol import Member
-from rounds import parser_of, spread
+from rounds import in_turns, parser_of, spread
 
 from quorker.members.loopback_addresses import free_addresses
 
@@ -59,12 +60,9 @@ def measure(program: str, folder: Path, rounds: int) -> dict[str, list[dict[str,
             "one member": running.enter_context(members(1, folder)),
             "three members": running.enter_context(members(3, folder)),
         }
-        senders = {name: running.enter_context(project(url, folder / name)) for name, url in urls.items()}
-        found: dict[str, list[dict[str, float]]] = {name: [] for name in urls}
-        for number in range(rounds + 1):
-            for name in reversed(urls) if number % 2 else urls:
-                found[name].append(senders[name].ask("measure", count=TASKS))
-    return {name: figures[1:] for name, figures in found.items()}  # the first round warms up
+        senders = [running.enter_context(project(url, folder / name)) for name, url in urls.items()]
+        found = in_turns([partial(sender.ask, "measure", count=TASKS) for sender in senders], rounds)
+    return {name: [each[place] for each in found] for place, name in enumerate(urls)}
 
 
 def main() -> None:

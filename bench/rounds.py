@@ -6,10 +6,11 @@ import argparse
 import json
 import statistics
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+T = TypeVar("T")
 Round = dict[str, Any]
 """Figures by what was measured; run.py also groups them by system."""
 
@@ -34,6 +35,15 @@ def measure_rounds(given: argparse.Namespace, measure: Callable[[int, Path], Rou
             with given.json.open("a") as file:
                 file.write(json.dumps(rounds[-1]) + "\n")
     return rounds
+
+
+def in_turns(measures: Sequence[Callable[[], T]], rounds: int) -> list[list[T]]:
+    """The figures of each round, after one that warms up. Every other round goes backwards."""
+    found: list[list[T]] = []
+    for number in range(rounds + 1):
+        step = -1 if number % 2 else 1
+        found.append([measure() for measure in measures[::step]][::step])
+    return found[1:]
 
 
 def spread(values: list[float]) -> str:

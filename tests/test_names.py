@@ -194,7 +194,8 @@ def test_named_commands_exist():
 
 def test_named_options_exist():
     """Where a page names one alone. Lines with other programs have their options."""
-    assert shown(SOURCES, unknown_options) == []
+    own = [path for path in SOURCES if path.name != "celery_words.py"]
+    assert shown(own, unknown_options) == []
     assert shown(DOCUMENTS, lambda text: unknown_options(" ".join(ALONE.findall(text)))) == []
 
 

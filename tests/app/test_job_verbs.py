@@ -291,6 +291,7 @@ def test_terminal_is_asked_before_changes(
         (("beat",), "'beat' belongs to Celery: leave it out"),
         (("worker", "-A", "tasks"), "'-A' belongs to Celery"),
         (("worker", "tasks:app", "--concurrency=4"), "'--concurrency' belongs to Celery: write --workers"),
+        (("worker", "tasks:app", "--max-tasks-per-child", "4"), "write --max-jobs-per-process"),
         (("tail", "-c"), "Unknown option: -c"),
         (("job", "purge"), 'Unknown command "purge"'),
         (("completion", "tcsh"), 'Choose from: "bash", "zsh", "fish"'),

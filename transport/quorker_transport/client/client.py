@@ -11,7 +11,7 @@ import logging
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -24,12 +24,9 @@ from quorker_core.errors import (
     OperationError,
     ProtocolError,
     QuorkerError,
-    Rejected,
     Unknown,
 )
-from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, CloseSession, Command, JobGrant, SlotAllocation
-from quorker_core.jobs.commands.new_job import grant_from_wire
 from quorker_core.jobs.tables.records import index_of
 from quorker_core.member.changes import MemberChange
 from quorker_core.member.reads import UNKNOWN
@@ -61,6 +58,7 @@ from quorker_core.wire.requests import (
     Unsupported,
     Wait,
 )
+from quorker_transport.client.answers import error_of_read, grant_in, status_in
 from quorker_transport.client.route import Route
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms
@@ -157,7 +155,7 @@ class Client:
 
     async def status(self) -> Status:
         """The status of the member that this client is connected to."""
-        return _status(await self._ask(StatusRequest, self.default_timeout))
+        return status_in(await self._ask(StatusRequest, self.default_timeout))
 
     async def _ask_who_is_missing(self) -> str:
         """Ask the connected member, briefly, which members it cannot reach."""
@@ -170,7 +168,7 @@ class Client:
             try:
                 result = await self._ask_for(StatusRequest, REASON_SECONDS)
                 if isinstance(result, requests.Answer):
-                    self._missing = out_of_reach(_status(result))
+                    self._missing = out_of_reach(status_in(result))
             finally:
                 self._missing_known.set()
         await self._missing_known.wait()
@@ -273,7 +271,7 @@ class Client:
             return result
         if result is None and not self.route.is_up:
             raise NotApplied(f"no member answered within {seconds:g} s ({self.route.tried})")
-        raise _read_error(result, seconds)
+        raise error_of_read(result, seconds)
 
     async def _ask_for(
         self, make: Callable[[int], ClientRequest], seconds: float
@@ -349,7 +347,7 @@ class Client:
             asked_of, since = self.route.connections, trio.current_time()
             answer = await self._ask_for(StatusRequest, self.default_timeout)
             if isinstance(answer, requests.Answer):
-                self.route.learn(address for _, address in _status(answer).addresses)
+                self.route.learn(address for _, address in status_in(answer).addresses)
 
     def _wake(self) -> None:
         self._note_asking()
@@ -496,7 +494,7 @@ class Client:
         payload: Any = unpack(notice.payload)
         match notice.kind:
             case "job":
-                grant = _grant(payload)
+                grant = grant_in(payload)
                 self._saw(index_of(grant.token))  # the job must not read an older state than its grant
                 return [grant]
             case "cancel":
@@ -509,42 +507,6 @@ class Client:
             case _:
                 pass  # the task that waits for a lock polls its ticket
         return []
-
-
-def _grant(payload: Any) -> JobGrant:
-    try:
-        return grant_from_wire(payload)
-    except BadCommand as error:
-        raise ProtocolError(f"a grant cannot be read: {error}") from error
-
-
-def _read_error(failed: Failed | None, seconds: float) -> OperationError:
-    """Reads have no effect, so each failure is a `NotApplied`, unless the member rejected it."""
-    if failed is None:
-        return NotApplied(f"no member answered within {seconds} s")
-    error = failed.to_error()
-    return error if isinstance(error, NotApplied | Rejected) else NotApplied(str(error))
-
-
-def _status(answer: requests.Answer) -> Status:
-    """Ignores fields that a newer member adds."""
-    values: Any = unpack(answer.value)
-    names = [each.name for each in fields(Status)]
-    if not isinstance(values, dict):
-        raise ProtocolError("a status is not a map")
-    known: dict[str, Any] = {name: values[name] for name in names if name in values}
-    try:
-        known["members"] = tuple(list_of(known["members"]))
-        for name in ("learners", "connected", "awaiting_vote"):
-            known[name] = tuple(list_of(known.get(name, [])))
-        for name in ("followers", "addresses", "unreachable", "supports", "clocks", "settings"):
-            known[name] = tuple(tuple(list_of(pair, 2)) for pair in list_of(known.get(name, [])))
-        if "level" not in known:  # of 0.1.0
-            known["level"] = known.get("state_machine", 0)
-            known["supports"] = ((known["node_id"], known["level"]),)
-        return Status(**known)
-    except (KeyError, TypeError) as error:
-        raise ProtocolError(f"a status is incomplete: {error}") from error
 
 
 async def _tell_if_it_fails(connecting: Callable[[], Awaitable[None]]) -> None:

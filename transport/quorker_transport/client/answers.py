@@ -1,0 +1,49 @@
+"""Turns what a member answers into a grant, a status or an error."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from typing import Any
+
+from quorker_core.errors import NotApplied, OperationError, ProtocolError, Rejected
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.new_job import JobGrant, grant_from_wire
+from quorker_core.wire.records import list_of, unpack
+from quorker_core.wire.requests import Answer, Failed
+from quorker_transport.connection import Status
+
+
+def grant_in(payload: Any) -> JobGrant:
+    try:
+        return grant_from_wire(payload)
+    except BadCommand as error:
+        raise ProtocolError(f"a grant cannot be read: {error}") from error
+
+
+def error_of_read(failed: Failed | None, seconds: float) -> OperationError:
+    """Reads have no effect, so each failure is a `NotApplied`, unless the member rejected it."""
+    if failed is None:
+        return NotApplied(f"no member answered within {seconds} s")
+    error = failed.to_error()
+    return error if isinstance(error, NotApplied | Rejected) else NotApplied(str(error))
+
+
+def status_in(answer: Answer) -> Status:
+    """Ignores fields that a newer member adds."""
+    values: Any = unpack(answer.value)
+    names = [each.name for each in fields(Status)]
+    if not isinstance(values, dict):
+        raise ProtocolError("a status is not a map")
+    known: dict[str, Any] = {name: values[name] for name in names if name in values}
+    try:
+        known["members"] = tuple(list_of(known["members"]))
+        for name in ("learners", "connected", "awaiting_vote"):
+            known[name] = tuple(list_of(known.get(name, [])))
+        for name in ("followers", "addresses", "unreachable", "supports", "clocks", "settings"):
+            known[name] = tuple(tuple(list_of(pair, 2)) for pair in list_of(known.get(name, [])))
+        if "level" not in known:  # of 0.1.0
+            known["level"] = known.get("state_machine", 0)
+            known["supports"] = ((known["node_id"], known["level"]),)
+        return Status(**known)
+    except (KeyError, TypeError) as error:
+        raise ProtocolError(f"a status is incomplete: {error}") from error

@@ -1,5 +1,6 @@
 """Messages of kombu are jobs of quorker."""
 
+import math
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -8,6 +9,7 @@ from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from quorker import App, InvalidInput, JobFailed
+from quorker.contrib.broker import reader
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery import inbox
@@ -60,6 +62,28 @@ def test_closing_returns_messages_without_acknowledgement(url, channel):
         assert received == ["a"]
         assert channel.basic_get("held") is None
     assert channel.basic_get("held", no_ack=True).decode() == "a"
+
+
+@pytest.mark.parametrize(("prefetch", "entries"), [(2, 6), (8, 2)])
+def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, entries):
+    """With 8 slots, four go together, and the last two when the channel closes."""
+    monkeypatch.setattr(reader, "GATHER_SECONDS", math.inf)
+    sent, name = [], f"gathered-{prefetch}"
+    send_reports = reader.QueueReader._send_reports
+    monkeypatch.setattr(
+        reader.QueueReader,
+        "_send_reports",
+        lambda self: (sent.append(len(self._reports)), send_reports(self)),
+    )
+    for number in range(6):
+        send(channel, name, number)
+    with Connection(url) as connection:
+        callbacks = [lambda _, message: message.ack()]
+        with connection.Consumer([Queue(name)], callbacks=callbacks, prefetch_count=prefetch):
+            for _ in range(6):
+                connection.drain_events(timeout=60)
+    assert (sum(sent), len(list(filter(None, sent)))) == (6, entries)
+    assert channel.basic_get(name) is None
 
 
 def test_purge_deletes_what_waits(channel):

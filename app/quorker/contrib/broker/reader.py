@@ -15,13 +15,21 @@ from quorker.contrib.broker.client import open_session
 from quorker.environment import ClientSettings
 from quorker.gateway import LoopGateway
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX
-from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, KeepAlive, SlotAllocation
+from quorker_core.jobs.commands.catalogue import (
+    STRICT_ORDER,
+    Command,
+    CompleteJob,
+    JobGrant,
+    KeepAlive,
+    SlotAllocation,
+)
 from quorker_transport.client.session_driver import JobReceiver
 
 log = logging.getLogger("quorker.broker")
 
 SETTLE_SECONDS: Final = 0.1
 """A worker asks for one message more for each task with an ETA, and takes it back at once."""
+GATHER_SECONDS: Final = 0.01  # an acknowledgement waits at most so long for others
 REPORT_SECONDS: Final = 2.0
 Slots: TypeAlias = int | tuple[int, ...]
 """How many messages to hold at a time: from all queues in turns, or from each one."""
@@ -46,6 +54,8 @@ class QueueReader:
         self._on_arrival = on_arrival
         self._lost: set[int] = set()
         self._limited: trio.Event
+        self._reports: list[tuple[JobGrant, Command]] = []
+        self._reported: trio.Event
         self._receiver: JobReceiver
         self._process = os.getpid()
         self._thread = LoopThread(self._open)
@@ -68,7 +78,7 @@ class QueueReader:
 
     def report(self, grant: JobGrant, command: Command) -> None:
         """The session repeats the command until it is answered."""
-        self._run_there(lambda: self._receiver.report_nowait(grant, command, _log_refusal))
+        self._run_there(lambda: self._gather(grant, command))
 
     def close(self) -> None:
         """Report what is reported, and return all other messages to their queues."""
@@ -84,7 +94,7 @@ class QueueReader:
 
     @asynccontextmanager
     async def _open(self) -> AsyncGenerator[OpenConnection]:
-        self._limited = trio.Event()
+        self._limited, self._reported = trio.Event(), trio.Event()
         queues, slots = self._asked = self._wanted
         async with (
             open_session(self._settings) as client,
@@ -94,7 +104,9 @@ class QueueReader:
             await client.submit(KeepAlive())  # it follows the subscription
             nursery.start_soon(self._receive)
             nursery.start_soon(self._follow)
+            nursery.start_soon(self._report_late)
             yield OpenConnection(LoopGateway(client, nursery, NO_MEMBERS), "", 0)
+            self._send_reports()
             with trio.move_on_after(REPORT_SECONDS):
                 await self._receiver.wait_reported()
             nursery.cancel_scope.cancel()
@@ -109,6 +121,28 @@ class QueueReader:
             await trio.sleep(SETTLE_SECONDS)
             self._limited = trio.Event()
             self._ask()
+
+    def _gather(self, grant: JobGrant, command: Command) -> None:
+        """Acknowledgements share an entry of the log. Half of the slots stay free for messages."""
+        self._reports.append((grant, command))
+        _, slots = self._asked
+        fewest = slots if isinstance(slots, int) else min(slots, default=0)
+        if isinstance(command, CompleteJob) and 2 * len(self._reports) < fewest:
+            self._reported.set()
+        else:
+            self._send_reports()
+
+    async def _report_late(self) -> None:
+        while True:
+            await self._reported.wait()
+            await trio.sleep(GATHER_SECONDS)
+            self._reported = trio.Event()
+            self._send_reports()
+
+    def _send_reports(self) -> None:
+        reports, self._reports = self._reports, []
+        for grant, command in reports:
+            self._receiver.report_nowait(grant, command, _log_refusal)
 
     def _ask(self) -> None:
         if self._wanted != self._asked:

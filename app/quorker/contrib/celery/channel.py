@@ -122,8 +122,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         kind = self._type_of(exchange)
         is_passing = queue in self._passing and (kind == "fanout" or not self._passing[queue])
         if exchange.endswith(OF_REMOTE_CONTROL) or (is_passing and kind != "direct"):
-            self._mailboxes = self._mailboxes or self.connection.open_mailboxes(self)
-            self._mailboxes.bind(queue, binding_of(exchange, kind, routing_key))
+            mailboxes = self._mailboxes = self._mailboxes or self.connection.open_mailboxes(self)
+            mailboxes.bind(queue, binding_of(exchange, kind, routing_key))
         else:
             super().queue_bind(queue, exchange, routing_key, arguments, **kwargs)
 

@@ -31,6 +31,13 @@ def test_named_tests_exist(page: Path) -> None:
         assert f"def {name}(" in text if name else "def test_" in text or "TestCase" in text, (file, name)
 
 
+def test_prose_wraps_at_100_columns():
+    """Code, tables and single links cannot wrap."""
+    written = [page for page in (*DOCUMENTS, ROOT / "CHANGELOG.md") if page.name != "reference.md"]
+    prose = "".join(re.sub(r"(?s)```.*?```", "", page.read_text()) for page in written)
+    assert [line for line in prose.splitlines() if len(line) > 100 and line.lstrip()[0] not in "|!["] == []
+
+
 def source_files():
     folders = ("core", "transport", "sim", "app", "jepsen_like", "bench", "tests", "docs")
     files = [path for folder in folders for path in (ROOT / folder).rglob("*.*")]

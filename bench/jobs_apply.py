@@ -39,8 +39,8 @@ WT = 1_700_000_000_000
 class Feeder:
     """`spent`: microseconds for a command, in the store and in the garbage collector."""
 
-    def __init__(self) -> None:
-        self.store = JobStore()
+    def __init__(self, store: JobStore) -> None:
+        self.store = store
         self.index = 0
         self.seq = 0
         self.spent: dict[str, list[tuple[float, float]]] = {}
@@ -83,7 +83,7 @@ def completions(held: Sequence[JobGrant]) -> list[Command]:
 
 
 def run_jobs(jobs: int) -> JobStore:
-    feeder = Feeder()
+    feeder = Feeder(JobStore())
     feeder.feed([OpenSession("bench", 60_000)])
     (feeder.session,) = feeder.store.sessions
     enqueues: list[Command] = [EnqueueJobs((NewJob("tasks.send", b"x" * 200),))] * BATCH

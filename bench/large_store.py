@@ -2,9 +2,9 @@
 
     python bench/large_store.py [--jobs 200000] [--rounds 3] [--json FILE] [--folder DIR]
 
-Each round starts two of three members, stores the jobs, and takes snapshots while clients enqueue.
-Then it backs up the leader, restarts the follower, and starts the third member, which gets a
-snapshot.
+Each round starts two of three members, and stores the jobs. While callers enqueue 1,000 more a
+second, it takes snapshots, backs up the leader, restarts the follower, and starts the third member,
+which gets a snapshot.
 
 Exit code 1: in the median, an event loop was late by 100 ms or more during a snapshot or backup.
 Measure on a quiet machine.

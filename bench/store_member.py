@@ -28,8 +28,8 @@ BULK = 250
 FILLERS = 4
 SAMPLE_SECONDS = 0.005
 PATIENCE_SECONDS = 300.0
-LOAD_CALLERS = 4
-LOAD_PAUSE_SECONDS = 0.02
+LOAD_CALLERS = 20
+LOAD_EVERY_SECONDS = 0.02  # together 1,000 jobs a second
 
 app = App("bench")
 
@@ -113,9 +113,11 @@ class Bench:
 
     async def _call(self) -> None:
         """Enqueues one job after another, until the process is killed."""
+        due = trio.current_time()
         while True:
             await self.node.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),)), timeout=120)
-            await trio.sleep(LOAD_PAUSE_SECONDS)
+            due += LOAD_EVERY_SECONDS
+            await trio.sleep_until(due)
 
     async def _snapshot(self) -> dict[str, float]:
         replica = self.node.replica

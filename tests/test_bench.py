@@ -59,6 +59,15 @@ def test_late_loops_during_snapshots_fail_the_benchmark(
     ]
 
 
+def test_growing_cost_fails_the_benchmark(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
+    growth = load("growth")
+    small = growth.with_jobs(2_000).measure_all()
+    assert growth.with_queues(10).measure_jobs().keys() < small.keys()
+    assert growth.compare("jobs", {1: lambda: small, 2: lambda: small})
+    assert not growth.compare("jobs", {1: lambda: small, 2: lambda: small | {"status": 3 * small["status"]}})
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines() if "GROWS" in line] == ["status"]
+
+
 def test_job_needs_no_more_calls_messages_bytes_and_fsyncs_than_budgeted() -> None:
     count = [sys.executable, BENCH / "job_costs.py"]
     done = subprocess.run(count, check=False, capture_output=True, text=True)

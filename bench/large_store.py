@@ -1,6 +1,6 @@
 """Measures a large store: event loops during snapshots, and how long restarts take.
 
-    python bench/large_store.py [--jobs 200000] [--rounds 3] [--json FILE] [--folder DIR]
+    python bench/large_store.py [--jobs 300000] [--rounds 3] [--json FILE] [--folder DIR]
 
 Each round starts two of three members, and stores the jobs. While callers enqueue 1,000 more a
 second, it takes snapshots, backs up the leader, restarts the follower, and starts the third member,
@@ -158,7 +158,7 @@ def missed(rounds: list[dict[str, Figures]]) -> list[str]:
 
 def main() -> int:
     parser = parser_of(__doc__, rounds=3)
-    parser.add_argument("--jobs", type=int, default=200_000)
+    parser.add_argument("--jobs", type=int, default=300_000)
     given = parser.parse_args()
 
     def measure(_: int, folder: Path) -> Round:

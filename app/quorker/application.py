@@ -109,7 +109,7 @@ class App(WorkerHooks):
         super().__init__()
         self.name = checked_option("App(name)", name, bounds.text("name", 1, 64))
         self.payload_bytes_max = checked_option(
-            "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.ARGS_BYTES_MAX)
+            "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.WIDE_PAYLOAD_MAX)
         )
         self.enqueue_seconds = (
             None if enqueue_timeout is None else read_waiting_time(enqueue_timeout, "App(enqueue_timeout)")

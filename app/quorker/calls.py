@@ -11,7 +11,7 @@ from quorker.errors import BadPayload
 from quorker.options import After
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, NewJob, encode
+from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, encode
 from quorker_core.session import GROUP_BYTES_MAX
 from quorker_core.wire.records import pack
 
@@ -94,12 +94,13 @@ def command_of(given: Iterable[Callback[Any]]) -> EnqueueJobs:
     return command
 
 
-def require_size(command: Command, what: str, advice: str) -> None:
-    """Raises `InvalidInput` if the command is too large."""
+def require_size(command: EnqueueJobs | EnqueueBatch, what: str, advice: str) -> None:
+    """Raises `InvalidInput` if the command is too large. One large job always fits."""
     size = len(pack(encode(command)))
-    if size > GROUP_BYTES_MAX:
+    limit = max([GROUP_BYTES_MAX, *(2 * len(job.args) for job in command.jobs)])
+    if size > limit:
         raise InvalidInput(
-            f"{what} have {size} bytes: one command has at most {GROUP_BYTES_MAX}; "
+            f"{what} have {size} bytes: one command has at most {limit}; "
             f"{advice}, or store large arguments elsewhere"
         )
 

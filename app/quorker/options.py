@@ -256,7 +256,7 @@ _OWN_HEADERS: Final = bounds.many(
 _HIDDEN: Final = bounds.many("hide", bounds.text("name", 1, 100), 0, 32)
 _ENDS: Final = ("Succeeded", "Deleted", "Failed")
 _READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
-    "queue": lambda value: {"queue": checked_option("queue", value, bounds.QUEUE)},
+    "queue": lambda value: {"queue": checked_option("queue", value, bounds.SIMPLE_QUEUE)},
     "priority": _read_priority,
     "timeout": _read_timeout,
     "retry": _read_retry,
@@ -340,12 +340,12 @@ def read_work_plan(workers: Workers | None, queues: QueueChoice | None, shutdown
 
 def queues_or_none(queues: Sequence[str] | None) -> tuple[str, ...] | None:
     return (
-        None if queues is None else checked_option("queues", items_of("queues", queues), bounds.SOME_QUEUES)
+        None if queues is None else checked_option("queues", items_of("queues", queues), bounds.SIMPLE_QUEUES)
     )
 
 
 def _by_queue(
     what: str, given: Mapping[str, int], check: bounds.Check[T]
 ) -> tuple[tuple[str, ...], tuple[T, ...]]:
-    names = checked_option(what, tuple(given), bounds.SOME_QUEUES)
+    names = checked_option(what, tuple(given), bounds.SIMPLE_QUEUES)
     return names, tuple([checked_option(f"{what}[{name!r}]", value, check) for name, value in given.items()])

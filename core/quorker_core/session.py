@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import accumulate
 from typing import Any, Final, TypeAlias
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -35,8 +36,9 @@ LEASE_SHARE: Final = (
 )
 RENEW_SHARE: Final = 1 / 3
 GROUP_COMMANDS_MAX: Final = 512
-GROUP_BYTES_MAX: Final = 768 * 1024
-OVERTAKING_MAX: Final = 64  # commands in a group of higher priority: their results may be large
+GROUP_BYTES_MAX: Final = 768 * 1024  # a larger command is a group of its own
+COMMAND_BYTES_MAX: Final = 2304 * 1024  # the largest result of Celery, at two bytes a character
+OVERTAKING_MAX: Final = 64  # commands in a group of higher priority
 OVER_LIMITS: Final = DropReason.TOO_MUCH_UNCOMMITTED.name
 DISK_FULL: Final = DropReason.DISK_FULL.name
 NO_LEADER: Final = DropReason.NO_LEADER.name
@@ -120,7 +122,7 @@ class ClientSession:
     def submit(self, command: Command, now_ms: int, deadline_ms: int, resolve: Resolve | None) -> int:
         """Queue a command and return its sequence number. `resolve` is called with its outcome.
 
-        Raises `InvalidInput` for a command that is larger than a group.
+        Raises `InvalidInput` for a command that is too large.
         """
         self.now_ms = now_ms
         seq = self._next_seq
@@ -197,7 +199,9 @@ class ClientSession:
             return None
         ceiling = self._answered_below + WINDOW
         waiting = [pending for pending in self._unsent if self._outranks(pending) and pending.seq < ceiling]
-        chosen = {pending.seq: pending for pending in waiting[:OVERTAKING_MAX]}
+        sizes = accumulate(len(pending.body) for pending in waiting[:OVERTAKING_MAX])
+        fitting = max(1, sum(size <= GROUP_BYTES_MAX for size in sizes))
+        chosen = {pending.seq: pending for pending in waiting[:fitting]}
         if not chosen:
             return None
         self._unsent = deque(pending for pending in self._unsent if pending.seq not in chosen)
@@ -372,10 +376,10 @@ class ClientSession:
 
 
 def check_size(command: Command, size: int) -> None:
-    """Raises `InvalidInput` if the command is larger than a group: no leader would accept it."""
-    if size > GROUP_BYTES_MAX:
+    """Raises `InvalidInput` if the command is larger than a member accepts."""
+    if size > COMMAND_BYTES_MAX:
         raise InvalidInput(
-            f"the command {type(command).__name__} has {size} bytes: one command has at most {GROUP_BYTES_MAX}; "
+            f"the command {type(command).__name__} has {size} bytes: one command has at most {COMMAND_BYTES_MAX}; "
             "split it, or store large values elsewhere and pass their keys"
         )
 

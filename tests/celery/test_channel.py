@@ -153,11 +153,22 @@ def test_task_without_queue_is_refused(channel):
         channel.Producer().publish({}, exchange="nowhere", routing_key="a", headers={"task": "shop.add"})
 
 
+def test_message_of_one_mebibyte_arrives(channel):
+    send(channel, "large", "a" * 2**20, headers={"task": "shop.add", "argsrepr": "a" * 1024})
+    assert channel.basic_get("large", no_ack=True).decode() == "a" * 2**20
+
+
+@pytest.mark.parametrize("queue", ["Shop.Mail", "celery@web-1.example.org.dq2", "shop:mail"])
+def test_queues_keep_the_names_that_celery_gives_them(channel, queue):
+    send(channel, queue, "a")
+    assert channel.cluster.query("queue_counts", queue=queue) == [1, 0]
+
+
 def test_too_large_message_is_refused(channel):
     with pytest.raises(
-        InvalidInput, match=r"the message of task shop.add has .* bytes, at most 262144: store"
+        InvalidInput, match=r"the message of task shop.add has .* bytes, at most 1114112: store"
     ):
-        send(channel, "large", "a" * 300_000, headers={"task": "shop.add"})
+        send(channel, "large", "a" * 1_200_000, headers={"task": "shop.add"})
 
 
 def test_job_of_another_program_is_kept_as_failed(address, channel):
@@ -209,7 +220,6 @@ def test_bad_urls_are_refused(url, why):
 
 
 def test_queue_names_become_valid_and_stay_different():
-    assert stored_queue("celery") == "celery"
-    names = {stored_queue(name) for name in ("Shop.Mail", "shop.mail", "shop-mail", "é", "x" * 200)}
+    names = {stored_queue(name) for name in ("Shop Mail", "shop mail", "shop-mail", "é", "x" * 201)}
     assert len(names) == 5
     assert {name[:10] for name in names} >= {"shop-mail-", "shop-mail"}

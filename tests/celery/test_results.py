@@ -47,11 +47,18 @@ def test_pickled_handle_finds_its_result(app):
     assert backend.get_result("travelling") == 5
 
 
+@pytest.mark.parametrize(("serializer", "unit"), [("json", "a"), ("pickle", b"\xff")])
+def test_result_of_one_mebibyte_arrives(app, serializer, unit):
+    app.conf.update(result_serializer=serializer, accept_content=[serializer])
+    app.backend.store_result(f"large-{serializer}", unit * 2**20, "SUCCESS")
+    assert app.AsyncResult(f"large-{serializer}").get(SECONDS) == unit * 2**20
+
+
 def test_too_large_result_is_refused(app):
     with pytest.raises(
-        EncodeError, match=r"the result has 300.* characters, at most 262144: store it elsewhere"
+        EncodeError, match=r"the result has 1200.* characters, at most 1114112: store it elsewhere"
     ):
-        app.backend.store_result("large", "a" * 300_000, "SUCCESS")
+        app.backend.store_result("large", "a" * 1_200_000, "SUCCESS")
 
 
 def test_part_of_a_chord_that_runs_twice_counts_once(app, url):

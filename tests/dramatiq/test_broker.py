@@ -135,12 +135,22 @@ def test_missing_and_late_results_are_told_apart(broker):
         message.get_result(block=True, timeout=10)
 
 
+def test_message_and_result_of_one_mebibyte_arrive(broker, working):
+    @dramatiq.actor(queue_name="Shop.Large", store_results=True)
+    def shout(text):
+        return text.upper()
+
+    with working(broker):
+        assert shout.send("a" * 2**20).get_result(block=True, timeout=MS) == "A" * 2**20
+    assert jobs_of(broker, "shout")[0]["queue"] == "Shop.Large"
+
+
 def test_too_large_messages_and_results_are_refused(broker, url):
-    message = Message("default", "grow", ("a" * 300_000,), {}, {})
-    with pytest.raises(InvalidInput, match=r"the message of actor grow has .* bytes, at most 262144: store"):
+    message = Message("default", "grow", ("a" * 1_200_000,), {}, {})
+    with pytest.raises(InvalidInput, match=r"the message of actor grow has .* bytes, at most 1114112: store"):
         broker.enqueue(message)
-    QuorkerResults(url).store_result(message, "a" * 300_000, MS)
-    with pytest.raises(ResultFailure, match="its result has 300002 bytes, at most 262144: store it"):
+    QuorkerResults(url).store_result(message, "a" * 1_200_000, MS)
+    with pytest.raises(ResultFailure, match="its result has 1200002 bytes, at most 1114112: store it"):
         message.get_result()
 
 

@@ -49,7 +49,7 @@ from quorker_core.jobs.commands.catalogue import (
     grant_from_wire,
     grant_to_wire,
 )
-from quorker_core.jobs.commands.new_job import new_job_from_wire, plain_job, plain_to_wire
+from quorker_core.jobs.commands.new_job import plain_job, plain_to_wire
 from quorker_core.jobs.commands.wire_form import to_wire
 
 _codec: Any = msgpack
@@ -212,7 +212,7 @@ MALFORMED: list[Any] = [
     [88, [["r", 1, 0, [], 0, "x" * 1025]]], [88, [["r", 1, 0, [], None]]], [88, [["r", True, 0, [], 5]]],
     [64, "n", 999], [64, "n", 24 * 3600 * 1000 + 1], [64, "", 1000], [64, "n", 1000, 1],
     [68, ["q"], 1, [], [], ["a b"]], [68, ["q"], 1, [], [], ["t"] * 501], [68, ["q"], 1, [], [], ["t" * 200] * 82],
-    [68, ["Q"], 1], [68, ["q"], 1025], [68, ["q"] * 65, 1], [69, [], 1], [69, ["q"], 0], [69, ["q"], 1001],
+    [68, ["q q"], 1], [68, ["q"], 1025], [68, ["q"] * 65, 1], [69, [], 1], [69, ["q"], 0], [69, ["q"], 1001],
     [13, "k", "v", math.nan], [13, "k", "v", "1"], [13, "", "v"], [13, "k", None], [13, "k", "\ud800"],
     [13, "k" * 513, "v"], [12, "k", 2**63], [12, "k", 1, -1], [12, "k", 1, 2**40 + 1],
     [24, "k", [["f"]]], [24, "k", [["f", 1]]], [24, "k", {"f": "v"}], [3, "j", "", "", []],
@@ -233,11 +233,12 @@ JOBS: list[Any] = [
     (["a b"], False),
     (["a\n"], False),
     (["<script>"], False),
-    (["a", b"x" * 262144], True),
-    (["a", b"x" * 262145], False),
-    (["a", b"", "q" * 64], True),
-    (["a", b"", "q" * 65], False),
-    (["a", b"", "Q"], False),
+    (["a", b"x" * 1114112], True),
+    (["a", b"x" * 1114113], False),
+    (["a", b"", "q" * 200], True),
+    (["a", b"", "q" * 201], False),
+    (["a", b"", "Q.a@b:c"], True),
+    (["a", b"", "q q"], False),
     (["a", b"", "q", 100], True),
     (["a", b"", "q", 101], False),
     (["a", b"", "q", 0, 2**40], True),
@@ -278,10 +279,10 @@ def test_bounds_of_a_retention(retention: Any, fits: bool) -> None:
 
 
 def test_bounds_of_reports() -> None:
-    decode([71, "j", 1, b"x" * bounds.RESULT_BYTES_MAX])
+    decode([71, "j", 1, b"x" * bounds.WIDE_VALUE_MAX])
     decode([72, "j", 1, "t" * 200, "m" * 4096, "s" * 16384])
     for wire in (
-        [71, "j", 1, b"x" * (bounds.RESULT_BYTES_MAX + 1)],
+        [71, "j", 1, b"x" * (bounds.WIDE_VALUE_MAX + 1)],
         [72, "j", 1, "t" * 201, "", ""],
         [72, "j", 1, "", "m" * 4097, ""],
         [72, "j", 1, "", "", "s" * 16385],
@@ -359,7 +360,7 @@ SHORT_FIELDS = st.sampled_from(
 def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> None:
     short = plain_job(fields)
     try:
-        long = new_job_from_wire(fields)
+        long = commands.decode_narrow([EnqueueJobs.OP, [fields]], commands.COMMANDS).jobs[0]
     except BadCommand:
         long = None
     assert short == (long if 2 <= len(fields) <= 3 else None)

@@ -39,7 +39,7 @@ codec: Any = msgpack
 
 
 def described(rules: Rules) -> str:
-    lines = [*command_lines(rules), *bound_lines(), *row_lines(rules), *log_lines(rules.level)]
+    lines = [*command_lines(rules), *bound_lines(rules), *row_lines(rules), *log_lines(rules.level)]
     return "\n".join([f"level {rules.level}", *lines, ""])
 
 
@@ -50,10 +50,11 @@ def command_lines(rules: Rules) -> Iterator[str]:
         yield f"precondition {condition.KIND} {shape_of(condition)}"
 
 
-def bound_lines() -> Iterator[str]:
+def bound_lines(rules: Rules) -> Iterator[str]:
+    is_narrow = rules.decode is commands.decode_narrow
     for module in (bounds, compound, recurring, journal):
         for name, value in sorted(vars(module).items()):
-            if type(value) is int:
+            if type(value) is int and not (is_narrow and name.startswith("WIDE_")):
                 yield f"bound {name} {value}"
 
 

@@ -21,6 +21,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.session import (
+    COMMAND_BYTES_MAX,
     GROUP_BYTES_MAX,
     GROUP_COMMANDS_MAX,
     WINDOW,
@@ -204,17 +205,27 @@ def test_unsent_command_is_forgotten_at_its_deadline(session: ClientSession) -> 
 def test_oversized_command_is_refused_at_once(session: ClientSession) -> None:
     """No leader would accept it, so retrying until the deadline would end in a misleading error."""
     around = len(codec.packb((1, encode(InsertToList("k", "x" * 2**16))))) - 2**16
-    longest = GROUP_BYTES_MAX - around
+    longest = COMMAND_BYTES_MAX - around
     with pytest.raises(
         InvalidInput,
-        match=f"InsertToList has {GROUP_BYTES_MAX + 1} bytes: one command has at most {GROUP_BYTES_MAX}; split it",
+        match=f"InsertToList has {COMMAND_BYTES_MAX + 1} bytes: one command has at most {COMMAND_BYTES_MAX}; split it",
     ):
         submit_one(session, InsertToList("k", "x" * (longest + 1)))
     assert session.unanswered == 0
     assert submit_one(session, InsertToList("k", "x" * longest)) == 1, "no number was spent"
     group = session.take_group()
     assert group is not None
-    assert len(group) <= GROUP_BYTES_MAX + 64
+    assert len(group) <= COMMAND_BYTES_MAX + 64
+
+
+def test_large_results_that_overtake_new_jobs_go_one_by_one(session: ClientSession) -> None:
+    refused = submit_one(session, InsertToList("k", "x"))
+    session.take_group()
+    session.on_refused([refused], 1_000)
+    for token in (1, 2):
+        submit_one(session, CompleteJob("j", token, bytes(GROUP_BYTES_MAX)))
+    groups = list(iter(session.take_group, None))
+    assert [len(group) // GROUP_BYTES_MAX for group in groups] == [1, 1]
 
 
 def test_abandoned_command_is_still_sent(session: ClientSession) -> None:

@@ -20,9 +20,9 @@ from quorker_sim.mutants.mutant import always, around, before, bug, instead, pla
 from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
-from quorker_sim.runs import jobs_cluster
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCalm
+from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
@@ -34,7 +34,9 @@ MISTAKES = {
     "child-of-one-that-waits-for-good": [
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
     ],
-    "new-leader-stamps-a-corrected-time": [instead(jobs_cluster, "_forget_later_reading", always(None))],
+    "new-leader-stamps-a-corrected-time": [
+        instead(ReplicaNode, "observe_core", lambda node, now_ms: node.replica.observe_time(now_ms))
+    ],
     "removed-member-unseats-leaders": [instead(JobsCalm, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_ask", always(True))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],

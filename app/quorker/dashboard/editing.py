@@ -21,13 +21,11 @@ from quorker.payload import PAYLOAD_BYTES_MAX, decode_call, encode_call, readabl
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
 from quorker_core.jobs.tables.lifecycle import WAITING
+from quorker_transport.client.session_driver import LEVEL_HINT
 from quorker_transport.connection import Connection
 
 FORM_BYTES_MAX: Final = 8 * PAYLOAD_BYTES_MAX  # JSON in the encoding of forms
-REFUSALS: Final = {
-    "wrong_state": "a worker has it",
-    "bad_command": "the cluster is at a level without this: `quorker upgrade status` says what it waits for",
-}
+REFUSALS: Final = {"wrong_state": "a worker has it", "bad_command": LEVEL_HINT}
 
 
 @dataclass(frozen=True, slots=True)

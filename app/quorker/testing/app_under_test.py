@@ -21,7 +21,6 @@ from quorker.testing.draining import Draining, DrainPlan
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.commands.recurring import SetRecurring
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
@@ -142,7 +141,7 @@ class AppUnderTest:
         if limit < 1:
             raise InvalidInput(f"limit is {limit}: allow at least one attempt")
         declare(self._app, gateway.connection, self._declared)
-        result_bytes_max = min(self._app.payload_bytes_max, RESULT_BYTES_MAX)
+        result_bytes_max = self._app.payload_bytes_max
         queues = self._app.task_queues if self._queues is None else self._queues
         until_lt = None if ms is None else self._memory.lt + ms
         self._is_draining = True

@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from quorker.context import JobContext, Journals, job_context, timeout_seconds
+from quorker.errors import ResultNotStored
 from quorker.failure import Failure, describe, error_line, timed_out
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
@@ -44,9 +45,10 @@ from quorker.worker.watchdog import LeaseOver
 from quorker_core.counts import SLOW, Histograms
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX, BadCommand
+from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.tables.lifecycle import UNFINISHED
+from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
 from quorker_transport.connection import LENT_MAX, WorkerHandle
 
 logger = logging.getLogger("quorker.worker")
@@ -73,12 +75,11 @@ class WorkerApp(Registry, Protocol):
 @asynccontextmanager
 async def open_worker(gateway: WorkerGateway, app: WorkerApp, plan: WorkPlan) -> AsyncGenerator[WorkerServer]:
     """Run jobs as planned while the body runs, with worker processes and an asyncio loop."""
-    result_bytes_max = min(app.payload_bytes_max, RESULT_BYTES_MAX)
     pooling = open_child_pool(
         plan.slots + LENT_MAX, lambda: gateway.connection.lease_seconds, plan.process_limits
     )
     async with app.during_worker(), pooling as pool, open_asyncio_loop() as asyncio_loop:
-        executor = Executor(pool, asyncio_loop, lambda ask: answer_ask(gateway, ask), result_bytes_max)
+        executor = Executor(pool, asyncio_loop, lambda ask: answer_ask(gateway, ask), app.payload_bytes_max)
         async with serve_jobs(gateway, app, executor, plan) as server:
             server.counts.processes_ended = pool.ended
             yield server
@@ -355,7 +356,7 @@ class WorkerServer:
     ) -> None:
         """Report to the store. Waits for the reply only if a filter needs it."""
         self._count(grant, outcome)
-        answer = ReportReply(grant, outcome, trio.Event() if chain.applied else None)
+        answer = ReportReply(self._gateway, grant, outcome, trio.Event() if chain.applied else None)
         handle.report_nowait(grant, command_of(outcome, grant), answer.set)
         if answer.arrived is not None:
             await answer.arrived.wait()
@@ -383,8 +384,11 @@ class ReportReply:
     """The reply of the store to an outcome. Failures are logged here, because only the store knows
     whether a retry follows. `arrived`: set at the end, if anybody waits for it."""
 
-    def __init__(self, grant: JobGrant, outcome: Outcome, arrived: trio.Event | None) -> None:
+    def __init__(
+        self, gateway: WorkerGateway, grant: JobGrant, outcome: Outcome, arrived: trio.Event | None
+    ) -> None:
         self.arrived = arrived
+        self._gateway = gateway
         self.value: Any = None
         self.error: QuorkerError | None = None
         self._grant = grant
@@ -394,6 +398,8 @@ class ReportReply:
         """`value`: the state of a failed job."""
         self.value, self.error = value, error
         grant = self._grant
+        if error is not None and isinstance(self._outcome, Succeed) and self._fail_if_too_large(error):
+            return
         if error is not None:  # another worker has the job, or it was reported before
             logger.info("the store refused the outcome of job %s (%s): %s", grant.job_id, grant.task, error)
         elif isinstance(self._outcome, Fail):
@@ -409,6 +415,16 @@ class ReportReply:
             )
         if self.arrived is not None:
             self.arrived.set()
+
+    def _fail_if_too_large(self, error: QuorkerError) -> bool:
+        """The level of the cluster may allow less than the app. The job must not run again."""
+        grant = self._grant
+        if not needs_higher_level(command_of(self._outcome, grant), error):
+            return False
+        why = f"the job did its work, but its result cannot be stored: {error}; {LEVEL_HINT}"
+        self._outcome = Fail(describe(ResultNotStored(why)), may_retry=False)
+        self._gateway.connection.submit_nowait(command_of(self._outcome, grant), self.set)
+        return True
 
 
 async def _stop_quietly(handle: WorkerHandle) -> None:

@@ -92,11 +92,12 @@ class Rules:
     """Everything in which levels differ.
 
     `since`: the first version of quorker that supports the level. `mark`: how its snapshots begin.
-    `commands` and `handlers`: by operation number. `untaken_ms`: the limit of this name, until
-    users change it. `rows`: those of its snapshots that level 3 lacks, by name. `follows_clock`:
-    wall time goes back with the leader's clock, and nothing waits for what the clock was
-    (`rules/clocks.py`). `makes_room`: ended jobs make room for new ones (`rules/room.py`).
-    `knows_waits`: the latency of a job counts from when it could start, not from its creation.
+    `commands` and `handlers`: by operation number. `decode`: checks the bounds of a command.
+    `untaken_ms`: the limit of this name, until users change it. `rows`: those of its snapshots that
+    level 3 lacks, by name. `follows_clock`: wall time goes back with the leader's clock, and
+    nothing waits for what the clock was (`rules/clocks.py`). `makes_room`: ended jobs make room for
+    new ones (`rules/room.py`). `knows_waits`: the latency of a job counts from when it could start,
+    not from its creation.
     """
 
     level: int
@@ -104,6 +105,7 @@ class Rules:
     mark: tuple[int, ...]
     commands: Mapping[int, type[commands.Command]]
     handlers: Mapping[int, Handler]
+    decode: Callable[[Any, Mapping[int, type[commands.Command]]], commands.Command]
     untaken_ms: int = 0
     rows: frozenset[str] = frozenset()
     follows_clock: bool = False
@@ -125,6 +127,7 @@ LEVEL_3: Final = Rules(
     mark=(1,),
     commands={op: command for op, command in commands.COMMANDS.items() if op not in FROM_LEVEL_4},
     handlers=HANDLERS,
+    decode=commands.decode_narrow,
 )
 
 LEVEL_4: Final = replace(
@@ -134,6 +137,7 @@ LEVEL_4: Final = replace(
     mark=(2, 4),
     commands=commands.COMMANDS,
     handlers={**HANDLERS, commands.KeepAlive.OP: sessions.keep_alive_saying_if_used},
+    decode=commands.decode,
     untaken_ms=24 * 3600 * 1000,
     rows=frozenset({"FIRED_SLOTS"}),
     follows_clock=True,

@@ -29,7 +29,7 @@ FOOTER_BYTES: Final = 4 + 8 + 32
 CHUNK_BYTES: Final = 65536
 ROWS_AT_ONCE: Final = 16  # few, as one may be large
 ROW_ITEMS_MAX: Final = 2**20
-TEXT_BYTES_MAX: Final = 2**22
+TEXT_BYTES_MAX: Final = 2**23  # a character can have four
 
 PackedJobs: TypeAlias = dict[str, tuple[JobRow, bytes]]
 """By id: jobs as they were at the last digest, and their bytes."""

@@ -247,7 +247,7 @@ class JobStore(Tables):
 
     def _perform(self, seq: int, wire: Any) -> Reply:
         try:
-            command = commands.decode(wire, self.rules.commands)
+            command = self.rules.decode(wire, self.rules.commands)
         except BadCommand as error:
             return rejected("bad_command", error.reason)
         if command.OP in TOKEN_MAKERS and self.tokens_used > ORDINALS_FOR_COMMANDS:

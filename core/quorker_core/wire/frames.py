@@ -35,7 +35,7 @@ class WireLimits:
     """All limits of the network layer."""
 
     frame_unauthenticated_bytes: int = 4 << 10
-    frame_client_bytes: int = 1 << 20
+    frame_client_bytes: int = 5 << 19  # holds the largest command
     frame_peer_bytes: int = 4 << 20
     frame_answer_bytes: int = 16 << 20  # from a member to its client
     snapshot_chunk_bytes: int = 256 << 10

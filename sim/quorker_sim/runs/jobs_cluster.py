@@ -225,7 +225,6 @@ class JobsCluster(Phases[ReplicaNode]):
         )
         for node in self.nodes.values():
             node.clock.jump_wall(latest - node.clock.wall_ms(now))
-            _forget_later_reading(node, latest)
 
     def hire_probe(self, node: ReplicaNode) -> SimClient:
         """A client in a member's process, which tests whether the member serves it."""
@@ -276,13 +275,6 @@ def recovered(durable: DurableLog, commit_index: int, term: int) -> JobStore | N
 def is_expired(job: Job) -> bool:
     """Whether the job was not started in time."""
     return job.current is not None and job.state == DELETED and job.current.reason.startswith("expired")
-
-
-def _forget_later_reading(node: ReplicaNode, wall_ms: int) -> None:
-    """A simulated member stamps entries with the wall time of its last tick. A real one reads its
-    clock before each entry, so it never uses a time that was corrected."""
-    if node.raft is not None:
-        node.replica.wall_ms = min(node.replica.wall_ms, wall_ms)
 
 
 class JobsCalm:

@@ -248,7 +248,9 @@ class ReplicaNode(Host):
         return max(self.member.next_deadline(), self.now_ms + 1)  # the real loop never spins either
 
     def observe_core(self, now_ms: int) -> None:
+        """A real member reads both clocks before it makes an entry."""
         self.replica.observe_time(now_ms)
+        self.replica.wall_ms = self.clock.wall_ms(self.world.kernel.now)
 
     def tick_core(self, now_ms: int) -> None:
         if self._reign is not None:

@@ -359,10 +359,13 @@ class Client:
             await self._woken.wait()
             self._woken = trio.Event()
             self._flush()
+            while self.route.is_up and not self.route.has_room:
+                await self.route.wait_sent()
+                self._flush()
 
     def _flush(self) -> None:
         session = self.driver.session
-        while self.route.is_up and (group := session.take_group()):
+        while self.route.has_room and (group := session.take_group()):
             self.route.send(Submit(self._next_request, group))
             self._next_request += 1
 

@@ -93,6 +93,15 @@ class Route:
         """False if it is not connected or the queue is full."""
         return self._stream is not None and self._stream.send((self._encoder.encode(record),))
 
+    @property
+    def has_room(self) -> bool:
+        """Whether it is connected, and the member keeps up with what is sent."""
+        return self._stream is not None and not self._stream.is_behind
+
+    async def wait_sent(self) -> None:
+        if self._stream is not None:
+            await self._stream.wait_room()
+
     def give_up(self) -> None:
         """Leave a member that does not answer, if there is another one."""
         if self._stream is not None and len(self.addresses) > 1:

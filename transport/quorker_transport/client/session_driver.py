@@ -20,7 +20,7 @@ import trio
 
 from quorker_core.counts import FAST, Histograms, Labels
 from quorker_core.errors import ConfigurationError, NotApplied, QuorkerError, Rejected
-from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX
+from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
     STRICT_ORDER,
     CloseSession,
@@ -33,6 +33,8 @@ from quorker_core.jobs.commands.catalogue import (
     ReleaseJob,
     SlotAllocation,
     Subscribe,
+    decode,
+    encode,
 )
 from quorker_core.session import ClientSession, Resolve, SessionConfig, SessionState
 from quorker_core.worker import Worker
@@ -44,8 +46,20 @@ log = logging.getLogger("quorker.transport.session")
 
 OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept until the session ends
 NONCE_BITS: Final = 62
+LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
 
 OnCancel = Callable[[int, str], None]
+
+
+def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
+    """Whether the store refused a command that the newest level would take."""
+    if not isinstance(error, Rejected) or error.reason != "bad_command":
+        return False
+    try:
+        decode(encode(command))
+    except BadCommand:
+        return False
+    return True
 
 
 class SendCounts:
@@ -126,6 +140,10 @@ class SessionDriver:
             if type(error) is not NotApplied:  # subclasses name their reason
                 raise
             raise explained(error, await self._out_of_reach()) from None
+        except Rejected as error:
+            if not needs_higher_level(command, error):
+                raise
+            raise Rejected(error.reason, f"{error.detail}; {LEVEL_HINT}") from None
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
         self._submit(command, monotonic_ms(), OUTCOME_DEADLINE_MS, resolve)

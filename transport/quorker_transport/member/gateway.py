@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
@@ -53,6 +54,7 @@ from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.reachability import explained
 
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
+NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyond that
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
@@ -145,6 +147,7 @@ class ConnectedClient:
         self._requests: dict[int, trio.CancelScope] = {}
         self._last_submit = 0
         self._copied: tuple[int, Iterator[bytes]] | None = None  # log index, remaining pieces
+        self._notices: deque[Notice] = deque()  # while the client is behind
 
     # ------------------------------------------------------------------ requests
 
@@ -205,6 +208,8 @@ class ConnectedClient:
         node, seconds = self._node, query.timeout_ms / 1000
         with trio.move_on_after(seconds):
             await node.driver.wait(Wait(query.min_index, is_linearizable=query.linearizable))
+            while self._link.is_behind:
+                await self._link.wait_sent()
             answer = node.query_now(query.name, unpack(query.args))
             age_ms = AGE_UNKNOWN if answer.age_ms == UNKNOWN else answer.age_ms
             return Answer(query.request, answer.applied_index, age_ms, pack(answer.value))
@@ -258,6 +263,7 @@ class ConnectedClient:
 
     def close(self) -> None:
         self._node.member.detach(self)
+        self._notices.clear()
         self._broadcasts.listen(self._link, ())
         for scope in self._requests.values():
             scope.cancel()
@@ -270,12 +276,34 @@ class ConnectedClient:
             case Replies(replies):
                 index = self._node.replica.store_index
                 self._link.send(requests.Reply(index, requests.pack_replies(replies)))
-            case Notice(session, kind, payload):
-                told: Any = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
-                self._link.send(requests.Notice(session, kind, pack(told)))
+            case Notice():
+                if self._notices or self._link.is_behind:
+                    self._keep_notice(said)
+                else:
+                    self._send_notice(said)
             case ProposeRefused():
                 self._link.send(said)
             case RouteChanged():
                 if self._last_submit:
                     leader = self._node.replica.raft.leader
                     self._link.send(Failed(self._last_submit, Failure.UNKNOWN, ROUTE_CHANGED, "", 0, leader))
+
+    def _keep_notice(self, notice: Notice) -> None:
+        """Grants share their arguments with the store, so here they need no memory, and the replies
+        that renew the session overtake them."""
+        if not self._notices:
+            self._start(self._send_notices)
+        self._notices.append(notice)
+        if len(self._notices) > NOTICES_MAX:
+            self._link.close()
+
+    async def _send_notices(self) -> None:
+        while self._notices:
+            await self._link.wait_sent()
+            while self._notices and not self._link.is_behind:
+                self._send_notice(self._notices.popleft())
+
+    def _send_notice(self, notice: Notice) -> None:
+        session, kind, payload = notice
+        told: Any = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
+        self._link.send(requests.Notice(session, kind, pack(told)))

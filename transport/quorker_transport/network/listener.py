@@ -107,6 +107,11 @@ class ClientLink:
         """Like `send`, but a slow client misses it and stays connected."""
         self._stream.offer(self._encoder.encode(record))
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether so much waits for this client that large records should wait elsewhere."""
+        return self._stream.is_behind
+
     async def wait_sent(self) -> None:
         """Wait until the kernel has taken everything sent so far."""
         await self._stream.wait_room()

@@ -25,6 +25,7 @@ from quorker_transport.clock import monotonic_ms
 
 READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
+BEHIND_BYTES: Final = 1 << 20  # in the queue, which every later frame waits for
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
 _OF_PINGS: Final = frozenset({requests.PING, _PONG})
 _KIND, _PAYLOAD = itemgetter(0), itemgetter(1)
@@ -222,6 +223,10 @@ class FrameStream:
     @property
     def is_blocked(self) -> bool:
         return self._blocked
+
+    @property
+    def is_behind(self) -> bool:
+        return self._queued_bytes >= BEHIND_BYTES and not self._closed
 
     async def wait_room(self) -> bool:
         """Wait until the kernel has taken all data; False if the connection is closed."""

@@ -14,9 +14,9 @@ _DIGEST_CHARS: Final = 12
 
 
 def stored_queue(name: str) -> str:
-    """The name itself, or for `Shop.Mail` a readable one with a digest, such as
+    """The name itself, or for `Shop Mail` a readable one with a digest, such as
     `shop-mail-3f0c9a2b71d4`."""
-    if bounds.is_queue(name):
+    if bounds.is_wide_queue(name):
         return name
     readable = _FORBIDDEN.sub("-", name.lower()).strip("-")[:_READABLE_CHARS]
     return f"{readable}-{sha256(name.encode()).hexdigest()[:_DIGEST_CHARS]}".lstrip("-")

@@ -91,9 +91,9 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def text_of(self, value: str | bytes) -> str:
         """The reverse of `payload_of`. Raises `EncodeError` if it is too long."""
         text = value if isinstance(value, str) else value.decode(BYTES)
-        if len(text) > bounds.VALUE_CHARS_MAX:
+        if len(text) > bounds.WIDE_VALUE_MAX:
             raise _errors.EncodeError(
-                f"the result has {len(text)} characters, at most {bounds.VALUE_CHARS_MAX}: store it elsewhere and "
+                f"the result has {len(text)} characters, at most {bounds.WIDE_VALUE_MAX}: store it elsewhere and "
                 "return its key"
             )
         return text

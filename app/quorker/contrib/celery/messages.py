@@ -34,9 +34,9 @@ def job_of(message: Mapping[str, Any], queue: str) -> NewJob:
     rest = {**message, "headers": headers}
     body = rest.pop("body")
     args = encode_call((), {**shown, "message": [_json.dumps(rest), body]}, bytes_max=bounds.INT64_MAX)
-    if len(args) > bounds.ARGS_BYTES_MAX:
+    if len(args) > bounds.WIDE_VALUE_MAX:
         raise InvalidInput(
-            f"the message of task {task} has {len(args)} bytes, at most {bounds.ARGS_BYTES_MAX}: store large "
+            f"the message of task {task} has {len(args)} bytes, at most {bounds.WIDE_VALUE_MAX}: store large "
             "data elsewhere and pass its key"
         )
     return NewJob(

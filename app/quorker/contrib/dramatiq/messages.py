@@ -36,9 +36,9 @@ def job_of(message: AnyMessage, delay_ms: int) -> NewJob:
     """People see the arguments as text. The worker gets the message as Dramatiq encoded it."""
     shown = {"args": repr(message.args)[:SHOWN_CHARS], "kwargs": repr(message.kwargs)[:SHOWN_CHARS]}
     args = encode_call((), {**shown, "message": message.encode()}, bytes_max=bounds.INT64_MAX)
-    if len(args) > bounds.ARGS_BYTES_MAX:
+    if len(args) > bounds.WIDE_VALUE_MAX:
         raise InvalidInput(
-            f"the message of actor {message.actor_name} has {len(args)} bytes, at most {bounds.ARGS_BYTES_MAX}: "
+            f"the message of actor {message.actor_name} has {len(args)} bytes, at most {bounds.WIDE_VALUE_MAX}: "
             "store large data elsewhere and pass its key"
         )
     return NewJob(

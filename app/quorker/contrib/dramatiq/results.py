@@ -15,7 +15,7 @@ from quorker.contrib.broker.client import ClusterClient, client_of
 from quorker.contrib.broker.url import read_urls
 from quorker.contrib.dramatiq.messages import AnyMessage
 from quorker.contrib.dramatiq.values import FIELD, store_value, wait_value
-from quorker_core.jobs.commands.bounds import VALUE_CHARS_MAX
+from quorker_core.jobs.commands.bounds import WIDE_VALUE_MAX
 
 BYTES: Final = "latin-1"
 """As text with one character for each byte."""
@@ -50,7 +50,7 @@ class QuorkerResults(ResultBackend):
 
     def _store(self, message_key: str, result: Any, ttl: int) -> None:
         text = self.encoder.encode(result).decode(BYTES)
-        if len(text) > VALUE_CHARS_MAX:
-            why = f"its result has {len(text)} bytes, at most {VALUE_CHARS_MAX}: store it elsewhere and return its key"
+        if len(text) > WIDE_VALUE_MAX:
+            why = f"its result has {len(text)} bytes, at most {WIDE_VALUE_MAX}: store it elsewhere and return its key"
             text = self.encoder.encode(wrap_exception(ValueError(why))).decode(BYTES)
         store_value(self.client, message_key, text, ttl)

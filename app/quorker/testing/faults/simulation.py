@@ -27,7 +27,6 @@ from quorker.testing.faults.plan import LEASE_SECONDS, Plan, Point, Subject, Whe
 from quorker.testing.faults.story import Story, is_called_by_user
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.worker.worker_server import serve_jobs
-from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.tables.lifecycle import SCHEDULED, TAKEABLE
 from quorker_transport.member.memory import MemoryStore
 
@@ -231,7 +230,7 @@ class Simulation:
         """A worker that ends is started again."""
         while True:
             process = self._start_process("worker")
-            executor = GreenletExecutor(self, process, min(self._app.payload_bytes_max, RESULT_BYTES_MAX))
+            executor = GreenletExecutor(self, process, self._app.payload_bytes_max)
             plan = WorkPlan(1, self._app.task_queues, 0.0, is_alone=True)
             with process.scope:
                 async with serve_jobs(process.gateway, self._app, executor, plan):

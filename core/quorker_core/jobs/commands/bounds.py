@@ -1,12 +1,14 @@
 """The bounds of every value in a command, as checks and as types of fields.
 
-A check takes one wire value and returns it, or raises `BadCommand`.
+A check takes one wire value and returns it, or raises `BadCommand`. Four bounds are wider than at
+the first level: see `widened`.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import cache, lru_cache
 from math import isnan
 from typing import Annotated, Any, Final, Literal, NoReturn, TypeAlias, TypeVar, get_args
@@ -47,6 +49,12 @@ WEIGHT_MAX: Final = 1000
 START_LIMIT_MAX: Final = 1_000_000
 RATE_MS_MAX: Final = 31 * 24 * 3600 * 1000  # an idle key is kept at most this long
 BURST_MAX: Final = 10_000
+WIDE_PAYLOAD_MAX: Final = 1024 * 1024  # what users are promised
+WIDE_VALUE_MAX: Final = WIDE_PAYLOAD_MAX + 64 * 1024  # with the envelope of Celery or Dramatiq
+WIDE_QUEUE_CHARS_MAX: Final = 200
+
+is_narrow: Final = ContextVar("is_narrow", default=False)
+"""Set while a store at the first level reads a command."""
 
 
 class BadCommand(ValueError):
@@ -147,6 +155,11 @@ def binary(what: str, high: int) -> Check[bytes]:
     return check
 
 
+def widened(narrow: Check[T], wide: Check[T]) -> Check[T]:
+    """`wide`, but `narrow` at the first level, whose refusals are in the chain word for word."""
+    return lambda value: narrow(value) if is_narrow.get() else wide(value)
+
+
 def maybe(check_value: Check[T]) -> Check[T | None]:
     """None, or what `check_value` accepts."""
 
@@ -212,10 +225,13 @@ INSTANT: Final = whole("instant", 0, INSTANT_MAX)
 TOKEN: Final = whole("token", 0, INT64_MAX)
 _TASK_CHARS: Final = "[A-Za-z0-9_.:-]"
 _QUEUE_CHARS: Final = "[a-z0-9_-]"
+_WIDE_QUEUE_CHARS: Final = "[A-Za-z0-9_.:@-]"
 TASK: Final = matching("task name", _TASK_CHARS, TASK_CHARS_MAX)
-QUEUE: Final = matching("queue name", _QUEUE_CHARS, QUEUE_CHARS_MAX)
+SIMPLE_QUEUE: Final = matching("queue name", _QUEUE_CHARS, QUEUE_CHARS_MAX)  # of quorker's own tasks
+QUEUE: Final = widened(SIMPLE_QUEUE, matching("queue name", _WIDE_QUEUE_CHARS, WIDE_QUEUE_CHARS_MAX))
 is_task: Final = _remembering(_TASK_CHARS, 1, TASK_CHARS_MAX)
 is_queue: Final = _remembering(_QUEUE_CHARS, 1, QUEUE_CHARS_MAX)
+is_wide_queue: Final = _remembering(_WIDE_QUEUE_CHARS, 1, WIDE_QUEUE_CHARS_MAX)
 _ANY_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64)
 MAYBE_JOB_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64, low=0)
 
@@ -231,8 +247,9 @@ JOB_ID: Final[Check[str]] = job_id
 PARENT_ID: Final = matching("parent id", "[A-Za-z0-9_#-]", 64, low=0)
 BATCH_ID: Final = matching("batch id", "[A-Z0-9]", 13, low=13)
 MAYBE_BATCH_ID: Final = matching("batch id", "[A-Z0-9]", 13, low=0)
-ARGS: Final = binary("args", ARGS_BYTES_MAX)
-RESULT: Final = binary("result", RESULT_BYTES_MAX)
+SMALL_RESULT: Final = binary("result", RESULT_BYTES_MAX)
+ARGS: Final = widened(binary("args", ARGS_BYTES_MAX), binary("args", WIDE_VALUE_MAX))
+RESULT: Final = widened(SMALL_RESULT, binary("result", WIDE_VALUE_MAX))
 KEY: Final = text("key", 1, KEY_CHARS_MAX)
 MEMBER: Final = text("value", 0, VALUE_CHARS_MAX)
 MAYBE_MEMBER: Final = maybe(MEMBER)
@@ -243,10 +260,12 @@ WEIGHT: Final = whole("weight", 1, WEIGHT_MAX)
 SLOTS: Final = whole("slots", 1, SESSION_SLOTS_MAX)
 QUEUES: Final = many("queues", QUEUE, 0, QUEUES_PER_COMMAND_MAX)
 SOME_QUEUES: Final = many("queues", QUEUE, 1, QUEUES_PER_COMMAND_MAX)
+SIMPLE_QUEUES: Final = many("queues", SIMPLE_QUEUE, 1, QUEUES_PER_COMMAND_MAX)
 STATES: Final = many("states", text("state name", 0, 64), 0, 16)
 PAIRS: Final = many("pairs", pair("pairs", NAME, MAYBE_MEMBER), 0, PAIRS_MAX)
+_FIELD_VALUE: Final = maybe(widened(MEMBER, text("value", 0, WIDE_VALUE_MAX)))
 FIELDS: Final = many(
-    "fields", pair("fields", text("field", 0, KEY_CHARS_MAX), MAYBE_MEMBER), 0, VALUES_PER_COMMAND_MAX
+    "fields", pair("fields", text("field", 0, KEY_CHARS_MAX), _FIELD_VALUE), 0, VALUES_PER_COMMAND_MAX
 )
 MEMBERS: Final = many("values", MEMBER, 0, VALUES_PER_COMMAND_MAX)
 HEADER: Final = pair("headers", text("header", 1, 100), text("header", 0, 1000))

@@ -41,6 +41,15 @@ def decode(wire: Any, known: Mapping[int, type[Command]] = COMMANDS) -> Command:
     return command
 
 
+def decode_narrow(wire: Any, known: Mapping[int, type[Command]]) -> Command:
+    """`decode` with the bounds of the first level."""
+    before = bounds.is_narrow.set(True)
+    try:
+        return decode(wire, known)
+    finally:
+        bounds.is_narrow.reset(before)
+
+
 def frequent(wire: Any) -> Frequent | None:
     """Decodes the two most frequent commands in a third of the time of `decode`: a completion with
     a result, and `EnqueueJobs` with one plain job. None for anything else, valid or not."""
@@ -49,7 +58,7 @@ def frequent(wire: Any) -> Frequent | None:
     number = wire[0]
     if number == CompleteJob.OP and len(wire) == 4:  # pyright: ignore[reportUnknownArgumentType]
         try:
-            return CompleteJob(bounds.job_id(wire[1]), bounds.TOKEN(wire[2]), bounds.RESULT(wire[3]))
+            return CompleteJob(bounds.job_id(wire[1]), bounds.TOKEN(wire[2]), bounds.SMALL_RESULT(wire[3]))
         except BadCommand:
             return None
     if number != EnqueueJobs.OP or len(wire) != 2:  # pyright: ignore[reportUnknownArgumentType]

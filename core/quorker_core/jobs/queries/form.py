@@ -33,7 +33,7 @@ class QueryError(InvalidInput):
 Start: TypeAlias = Annotated[int, bounds.whole("start", 0, 2**62)]
 Count: TypeAlias = Annotated[int, bounds.whole("count", 0, bounds.INT64_MAX)]
 AnyJobId: TypeAlias = Annotated[str, bounds.text("job id", 1, 64)]
-AnyQueue: TypeAlias = Annotated[str, bounds.text("queue name", 1, bounds.QUEUE_CHARS_MAX)]
+AnyQueue: TypeAlias = Annotated[str, bounds.text("queue name", 1, bounds.WIDE_QUEUE_CHARS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from quorker import App, Retry, current_job
 """
 
-from quorker import former_names, unsupported
+from quorker import former_names
 from quorker.application import App
 from quorker.batches import Batch, BatchCounts, BatchHandle
 from quorker.calls import Call
@@ -111,5 +111,4 @@ __all__ = [
     "current_job",
 ]
 
-_ = unsupported  # imported first, as it explains why the others cannot be
 former_names.install()

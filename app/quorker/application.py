@@ -28,11 +28,12 @@ from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_fi
 from quorker.gateway import Gateway, LoopGateway, inherited_gateway
 from quorker.hooks import WorkerHooks
 from quorker.jobs import JobHandle
+from quorker.late_trio import load_trio
 from quorker.location import (
     import_attribute,
     import_or_explain,
-    is_imported_twice,
     is_same_function,
+    require_same_function,
     whereabouts,
 )
 from quorker.lock_requests import LockWish
@@ -318,16 +319,8 @@ class App(WorkerHooks):
         refuse_method(function, name, runs_in)
         fields = (self, name, function, runs_in, options, inspect.signature(function), tuple(filters))
         task: RegisteredTask = AsyncTask(*fields) if runs_in in ON_LOOPS else PlainTask(*fields)
-        if name in self._tasks and not is_same_function(self._tasks[name].function, function):
-            if is_imported_twice(self._tasks[name].function, function):
-                raise ConfigurationError(
-                    f"one file is imported as {self._tasks[name].function.__module__!r} and as {function.__module__!r}: "
-                    f"use only one of these names"
-                )
-            raise ConfigurationError(
-                f"two tasks are called {name!r}: {whereabouts(self._tasks[name].function)} and "
-                f"{whereabouts(function)}; give one of them @app.task(name=...)"
-            )
+        if name in self._tasks:
+            require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task
         self._chains.pop(name, None)
         return task
@@ -445,6 +438,7 @@ class App(WorkerHooks):
         `http`: "host:port" for /livez, /readyz and /metrics, without a secret; needs
         `quorker[metrics]`. Of processes that share a member, the one that runs it answers.
         """
+        load_trio()
         from quorker_transport.member.config import NodeConfig
 
         config = NodeConfig(
@@ -491,6 +485,7 @@ class App(WorkerHooks):
         own timeout; then `NotApplied` is raised. `wait`: with False, it opens at once and connects
         in the background, also if no member runs yet.
         """
+        load_trio()
         plan = read_work_plan(workers, queues, shutdown_timeout)
         if not addresses:
             from quorker.environment import client_settings

@@ -33,8 +33,8 @@ from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED
-from quorker_core.jobs.tables.records import BATCH_REFERENCE
 
 logger = logging.getLogger("quorker.batches")
 

@@ -12,7 +12,7 @@ from quorker.options import After
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, encode
-from quorker_core.session import GROUP_BYTES_MAX
+from quorker_core.session_terms import GROUP_BYTES_MAX
 from quorker_core.wire.records import pack
 
 T = TypeVar("T")

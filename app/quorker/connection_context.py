@@ -10,15 +10,12 @@ import concurrent.futures
 import logging
 import os
 import platform
-import secrets
 import threading
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
-
-import trio
 
 from quorker.failure import error_line, sole_member, type_names
 from quorker.gateway import (
@@ -30,6 +27,7 @@ from quorker.gateway import (
     inherited_gateway,
     refuse_blocking,
 )
+from quorker.late_trio import trio
 from quorker.location import locate_function
 from quorker.options import WorkPlan
 from quorker.schedules import ScheduleHost, declaring
@@ -245,7 +243,7 @@ def _monitor(address: str) -> Monitor:
 
 def client_name() -> str:
     """A name that no other client has: opening a session ends older sessions of the same name."""
-    return f"{platform.node()[:100]}:{os.getpid()}:{secrets.token_hex(4)}"
+    return f"{platform.node()[:100]}:{os.getpid()}:{os.urandom(4).hex()}"
 
 
 @asynccontextmanager

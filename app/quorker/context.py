@@ -16,10 +16,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
 
-import trio
-
 from quorker.checks import checked_option
 from quorker.errors import NotInJob
+from quorker.late_trio import trio
 from quorker.retry import own_headers
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.frozen import record
@@ -33,9 +32,9 @@ from quorker_core.jobs.commands.journal import (
     Told,
     amount,
 )
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
-from quorker_core.jobs.tables.records import BATCH_REFERENCE
-from quorker_core.session import Resolve
+from quorker_core.session_terms import Resolve
 
 
 class TellsStop(Protocol):

@@ -31,7 +31,7 @@ from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
-from quorker_core.jobs.queries.jobs import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 
 class Filter:

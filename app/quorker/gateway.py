@@ -14,9 +14,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
-import trio
-
 from quorker.errors import BlockingCall, JobPending, NotConnected
+from quorker.late_trio import in_trio_run, trio
 from quorker.lock_requests import Held, Hold, LockWish, hold_lock, take_lock, why_lost
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
@@ -207,7 +206,7 @@ def plain_code() -> Generator[None]:
 
 def async_library() -> str | None:
     """The event loop that runs in this thread: "trio", "asyncio" or None."""
-    if not _is_plain.get() and trio.lowlevel.in_trio_run():
+    if not _is_plain.get() and in_trio_run():
         return "trio"
     # Another thread may be importing asyncio at this moment. Then no loop runs here.
     running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorker.limits import positional
 from quorker.payload import call_values
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.queries.jobs import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 
 class _Shown(str):

@@ -32,8 +32,8 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, JobGrant, RequeueJob, RescheduleJob
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_SERVER, UNFINISHED
-from quorker_core.jobs.tables.records import BATCH_REFERENCE
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)

@@ -153,7 +153,22 @@ def is_same_function(one: Callable[..., Any], other: Callable[..., Any]) -> bool
     return (one.__module__, one.__qualname__) == (other.__module__, other.__qualname__)
 
 
-def is_imported_twice(one: Callable[..., Any], other: Callable[..., Any]) -> bool:
+def require_same_function(task_name: str, known: Callable[..., Any], other: Callable[..., Any]) -> None:
+    """Raises `ConfigurationError` if a second function takes the name of a task."""
+    if is_same_function(known, other):
+        return
+    if _is_imported_twice(known, other):
+        raise ConfigurationError(
+            f"one file is imported as {known.__module__!r} and as {other.__module__!r}: "
+            f"use only one of these names"
+        )
+    raise ConfigurationError(
+        f"two tasks are called {task_name!r}: {whereabouts(known)} and "
+        f"{whereabouts(other)}; give one of them @app.task(name=...)"
+    )
+
+
+def _is_imported_twice(one: Callable[..., Any], other: Callable[..., Any]) -> bool:
     """Whether these are one function, whose module has two names."""
     places = [
         (each.__code__.co_filename, each.__code__.co_firstlineno)

@@ -13,12 +13,11 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-import trio
-
 from quorker.errors import LockTimeout
+from quorker.late_trio import trio
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock
-from quorker_core.session import LEASE_SHARE
+from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection, Consistency
 

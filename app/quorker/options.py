@@ -21,7 +21,7 @@ from quorker_core.jobs.commands.catalogue import (
     RetryPolicy,
     SlotAllocation,
 )
-from quorker_core.jobs.queries.jobs import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 Retention: TypeAlias = Duration | Mapping[Literal["Succeeded", "Deleted", "Failed"], Duration]
 """How long jobs are kept after they succeeded or were deleted; or a time for each final state."""

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Sequence
-from typing import Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from quorker.checks import checked_option, checked_states, reason_and_author
 from quorker.errors import ServerNotFound
 from quorker.gateway import Submit, SubmitEach
 from quorker.job_facts import QueueFacts, WorkerFacts, queue_facts, worker_facts
-from quorker.job_search import TASK_PATTERN, JobSearch, search_page
 from quorker.plans import PAGE_ROWS, Host, Plan, all_rows, ask, ask_blocking
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import DeleteJob, SetQueuePaused, SetServerPaused
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, WAITING
+
+if TYPE_CHECKING:  # it loads the tables of the store, and only purging needs it
+    from quorker.job_search import JobSearch
 
 WaitingState: TypeAlias = Literal["Enqueued", "Scheduled", "Awaiting"]
 WaitingStates: TypeAlias = WaitingState | Sequence[WaitingState]
@@ -115,6 +117,8 @@ class Servers:
 
 def waiting_search(name: str, state: str | Sequence[str], task: str, what: str = "state") -> JobSearch:
     """Jobs of a queue that have not started. `what`: the option, for the error."""
+    from quorker.job_search import TASK_PATTERN, JobSearch
+
     states = checked_states(what, state)
     if wrong := [each for each in states if each not in WAITING]:
         raise InvalidInput(f"{what}: {wrong[0]} jobs do not wait in a queue: write {', '.join(WAITING)}")
@@ -127,6 +131,8 @@ def waiting_search(name: str, state: str | Sequence[str], task: str, what: str =
 
 def purge_matches(search: JobSearch) -> Plan[int]:
     """Deletes a page of jobs at a time; not those that have changed their state meanwhile."""
+    from quorker.job_search import search_page
+
     deleted, after = 0, ""
     while True:
         rows, after = yield from search_page(search, PAGE_ROWS, after)

@@ -11,13 +11,12 @@ from datetime import datetime
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, TypeVar, Unpack
 
-import trio
-
 from quorker.calls import Callback, call_of
 from quorker.checks import checked_option, reason_and_author
 from quorker.errors import RecurringNotFound
 from quorker.gateway import QueryRequest, Submit
 from quorker.jobs import JobHandle
+from quorker.late_trio import trio
 from quorker.options import known_options
 from quorker.plans import (
     PAGE_ROWS,

@@ -6,7 +6,6 @@ import logging
 import platform
 import sys
 from functools import cache
-from importlib import import_module
 from typing import Any, Final
 
 from quorker_core.errors import ConfigurationError
@@ -18,6 +17,11 @@ _PATCHERS: Final = {
     "eventlet": ("eventlet.patcher", "is_monkey_patched"),
 }
 _NEEDED: Final = ("socket", "select", "thread")
+
+
+def is_patcher_imported() -> bool:
+    """Whether gevent or eventlet may have patched the modules of Python."""
+    return any(module in sys.modules for module, _ in _PATCHERS.values())
 
 
 def refuse_green_threads() -> None:
@@ -45,10 +49,3 @@ def refuse_system() -> None:
 @cache
 def _warn_of_macos() -> None:
     logger.warning("quorker is not tested on macOS: use it there for development only")
-
-
-try:
-    import_module("trio")
-except AttributeError:  # eventlet removes what trio needs
-    refuse_green_threads()
-    raise

@@ -8,11 +8,11 @@ leader and passes in the replies. The simulator and the real node run this class
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import accumulate
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
@@ -28,23 +28,17 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.urgency import may_overtake, needs_no_space
 from quorker_core.raft.effects import DropReason
 from quorker_core.raft.messages import NOBODY, NodeId
+from quorker_core.session_terms import GROUP_BYTES_MAX, LEASE_SHARE, Resolve
 
 _codec: Any = msgpack
 WINDOW: Final = 4096  # commands in flight; the replicas keep as many replies for each session
-LEASE_SHARE: Final = (
-    0.8  # share of the ttl after which jobs and locks are given up, counted from sending (guarantee T3)
-)
 RENEW_SHARE: Final = 1 / 3
 GROUP_COMMANDS_MAX: Final = 512
-GROUP_BYTES_MAX: Final = 768 * 1024  # a larger command is a group of its own
 COMMAND_BYTES_MAX: Final = 2304 * 1024  # the largest result of Celery, at two bytes a character
 OVERTAKING_MAX: Final = 64  # commands in a group of higher priority
 OVER_LIMITS: Final = DropReason.TOO_MUCH_UNCOMMITTED.name
 DISK_FULL: Final = DropReason.DISK_FULL.name
 NO_LEADER: Final = DropReason.NO_LEADER.name
-
-Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
-"""Called once with (value, None) or (None, error)."""
 
 
 class SessionState(Enum):

@@ -28,7 +28,7 @@ from quorker import (
 from quorker.gateway import QueryRequest
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import CALLBACKS_MAX, JOBS_PER_COMMAND_MAX
-from quorker_core.session import GROUP_BYTES_MAX
+from quorker_core.session_terms import GROUP_BYTES_MAX
 from quorker_jepsen_like.processes import ProcessCluster, process_cluster
 
 NOBODY = "0" * 13

@@ -27,7 +27,7 @@ from quorker import (
 from quorker.gateway import QueryRequest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import HEADERS_MAX, JOBS_PER_COMMAND_MAX
-from quorker_core.session import GROUP_BYTES_MAX
+from quorker_core.session_terms import GROUP_BYTES_MAX
 
 Members = Callable[..., AbstractAsyncContextManager[None]]
 

@@ -22,13 +22,13 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.session import (
     COMMAND_BYTES_MAX,
-    GROUP_BYTES_MAX,
     GROUP_COMMANDS_MAX,
     WINDOW,
     ClientSession,
     SessionConfig,
     SessionState,
 )
+from quorker_core.session_terms import GROUP_BYTES_MAX
 from quorker_core.worker import SEEN_MAX, Worker
 
 codec: Any = msgpack

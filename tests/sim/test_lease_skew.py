@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.store import JobStore
-from quorker_core.session import LEASE_SHARE
+from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.experiments.lease_skew import (
     LEASE_MS,
     LeaseTime,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, SlotAllocation
-from quorker_core.session import Resolve
+from quorker_core.session_terms import Resolve
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.replica import Replica
-from quorker_core.session import LEASE_SHARE
+from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.wire.records import group_names
 from quorker_sim.cases.case import (
     Case,

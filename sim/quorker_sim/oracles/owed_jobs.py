@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import ENDED
-from quorker_core.jobs.tables.records import BATCH_REFERENCE, Job
+from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import QUEUES
 
 WAITING: Final = frozenset({"Enqueued", "Scheduled", "Processing", "Awaiting"})

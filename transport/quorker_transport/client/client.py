@@ -30,7 +30,8 @@ from quorker_core.jobs.commands.catalogue import STRICT_ORDER, CloseSession, Com
 from quorker_core.jobs.tables.records import index_of
 from quorker_core.member.changes import MemberChange
 from quorker_core.member.reads import UNKNOWN
-from quorker_core.session import Resolve, SessionConfig, SessionState
+from quorker_core.session import SessionConfig, SessionState
+from quorker_core.session_terms import Resolve
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
 from quorker_core.wire.records import list_of, pack, unpack

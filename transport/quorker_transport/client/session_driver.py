@@ -36,7 +36,8 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
     encode,
 )
-from quorker_core.session import ClientSession, Resolve, SessionConfig, SessionState
+from quorker_core.session import ClientSession, SessionConfig, SessionState
+from quorker_core.session_terms import Resolve
 from quorker_core.worker import Worker
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX

@@ -31,7 +31,8 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.limits import Limits
-from quorker_core.session import LEASE_SHARE, Resolve, check_size
+from quorker_core.session import check_size
+from quorker_core.session_terms import LEASE_SHARE, Resolve
 from quorker_transport.client.session_driver import JobReceiver, OnCancel, SessionDriver, lend_slot
 from quorker_transport.connection import Consistency, QueryResult, Status
 

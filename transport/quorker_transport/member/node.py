@@ -28,7 +28,8 @@ from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
-from quorker_core.session import Resolve, SessionConfig
+from quorker_core.session import SessionConfig
+from quorker_core.session_terms import Resolve
 from quorker_core.wire.requests import ProposeRefused
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms, wall_ms

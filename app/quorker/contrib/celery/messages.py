@@ -13,7 +13,7 @@ from quorker.payload import decode_call, encode_call
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
-from quorker_core.jobs.queries.jobs import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 _json: Any = kombu.utils.json  # writes dates, decimals and UUIDs, too
 

@@ -18,8 +18,7 @@ from quorker.payload import decode_call, encode_call
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command, CompleteJob, FailJob, JobGrant, NewJob, ReleaseJob
-from quorker_core.jobs.commands.new_job import RetryPolicy
-from quorker_core.jobs.queries.jobs import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, RetryPolicy
 from quorker_core.jobs.tables.lifecycle import FAILED
 
 AnyMessage: TypeAlias = Message[Any]

@@ -29,6 +29,9 @@ from quorker_core.jobs.commands.bounds import (
 from quorker_core.jobs.commands.wire_form import Wire, from_wire
 
 DEFAULT_QUEUE: Final = "default"
+BATCH_REFERENCE: Final = "batch#"
+HIDDEN_HEADER: Final = "quorker-hidden"
+"""Names the arguments that people do not see."""
 
 
 class RetryPolicy(NamedTuple):

@@ -15,6 +15,7 @@ from typing import Annotated, Final, TypeAlias
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, TaskName
 from quorker_core.jobs.commands.journal import EMPTY
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
 from quorker_core.jobs.ordered import Timeline
 from quorker_core.jobs.queries.form import (
@@ -34,8 +35,6 @@ from quorker_core.jobs.tables.tables import Tables
 
 ARGS_SHOWN_BYTES: Final = 1024
 SCHEDULE_SET: Final = "schedule"
-HIDDEN_HEADER: Final = "quorker-hidden"
-"""Names the arguments that people do not see."""
 
 Entry: TypeAlias = tuple[str, Fields | None]
 """(job id, summary), or (id, None) when the job is gone."""

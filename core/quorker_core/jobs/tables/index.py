@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final
 
-from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.job_table import EXPIRES, HAS_SUCCEEDED, JobRow, JobTable, state_and_order
 from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, TAKEABLE
-from quorker_core.jobs.tables.records import BATCH_REFERENCE, Job
+from quorker_core.jobs.tables.records import Job
 
 CHANGED_MAX: Final = 1024  # changed jobs that a reader may have to wait for
 

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.bounds import MISFIRE, Pairs
-from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
@@ -274,7 +274,6 @@ class JobBatch(NamedTuple):
 
 
 PENDING: Final = "Pending"
-BATCH_REFERENCE: Final = "batch#"
 
 
 class UniqueKey(NamedTuple):

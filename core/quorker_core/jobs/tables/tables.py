@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.commands.journal import Journal
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.collections import Collections
@@ -17,7 +18,6 @@ from quorker_core.jobs.tables.job_table import JobRow, JobTable
 from quorker_core.jobs.tables.limiters import Limiters
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import (
-    BATCH_REFERENCE,
     Job,
     JobBatch,
     Lease,

@@ -1,0 +1,15 @@
+"""What the users of a session must know of it, without loading the session and Raft."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from quorker_core.errors import QuorkerError
+
+LEASE_SHARE: Final = 0.8
+"""Share of the ttl after which jobs and locks are given up, counted from sending (guarantee T3)."""
+GROUP_BYTES_MAX: Final = 768 * 1024  # a larger command is a group of its own
+
+Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
+"""Called once with (value, None) or (None, error)."""

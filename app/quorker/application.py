@@ -8,7 +8,6 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeGuard, TypeVar, Unpack, overload
 
@@ -28,7 +27,7 @@ from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_fi
 from quorker.gateway import Gateway, LoopGateway, inherited_gateway
 from quorker.hooks import WorkerHooks
 from quorker.jobs import JobHandle
-from quorker.late_trio import load_trio
+from quorker.late_imports import import_the_rest
 from quorker.location import (
     import_attribute,
     import_or_explain,
@@ -76,6 +75,8 @@ from quorker_core.jobs.commands import bounds
 from quorker_transport.forks import call_in_forked_child
 
 if TYPE_CHECKING:  # the less an import of quorker loads, the sooner worker processes start
+    from pathlib import Path
+
     from quorker.monitoring import Monitoring
     from quorker.testing import AppUnderTest
     from quorker_transport.member.config import Profile
@@ -438,7 +439,9 @@ class App(WorkerHooks):
         `http`: "host:port" for /livez, /readyz and /metrics, without a secret; needs
         `quorker[metrics]`. Of processes that share a member, the one that runs it answers.
         """
-        load_trio()
+        import_the_rest()
+        from pathlib import Path
+
         from quorker_transport.member.config import NodeConfig
 
         config = NodeConfig(
@@ -485,7 +488,7 @@ class App(WorkerHooks):
         own timeout; then `NotApplied` is raised. `wait`: with False, it opens at once and connects
         in the background, also if no member runs yet.
         """
-        load_trio()
+        import_the_rest()
         plan = read_work_plan(workers, queues, shutdown_timeout)
         if not addresses:
             from quorker.environment import client_settings
@@ -520,6 +523,7 @@ class App(WorkerHooks):
         `start`: the first instant of its clock (an aware datetime); the default is the same in
         every test. `queues`: run jobs only from these, default all queues that the code names.
         """
+        import_the_rest()
         from quorker.testing import AppUnderTest, open_memory
 
         start_wt = None if start is None else instant_ms(start, "start")

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import getpass
-import platform
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
+from quorker.late_imports import platform
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand

@@ -9,7 +9,6 @@ from __future__ import annotations
 import concurrent.futures
 import logging
 import os
-import platform
 import threading
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
@@ -27,7 +26,7 @@ from quorker.gateway import (
     inherited_gateway,
     refuse_blocking,
 )
-from quorker.late_trio import trio
+from quorker.late_imports import platform, trio
 from quorker.location import locate_function
 from quorker.options import WorkPlan
 from quorker.schedules import ScheduleHost, declaring

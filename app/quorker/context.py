@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, o
 
 from quorker.checks import checked_option
 from quorker.errors import NotInJob
-from quorker.late_trio import trio
+from quorker.late_imports import trio
 from quorker.retry import own_headers
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.frozen import record

@@ -11,11 +11,10 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.errors import BlockingCall, JobPending, NotConnected
-from quorker.late_trio import in_trio_run, trio
+from quorker.late_imports import in_trio_run, trio
 from quorker.lock_requests import Held, Hold, LockWish, hold_lock, take_lock, why_lost
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
@@ -35,7 +34,7 @@ class Submit:
     timeout: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SubmitEach:
     """Apply commands that do not depend on each other, all at once. Returns the value of each; None
     where the store refused."""
@@ -43,7 +42,7 @@ class SubmitEach:
     commands: tuple[Command, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class QueryRequest:
     """Returns the value of a query."""
 
@@ -52,7 +51,7 @@ class QueryRequest:
     consistency: Consistency = "local"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class WaitFinished:
     """Returns None when the job has finished; raises `JobPending` after `timeout` seconds.
 
@@ -65,19 +64,19 @@ class WaitFinished:
     slot_of: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class AskStatus:
     """Returns the `Status` of the member that this connection talks to."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class TakeLock:
     """Returns `Held` when the lock is granted; raises `LockTimeout`."""
 
     wish: LockWish
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class HoldLock:
     """Takes the lock and keeps it. Returns why it was lost, or "" after its release. Only for event
     loops of this process."""
@@ -85,7 +84,7 @@ class HoldLock:
     hold: Hold
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class RunThere:
     """Runs async code in the event loop of the connection. Only for event loops of this process."""
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar
 
-from quorker.late_trio import trio
+from quorker.late_imports import trio
 
 logger = logging.getLogger("quorker.worker")
 Hook = TypeVar("Hook", bound=Callable[[], Any])

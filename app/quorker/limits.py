@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker.checks import Duration, checked_option, milliseconds
 from quorker_core.errors import InvalidInput
+from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import StartRules
 
@@ -93,7 +94,7 @@ def _check_names(key: Any, group: str | None, what: str) -> None:
         checked_option(f"{what}(group)", group, bounds.TASK)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class StartPlan:
     """Makes the start rules of a task's jobs. `rules` has everything but the key, which `key` makes
     from the arguments."""
@@ -162,7 +163,7 @@ _BRACES: Final = re.compile(
 _UNFIT: Final = re.compile(r"\.__|:.*\d{4}")
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class KeyMaker:
     """Makes the key of each call. `what`: its name in errors. Raises `InvalidInput` for a format
     string with an unknown argument."""

@@ -10,13 +10,13 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from importlib.machinery import PathFinder
-from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from quorker.late_imports import import_the_rest
 from quorker_core.errors import ConfigurationError
+from quorker_core.frozen import record
 from quorker_core.jobs.commands.new_job import JobGrant
 
 MAIN: Final = "__main__"
@@ -24,7 +24,7 @@ MAIN: Final = "__main__"
 MAIN_IN_CHILD: Final = "__mp_main__"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ModuleLocation:
     """A module to import: by `name`, or from `file` if it was run as a script."""
 
@@ -47,7 +47,7 @@ def locate_module(name: str) -> ModuleLocation:
             "plain tasks run in worker processes, which import their module; tasks from a prompt or from standard input "
             'have none: put them in a file, or use @app.task(runs_in="thread")'
         )
-    return ModuleLocation(MAIN_IN_CHILD, str(Path(file).resolve()))
+    return ModuleLocation(MAIN_IN_CHILD, os.path.realpath(file))
 
 
 def locate_function(function: Callable[..., Any], task_name: str) -> ModuleLocation:
@@ -105,8 +105,9 @@ def _read_target(target: str) -> tuple[str, str]:
 
 def _look_in_working_directory() -> None:
     """The module of an app may be there, but Python does not search it for every command."""
-    if "" not in sys.path and str(Path.cwd()) not in sys.path:
-        sys.path.insert(0, str(Path.cwd()))
+    if "" not in sys.path and os.getcwd() not in sys.path:
+        import_the_rest()
+        sys.path.insert(0, os.getcwd())
 
 
 def require_module(target: str) -> None:
@@ -145,7 +146,7 @@ def _parts_of(module_name: object) -> list[str]:
 
 
 def _no_module(name: str) -> ConfigurationError:
-    return ConfigurationError(f"no module {name!r} here (in {Path.cwd()} or on the Python path)")
+    return ConfigurationError(f"no module {name!r} here (in {os.getcwd()} or on the Python path)")
 
 
 def is_same_function(one: Callable[..., Any], other: Callable[..., Any]) -> bool:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker.errors import LockTimeout
-from quorker.late_trio import trio
+from quorker.late_imports import trio
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock
 from quorker_core.session_terms import LEASE_SHARE

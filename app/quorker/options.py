@@ -13,6 +13,7 @@ from quorker.checks import Duration, checked_option, instant_ms, items_of, mappi
 from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
 from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
 from quorker_core.errors import InvalidInput
+from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
     STRICT_ORDER,
@@ -290,7 +291,7 @@ SHUTDOWN_SECONDS: Final = 15.0
 _SLOTS: Final = bounds.whole("workers", 0, bounds.SESSION_SLOTS_MAX)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ProcessLimits:
     """What makes a worker process be replaced after a job: so many jobs, or more MiB of memory."""
 
@@ -303,7 +304,7 @@ class ProcessLimits:
                 raise InvalidInput(f"max_{name}_per_process is {value}: give at least 1, or leave it out")
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class WorkPlan:
     """`slots`: jobs at a time. `queues`: None for those of the app's tasks. `allocation`: how the
     slots are divided among the queues. `is_alone`: no other server will come, as in a test."""

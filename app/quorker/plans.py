@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
@@ -24,6 +23,7 @@ from quorker.filters import (
 from quorker.gateway import Ask, Gateway, QueryRequest, Submit, perform, refuse_blocking, wait_for
 from quorker.lock_requests import Held, why_lost
 from quorker_core.errors import Rejected
+from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
@@ -189,7 +189,7 @@ def all_rows(
             return found
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ConnectionHost:
     """Host and gateway in one, for async code that has a connection but no app."""
 

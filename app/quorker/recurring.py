@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, TypedDict
 
 from quorker.checks import Duration, checked_option, milliseconds
 from quorker.job_facts import facts, instant
+from quorker.late_imports import cron_rules
 from quorker.options import Misfire
 from quorker.payload import call_values
 from quorker.retry import MANAGED
@@ -17,8 +18,6 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import NewJob, decode, encode
 from quorker_core.jobs.commands.recurring import EVERY_MIN_MS, RECURRING_ID, SetRecurring
-from quorker_core.jobs.cron import BadSchedule, check, slots
-from quorker_core.jobs.cron import zone_of as known_zone
 
 MISFIRES: Final = ("once", "all", "skip")
 GRACE_SECONDS: Final = 60.0
@@ -85,7 +84,7 @@ def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
     can contain."""
     if not isinstance(cron, str) or not isinstance(tz, str):
         raise InvalidInput(f'cron={cron!r}, tz={tz!r}: write text, as in "0 3 * * *" and "Europe/Berlin"')
-    check(cron, tz)
+    cron_rules.check(cron, tz)
     return cron, tz
 
 
@@ -187,9 +186,9 @@ def coming_slots(row: Mapping[str, Any], count: int, now_wt: int) -> list[dateti
     if row["every_ms"]:
         found = _intervals(planned or _first_interval(row, now_wt), row["every_ms"], count)
     elif planned is None:
-        found = slots(row["cron"], row["zone"], now_wt, bounds.INSTANT_MAX, count)
+        found = cron_rules.slots(row["cron"], row["zone"], now_wt, bounds.INSTANT_MAX, count)
     else:
-        found = [planned, *slots(row["cron"], row["zone"], planned, bounds.INSTANT_MAX, count - 1)]
+        found = [planned, *cron_rules.slots(row["cron"], row["zone"], planned, bounds.INSTANT_MAX, count - 1)]
     return [datetime.fromtimestamp(slot / 1000, zone) for slot in found]
 
 
@@ -211,6 +210,6 @@ def managing_app(row: Mapping[str, Any]) -> str:
 def zone_of(row: Mapping[str, Any]) -> tzinfo:
     """UTC if this machine does not know the zone, unlike the one that made the job."""
     try:
-        return known_zone(row["zone"])
-    except BadSchedule:
+        return cron_rules.zone_of(row["zone"])
+    except cron_rules.BadSchedule:
         return UTC

@@ -16,7 +16,7 @@ from quorker.checks import checked_option, reason_and_author
 from quorker.errors import RecurringNotFound
 from quorker.gateway import QueryRequest, Submit
 from quorker.jobs import JobHandle
-from quorker.late_trio import trio
+from quorker.late_imports import trio
 from quorker.options import known_options
 from quorker.plans import (
     PAGE_ROWS,

@@ -8,16 +8,15 @@ convert them back.
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import is_dataclass
 from datetime import date, time, timedelta
-from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias, Union, get_args, get_origin, get_type_hints
-from uuid import UUID
 
 from quorker.errors import BadPayload, ResultNotStored
 from quorker.failure import qualified_name
@@ -27,7 +26,8 @@ from quorker_core.errors import ConfigurationError, QuorkerError
 
 Function: TypeAlias = Callable[..., Any]
 Arguments: TypeAlias = tuple[Sequence[Any], Mapping[str, Any]]
-_VALUES: Final = (date, time, timedelta, Decimal, UUID, Enum, set, frozenset)  # a datetime is a date
+_VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # a datetime is a date
+_IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))  # code that names one has imported it
 _MARKS: Final = (
     *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # of attrs, msgspec and pydantic
     "_fields",  # of named tuples
@@ -196,7 +196,8 @@ def _leaves(hint: Any) -> Generator[Any]:
 def _is_object(leaf: Any) -> bool:
     if not inspect.isclass(leaf):
         return False
-    return is_dataclass(leaf) or issubclass(leaf, _VALUES) or any(hasattr(leaf, mark) for mark in _MARKS)
+    values = (*_VALUES, *[getattr(sys.modules.get(module), name, ()) for module, name in _IMPORTED_VALUES])
+    return is_dataclass(leaf) or issubclass(leaf, values) or any(hasattr(leaf, mark) for mark in _MARKS)
 
 
 def _to_plain(value: Any, wanted: Any, where: str) -> Any:

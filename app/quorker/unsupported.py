@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import platform
 import sys
 from functools import cache
 from typing import Any, Final
@@ -37,6 +36,8 @@ def refuse_green_threads() -> None:
 
 def refuse_system() -> None:
     """Raises `ConfigurationError` where jobs cannot run, and warns where that is not tested."""
+    import platform  # see `quorker.late_imports`
+
     if platform.system() == "Windows":
         raise ConfigurationError(
             "members and workers do not run on Windows: run them on Linux, in WSL or in a container, and connect from "

@@ -204,6 +204,31 @@ def test_imports_that_cannot_be_found_are_explained(
         App("test", imports=[module]).load_imports()
 
 
+def test_declaring_tasks_loads_neither_trio_nor_the_store():
+    code = """
+import sys
+from quorker.app import App
+
+app = App("shop")
+
+@app.task(queue="mail", timeout=60)
+def send(to: str) -> None: ...
+
+@app.task
+async def add(a: int, b: int) -> int: ...
+
+print(*sys.modules)
+"""
+    loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout
+    not_needed = (
+        *("trio", "cronsim", "pathlib", "quorker_transport.member", "quorker_transport.network"),
+        *("quorker_core.raft", "quorker_core.member", "quorker_core.jobs.store"),
+        *("quorker_core.jobs.queries", "quorker_core.jobs.rules", "quorker_core.jobs.tables.records"),
+    )
+    assert "quorker.tasks" in loaded.split()
+    assert [name for name in loaded.split() if name.startswith(not_needed)] == []
+
+
 def test_import_loads_only_what_every_process_needs():
     """Worker processes import quorker too; fewer modules make them start faster."""
     code = "import sys, quorker; print(*sys.modules)"

@@ -24,6 +24,7 @@ from quorker.failure import describe, error_line, timed_out
 from quorker.gateway import Ask, disinherit_gateway, inherit_gateway
 from quorker.hooks import start_process, stop_process
 from quorker.jobs import Parent, ReadResult
+from quorker.late_imports import import_the_rest
 from quorker.location import ModuleLocation, import_located
 from quorker.lock_requests import Held, why_over
 from quorker.payload import decode_call
@@ -47,6 +48,8 @@ _NOTES_PAUSE_SECONDS: Final = 0.1
 _EXIT_SECONDS: Final = 1.0
 _ASK_SECONDS: Final = 0.1
 _LEFT: Final = -1
+
+import_the_rest()  # now the folders of the app come last in sys.path
 
 
 class Pipe:

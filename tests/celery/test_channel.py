@@ -46,6 +46,13 @@ def test_returned_message_is_marked_as_redelivered(channel):
     assert channel.basic_get("Returned.Mail") is None
 
 
+def test_headers_keep_the_types_that_kombu_can_write(channel):
+    headers = {"at": datetime(2030, 1, 2, tzinfo=UTC), "large": 2**70, "raw": b"\xff"}
+    for name, value in headers.items():
+        send(channel, "typed", "a", headers={name: value})
+        assert channel.basic_get("typed", no_ack=True).headers == {name: value}
+
+
 def test_rejected_message_is_kept_as_a_failed_job(channel):
     send(channel, "rejected", "a", headers={"task": "shop.unknown"})
     channel.basic_get("rejected").reject()

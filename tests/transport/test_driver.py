@@ -67,7 +67,7 @@ class Owner(Elsewhere):
         self.replies += len(said.replies) if isinstance(said, Replies) else 0
 
 
-def _ignore(*_: object) -> None: ...
+def _ignore(*_: object, **__: object) -> None: ...
 
 
 def now_ms() -> int:

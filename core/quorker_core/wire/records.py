@@ -59,7 +59,7 @@ def unpack(
         )
     except REFUSALS as error:
         raise ProtocolError(f"not a valid record: {str(error) or type(error).__name__}") from None
-    if counter.containers or (finite and isinstance(value, float)):
+    if finite or counter.has_maps or counter.containers > depth_max:
         _check(value, depth_max, finite)
     return value
 
@@ -118,11 +118,12 @@ def checked_bytes(value: Any) -> bytes:
 class _Counter:
     """Counts the elements of each finished container, to stop the decoding of too many."""
 
-    __slots__ = ("containers", "left")
+    __slots__ = ("containers", "has_maps", "left")
 
     def __init__(self, elements_max: int) -> None:
         self.left = elements_max
         self.containers = 0
+        self.has_maps = False
 
     def on_array(self, items: list[Any]) -> list[Any]:
         self._count(len(items))
@@ -130,6 +131,7 @@ class _Counter:
 
     def on_map(self, pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
         self._count(len(pairs))
+        self.has_maps = True
         value = dict(pairs)
         if len(value) != len(pairs):
             raise ValueError("a key occurs twice")
@@ -189,6 +191,7 @@ def _values(value: dict[Any, Any]) -> list[Any]:
 
 _INT_BYTES_MAX: Final = 9
 _HEAD_BYTES_MAX: Final = 5 + _INT_BYTES_MAX
+_OF_NUMBERS: Final = frozenset((*range(0x80), *range(0xCC, 0xD4)))  # first bytes
 _ARRAY_OF_THREE: Final = 0x93
 _UINT_BYTES: Final = {0x00: 0, 0xCE: 4, 0xCF: 8}  # that follow the first byte of usual sessions
 
@@ -242,11 +245,9 @@ def _enter(reader: Any, length: int) -> None:
 
 
 def _number(reader: Any, group: bytes) -> int:
-    """The next value. Decodes it only if it is short enough for a number."""
-    start: int = reader.tell()
-    reader.skip()
-    end: int = reader.tell()
-    value: Any = _codec.unpackb(group[start:end]) if end - start <= _INT_BYTES_MAX else None
+    """The next value. Decodes it only if it begins like a number."""
+    at: int = reader.tell()
+    value: Any = reader.unpack() if at < len(group) and group[at] in _OF_NUMBERS else None
     if type(value) is not int or not 0 <= value <= INT_MAX:
         raise ValueError("a session or sequence is not a number in range")
     return value

@@ -7,12 +7,13 @@ arguments, results, notices) is an opaque `bytes` field, decoded where it is use
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from enum import IntEnum
-from operator import attrgetter
+from operator import attrgetter, call
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import Busy, NotApplied, OperationError, ProtocolError, Rejected, Unknown
+from quorker_core.frozen import record
 from quorker_core.raft.messages import InstallSnapshot, Message, NodeId
 from quorker_core.wire import raft_codec
 from quorker_core.wire.frames import Outgoing
@@ -25,6 +26,7 @@ from quorker_core.wire.records import (
     list_of,
     pack,
     unpack,
+    unpack_flat,
 )
 
 TEXT_MAX: Final = 4096  # characters of any text field
@@ -49,7 +51,7 @@ class Role(IntEnum):
 # ---------------------------------------------------------------------- both
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Ping:
     """Sent by the dialling side at intervals; `clock_ms` is its monotonic clock."""
 
@@ -57,14 +59,14 @@ class Ping:
     clock_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Pong:
     number: int
     echoed_clock_ms: int
     clock_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Unsupported:
     """The answer to a frame of an unknown kind; the connection stays open."""
 
@@ -74,7 +76,7 @@ class Unsupported:
 # ---------------------------------------------------------------------- between members
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Propose:
     """Groups of commands, forwarded to the leader, with the role of their caller."""
 
@@ -82,7 +84,7 @@ class Propose:
     groups: tuple[Group, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ProposeRefused:
     """The member did not append these commands and never will.
 
@@ -97,7 +99,7 @@ class ProposeRefused:
     retry_after_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SnapshotBegin:
     """Chunks follow. The receiver's Raft gets `message` once all are verified."""
 
@@ -105,21 +107,21 @@ class SnapshotBegin:
     message: InstallSnapshot
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SnapshotChunk:
     transfer: int
     offset: int
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SnapshotEnd:
     transfer: int
     size: int
     sha256: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SnapshotResult:
     """The receiver's answer. Until `done`, it only reports the bytes received, for flow control."""
 
@@ -133,7 +135,7 @@ class SnapshotResult:
 # ---------------------------------------------------------------------- from clients
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Attach:
     """Send the replies and notices of this session to this connection.
 
@@ -144,7 +146,7 @@ class Attach:
     session: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Submit:
     """A group of commands; answered by a `Reply` for each, or by `Failed` for the group.
 
@@ -155,7 +157,7 @@ class Submit:
     group: Group
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Query:
     """Answered once `min_index` is applied, so a client sees its own writes at each member."""
 
@@ -167,12 +169,12 @@ class Query:
     timeout_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class StatusRequest:
     request: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Wait:
     """Answered once `min_index` is applied and the job is finished or unknown."""
 
@@ -182,14 +184,14 @@ class Wait:
     min_index: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Cancel:
     """The client no longer waits for this request."""
 
     request: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ChangeMember:
     """An operator's change of the members, sent to any of them; see `MemberChange`.
 
@@ -205,7 +207,7 @@ class ChangeMember:
     timeout_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class CopyStore:
     """Answered with a piece of an instant copy of the job store, an empty one at its end.
 
@@ -218,7 +220,7 @@ class CopyStore:
     timeout_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Listen:
     """Send this connection a `Heard` for each broadcast whose topic starts with one of `prefixes`.
 
@@ -228,7 +230,7 @@ class Listen:
     prefixes: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Broadcast:
     """For the clients that listen now, at any member. It is not stored, and may get lost."""
 
@@ -241,7 +243,7 @@ class Broadcast:
 # ---------------------------------------------------------------------- to clients
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Reply:
     """Replies of the state machine: `replies` is packed `[[session, seq, reply], ...]`."""
 
@@ -249,7 +251,7 @@ class Reply:
     replies: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Answer:
     """The result of a query, status request or wait. `age_ms` may be AGE_UNKNOWN."""
 
@@ -268,7 +270,7 @@ class Failure(IntEnum):
     REJECTED = 4
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Failed:
     """A request failed. Programs compare `reason`, people read `detail`."""
 
@@ -292,14 +294,14 @@ class Failed:
                 return Unknown(text)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Notice:
     session: int
     kind: str
     payload: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Heard:
     """A `Broadcast` on its way to the other members, and from each to its listening clients."""
 
@@ -418,6 +420,8 @@ _SINGLE_FIELD: Final = frozenset(cls for cls in _KINDS if len(fields(cls)) == 1)
 _SHAPES: Final[dict[int, tuple[Callable[[Any], Any], ...]]] = {
     kind: tuple(_CHECKS[str(field.type)] for field in fields(cls)) for kind, cls in _CLASSES.items()
 }
+_FLAT: Final = frozenset(_KINDS[cls] for cls in (Submit, Reply, Notice))  # the frequent ones
+_call: Any = call
 
 
 class Encoder:
@@ -428,20 +432,20 @@ class Encoder:
     def __init__(self) -> None:
         self._raft = raft_codec.RaftEncoder()
 
-    def encode(self, record: Speech) -> Outgoing:
-        cls = type(record)
+    def encode(self, speech: Speech) -> Outgoing:
+        cls = type(speech)
         kind = _KINDS.get(cls)
         if kind is None:
-            return RAFT, self._raft.encode(record)  # type: ignore[arg-type]  # a message of Raft
-        if isinstance(record, SnapshotBegin):
-            return kind, pack((record.transfer, self._raft.encode(record.message)))
-        values = _FIELDS[cls](record)
+            return RAFT, self._raft.encode(speech)  # type: ignore[arg-type]  # a message of Raft
+        if isinstance(speech, SnapshotBegin):
+            return kind, pack((speech.transfer, self._raft.encode(speech.message)))
+        values = _FIELDS[cls](speech)
         return kind, pack((values,) if cls in _SINGLE_FIELD else values)
 
 
-def encode(record: Speech) -> Outgoing:
+def encode(speech: Speech) -> Outgoing:
     """The frame of one record."""
-    return Encoder().encode(record)
+    return Encoder().encode(speech)
 
 
 def decode(kind: int, payload: bytes | memoryview) -> Speech:
@@ -451,9 +455,9 @@ def decode(kind: int, payload: bytes | memoryview) -> Speech:
     checks = _SHAPES.get(kind)
     if checks is None:
         raise ProtocolError(f"frame kind {kind} is unknown")
-    values = list_of(unpack(payload, depth_max=2), len(checks))
-    record: Speech = _CLASSES[kind](*[check(value) for check, value in zip(checks, values, strict=True)])
-    return record
+    values = unpack_flat(payload) if kind in _FLAT else unpack(payload, depth_max=2)
+    speech: Speech = _CLASSES[kind](*map(_call, checks, list_of(values, len(checks))))
+    return speech
 
 
 def pack_replies(replies: list[tuple[int, int, Any]]) -> bytes:

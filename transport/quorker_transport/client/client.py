@@ -100,7 +100,13 @@ class _Asked:
 
 
 class Client:
-    """Made by `open_client`; satisfies `Connection`."""
+    """Made by `open_client`; satisfies `Connection`.
+
+    `follows_leader`: it moves to the leader, which saves each command two messages. Not while it
+    listens, as it could miss a broadcast.
+    """
+
+    follows_leader = False
 
     def __init__(self, session: SessionConfig, default_timeout: float, *, observer: bool = False) -> None:
         self.default_timeout = default_timeout
@@ -135,6 +141,22 @@ class Client:
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
         self.driver.submit_nowait(command, resolve)
+
+    def submit_from_thread(
+        self, command: Command, timeout: float | None, resolve: Resolve, loop: trio.lowlevel.TrioToken
+    ) -> bool:
+        """For `DirectSender`, so it calls nothing of trio. False, without effect, unless this
+        client is connected and idle."""
+        session = self.driver.session
+        if session.state is not SessionState.OPEN or self._is_waiting or not self.route.is_up:
+            return False
+        now = self._heard_ms = monotonic_ms()
+        seconds = self.default_timeout if timeout is None else timeout
+        session.submit(command, now, now + int(seconds * 1000), resolve)
+        if group := session.take_group():  # else the timer sends it
+            self._next_request += 1
+            self.route.send_from_thread(Submit(self._next_request - 1, group), loop)
+        return True
 
     @property
     def lease_seconds(self) -> float:
@@ -348,7 +370,14 @@ class Client:
             asked_of, since = self.route.connections, trio.current_time()
             answer = await self._ask_for(StatusRequest, self.default_timeout)
             if isinstance(answer, requests.Answer):
-                self.route.learn(address for _, address in status_in(answer).addresses)
+                status = status_in(answer)
+                self.route.learn(address for _, address in status.addresses)
+                if self.follows_leader and not self._listening and status.leader != status.node_id:
+                    address = dict(status.addresses).get(status.leader)
+                    if address:
+                        await self.route.move_to(address)
+                    else:
+                        asked_of = 0
 
     def _wake(self) -> None:
         self._note_asking()
@@ -451,7 +480,8 @@ class Client:
                     self.driver.on_reply(seq, value)
             elif seq == session.nonce:
                 self._on_opening_reply(value)
-        self._wake()
+        if self.driver.session.has_unsent:
+            self._wake()
 
     def _on_opening_reply(self, reply: list[Any]) -> None:
         if reply[0] != 0:
@@ -495,7 +525,7 @@ class Client:
         """Returns the granted job, so that the worker gets all grants of one wake together."""
         if notice.session != self.session_id:
             return []
-        payload: Any = unpack(notice.payload)
+        payload: Any = unpack(notice.payload, finite=False)
         match notice.kind:
             case "job":
                 grant = grant_in(payload)

@@ -81,6 +81,7 @@ class Route:
         self._on_up = on_up
         self._encoder = Encoder()
         self._stream: FrameStream | None = None
+        self._wanted: Endpoint | None = None  # is dialled next
         self.connections = 0  # so far
         self._errors: dict[str, QuorkerError] = {}  # of the last attempt at each address
         self._changed = trio.Event()  # replaced after each connection and each attempt
@@ -92,6 +93,10 @@ class Route:
     def send(self, record: ClientRequest) -> bool:
         """False if it is not connected or the queue is full."""
         return self._stream is not None and self._stream.send((self._encoder.encode(record),))
+
+    def send_from_thread(self, record: ClientRequest, loop: trio.lowlevel.TrioToken) -> None:
+        if self._stream is not None:
+            self._stream.send_from_thread(self._encoder.encode(record), loop)
 
     @property
     def has_room(self) -> bool:
@@ -106,6 +111,21 @@ class Route:
         """Leave a member that does not answer, if there is another one."""
         if self._stream is not None and len(self.addresses) > 1:
             self._stream.close()
+
+    async def move_to(self, member: str) -> None:
+        """Connect to this address instead, if it was given and answers."""
+        address = parse_endpoint(member)
+        if address not in self._given:
+            return
+        try:
+            async with dialled(dial_tcp(address)) as stream:
+                hello = Hello(self._role, self._party, name=self._name)
+                (await greet_dialled(stream, self._credentials, hello, address.host)).close()
+        except (OSError, ConnectionLost, ConnectionRefused, ProtocolError) as error:
+            log.info("%s: %s", address, error)
+        else:
+            self._wanted = address
+            self.give_up()
 
     async def wait_up(self, seconds: float, no_listener_seconds: float = math.inf) -> None:
         """Wait for the first connection, at most `no_listener_seconds` if nothing listens at any
@@ -181,7 +201,8 @@ class Route:
         while True:
             for address in tuple(self.addresses):
                 began = trio.current_time()
-                await self._attempt(address)
+                wanted, self._wanted = self._wanted, None
+                await self._attempt(wanted or address)
                 if trio.current_time() > began + STABLE_SECONDS:
                     backoff.reset()
                 self._notify()

@@ -137,14 +137,16 @@ class SessionDriver:
 
         try:
             return await trio.lowlevel.wait_task_rescheduled(abort)
-        except NotApplied as error:
-            if type(error) is not NotApplied:  # subclasses name their reason
-                raise
-            raise explained(error, await self._out_of_reach()) from None
-        except Rejected as error:
-            if not needs_higher_level(command, error):
-                raise
-            raise Rejected(error.reason, f"{error.detail}; {LEVEL_HINT}") from None
+        except (NotApplied, Rejected) as error:
+            raise await self.explain(command, error) from None
+
+    async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
+        """The error of a command, with what only this side knows of its cause."""
+        if type(error) is NotApplied:  # subclasses name their reason
+            return explained(error, await self._out_of_reach())
+        if isinstance(error, Rejected) and needs_higher_level(command, error):
+            return Rejected(error.reason, f"{error.detail}; {LEVEL_HINT}")
+        return error
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
         self._submit(command, monotonic_ms(), OUTCOME_DEADLINE_MS, resolve)
@@ -242,6 +244,7 @@ class JobReceiver:
         division: SlotAllocation,
         tasks: tuple[str, ...],
     ) -> None:
+        self.on_arrival: Callable[[list[JobGrant]], None] | None = None  # instead of `receive`
         self._driver = driver
         self._queues = queues
         self._slots = slots
@@ -303,7 +306,9 @@ class JobReceiver:
 
     def on_grants(self, grants: Iterable[JobGrant]) -> None:
         started = self._worker.on_granted(grants)
-        if started:
+        if started and self.on_arrival is not None:
+            self.on_arrival(started)
+        elif started:
             is_first = not self._arrived  # else `receive` is awake already
             self._arrived.extend(started)
             if is_first:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from time import perf_counter
 from typing import Any, Final, Protocol
 
@@ -16,7 +17,7 @@ import trio
 from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.member.divergence import Contradicted, Diverged
-from quorker_core.member.effects import Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
+from quorker_core.member.effects import Applied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
 from quorker_core.member.member import HANDLED, Member, RefuseForwarded, Said, Tell, WaitOver
 from quorker_core.member.reads import Wait
 from quorker_core.raft.effects import (
@@ -29,7 +30,7 @@ from quorker_core.raft.effects import (
     RoleChanged,
     Send,
 )
-from quorker_core.raft.messages import InstallSnapshot, Message, NodeId
+from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
@@ -44,6 +45,7 @@ FULL_DISK_RETRY_MS: Final = 100
 SPACE_LOOK_MS: Final = 500
 TICK_MS_MAX: Final = 25
 PUMP_ROUNDS_MAX: Final = 8  # then other tasks run
+_SESSION: Final = attrgetter("session")
 
 
 class InvariantBroken(QuorkerError):
@@ -71,9 +73,11 @@ class Links(Protocol):
         """Send all messages since the last flush, except for delayed commit indexes."""
         ...
 
-    def flush_late(self) -> None:
-        """Like `flush`, with the delayed commit indexes."""
+    def flush_late(self, *, to_all: bool = False) -> None:
+        """Like `flush`, with the delayed commit indexes for members in a hurry."""
         ...
+
+    def hurry(self, peer: NodeId) -> None: ...
 
 
 class Snapshots(Protocol):
@@ -191,6 +195,7 @@ class Driver:
             Diverged: _raise_diverged,
             Fatal: _raise_fatal,
             **dict.fromkeys(HANDLED, _ignore),
+            Applied: self._hurry_notices,
         }
 
     # ------------------------------------------------------------------ for other tasks
@@ -231,7 +236,15 @@ class Driver:
         self.disk.need_level(effect.level)
         self.owner.on_level_needed(effect.level)
 
+    def _hurry_notices(self, effect: Applied) -> None:
+        """Followers tell their clients of grants when they learn of the commit."""
+        heard_through = self.replica.heard_through
+        if heard_through:
+            for session_id in set(map(_SESSION, effect.outcome.notices)):
+                self.links.hurry(heard_through.get(session_id, NOBODY))
+
     def _change(self, effect: object) -> None:
+        self.links.flush_late(to_all=True)  # before a removed member loses its connection
         match effect:
             case RoleChanged():
                 self.history.on_role(effect)
@@ -291,6 +304,7 @@ class Driver:
             self.loop_late_ms_max = max(self.loop_late_ms_max, late)
             self.history.look(after, late, self.fsync_seconds)
             self.owner.tick(after)
+            self.links.flush_late(to_all=True)
             if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS:
                 self._sealed = True
                 self.disk.seal()
@@ -348,7 +362,11 @@ class Driver:
         return False
 
     def _tell_clients(self) -> None:
-        """Runs after messages to other members, which are more urgent."""
+        """Runs after messages to other members, which are more urgent. Notices come last in an
+        entry, but a worker has more to do with a grant than a caller with a reply."""
+        last = self._told[-1].client
+        if self._told[0].client is not last:
+            self._told.sort(key=lambda effect: effect.client is not last)
         for effect in self._told:
             effect.client.hear(effect.said)
         self._told.clear()

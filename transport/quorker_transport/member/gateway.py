@@ -98,6 +98,7 @@ class Gateway:
                 case AppendEntries() | AppendResponse():  # nearly all, so before the others
                     replica.receive(message)
                 case Propose():
+                    self._node.links.hurry(peer)
                     for group in message.groups:
                         replica.submit(group, peer)
                 case ProposeRefused():
@@ -153,9 +154,9 @@ class ConnectedClient:
 
     def on_request(self, request: ClientRequest) -> None:
         match request:
-            case Submit(number, group):
-                self._last_submit = number
-                self._node.member.submit(self, group)
+            case Submit():  # the frequent ones take nothing apart, which is slow
+                self._last_submit = request.request
+                self._node.member.submit(self, request.group)
                 self._node.wake()
             case Attach(session):
                 self._node.member.attach(self, session)
@@ -273,9 +274,9 @@ class ConnectedClient:
     def hear(self, said: Said) -> None:
         """See `Client`."""
         match said:
-            case Replies(replies):
+            case Replies():
                 index = self._node.replica.store_index
-                self._link.send(requests.Reply(index, requests.pack_replies(replies)))
+                self._link.send(requests.Reply(index, requests.pack_replies(said.replies)))
             case Notice():
                 if self._notices or self._link.is_behind:
                     self._keep_notice(said)

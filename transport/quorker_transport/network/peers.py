@@ -16,11 +16,19 @@ from typing import Final, Protocol
 import trio
 
 from quorker_core.errors import ProtocolError
-from quorker_core.raft.messages import AppendEntries, Heartbeat, HeartbeatResponse, Message, NodeId
+from quorker_core.raft.messages import (
+    AppendEntries,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
+    Message,
+    NodeId,
+)
 from quorker_core.wire.frames import Frame, Outgoing
 from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
 from quorker_core.wire.requests import Encoder, PeerMessage, Propose, Role
 from quorker_core.wire.roster import Roster
+from quorker_transport.clock import monotonic_ms
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.greeting import ConnectionRefused, Credentials, greet_dialled
 from quorker_transport.network.reachability import reason_of
@@ -32,6 +40,7 @@ log = logging.getLogger("quorker.transport.peers")
 PAUSE_MIN: Final = 0.05  # seconds
 PAUSE_MAX: Final = 1.0
 DIAL_SECONDS_MAX: Final = 5.0
+HURRY_MS: Final = 250  # whoever waits longer than this hardly notices a tick
 PROPOSE_BYTES: Final = 1 << 20  # groups of commands are joined up to here
 
 Dial = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
@@ -95,14 +104,16 @@ class _Link:
         self.last_error = ""
         self.messages: list[Outgoing] = []
         self.beats: dict[int, Outgoing] = {}  # the newest heartbeat and heartbeat response
-        self.commit: AppendEntries | None = None  # without entries: only a commit index
+        self.late: AppendEntries | AppendResponse | None = None  # only a commit index, or its answer
+        self.answered: tuple[int, int] | None = None  # term and index of the last answer to an append
+        self.hurried_until_ms = 0
         self.groups: list[bytes] = []
         self.groups_bytes = 0
 
     def forget_unsent(self) -> None:
         self.messages.clear()
         self.beats.clear()
-        self.commit = None
+        self.late = self.answered = None
         self.groups.clear()
         self.groups_bytes = 0
 
@@ -236,8 +247,12 @@ class PeerLinks:
         link = self._links.get(to)
         if link is None or link.stream is None:
             return
-        if isinstance(message, AppendEntries):
-            self._send_append(link, message)
+        if type(message) is AppendEntries:
+            self._send_in_time(link, message, is_news=bool(message.entries))
+            return
+        if type(message) is AppendResponse:
+            before, link.answered = link.answered, None if message.rejected else (message.term, message.index)
+            self._send_in_time(link, message, is_news=message.rejected or link.answered != before)
             return
         frame = self._encoder.encode(message)
         if isinstance(message, Heartbeat):
@@ -248,15 +263,22 @@ class PeerLinks:
             link.messages.append(frame)
         self._unflushed[to] = link
 
-    def _send_append(self, link: _Link, message: AppendEntries) -> None:
-        """Delay a commit index without entries: the next entries usually carry it."""
-        if message.entries:
-            link.commit = None
+    def _send_in_time(self, link: _Link, message: AppendEntries | AppendResponse, *, is_news: bool) -> None:
+        """Delay a commit index without entries, and an answer that repeats the last one: the next
+        message usually replaces them, and each would wake the other member (decision 13)."""
+        if is_news:
+            link.late = None
             link.messages.append(self._encoder.encode(message))
             self._unflushed[link.peer] = link
         else:
-            link.commit = message
+            link.late = message
             self._late[link.peer] = link
+
+    def hurry(self, peer: NodeId) -> None:
+        """Callers at this member wait for what is committed next."""
+        link = self._links.get(peer)
+        if link is not None:
+            link.hurried_until_ms = monotonic_ms() + HURRY_MS
 
     def forward(self, to: NodeId, group: bytes) -> None:
         """Send a group of commands to the leader at the next `flush`, joined with others."""
@@ -294,16 +316,16 @@ class PeerLinks:
             return False
         return await link.stream.wait_room()
 
-    def flush_late(self) -> None:
-        """Like `flush`, with the delayed commit indexes."""
-        if not self._late and not self._unflushed:
-            return
-        late, self._late = self._late, {}
-        for link in late.values():
-            if link.commit is not None:
-                link.messages.append(self._encoder.encode(link.commit))
-                link.commit = None
-                self._unflushed[link.peer] = link
+    def flush_late(self, *, to_all: bool = False) -> None:
+        """Like `flush`, with what is delayed for members in a hurry."""
+        if self._late:
+            now_ms = monotonic_ms()
+            for link in [each for each in self._late.values() if to_all or now_ms < each.hurried_until_ms]:
+                del self._late[link.peer]
+                if link.late is not None:
+                    link.messages.append(self._encoder.encode(link.late))
+                    link.late = None
+                    self._unflushed[link.peer] = link
         self.flush()
 
     def flush(self) -> None:

@@ -183,6 +183,21 @@ class FrameStream:
         self._write_now(self._writer.join(frames))
         return not self._closed
 
+    def send_from_thread(self, frame: Outgoing, loop: trio.lowlevel.TrioToken) -> None:
+        """Like `send`, while the loop sleeps. The writer task gets what is left, and any error."""
+        if self._closed or self._blocked:
+            self.send((frame,))  # it only queues or drops
+            return
+        data, sent = self._writer.join((frame,)), 0
+        try:
+            sent = self._pipe.write_some(data)
+        except ConnectionLost:
+            pass
+        finally:  # also if a signal handler raises
+            if sent < len(data):
+                self._rest, self._blocked = data[sent:], True
+                loop.run_sync_soon(self._wake.set)
+
     def offer(self, frame: Outgoing) -> None:
         """Send this unless it would fill more than half of the queue."""
         config, (_, payload) = self._config, frame

@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import threading
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -16,8 +16,10 @@ from quorker.environment import ClientSettings
 from quorker.gateway import LoopGateway, QueryRequest, RunThere, Submit
 from quorker.plans import Plan, carry_out_blocking
 from quorker.unsupported import refuse_green_threads
+from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_transport.client.client import Client, Hear, open_client
+from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
 from quorker_transport.forks import call_in_forked_child
 
@@ -28,9 +30,10 @@ NO_LISTENER_SECONDS: Final = 1.0
 WAITS_MAX: Final = 800  # at once, of the 1,024 requests that a member takes from a connection
 
 
-def open_session(settings: ClientSettings, *, wait: bool = True) -> AbstractAsyncContextManager[Client]:
+@asynccontextmanager
+async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncGenerator[Client]:
     """A client with a session of its own."""
-    return open_client(
+    async with open_client(
         settings.addresses,
         secret=settings.secret,
         tls=settings.tls,
@@ -40,7 +43,9 @@ def open_session(settings: ClientSettings, *, wait: bool = True) -> AbstractAsyn
         no_listener_seconds=NO_LISTENER_SECONDS,
         wait=wait,
         tells=False,
-    )
+    ) as client:
+        client.follows_leader = True
+        yield client
 
 
 class ClusterClient:
@@ -51,6 +56,7 @@ class ClusterClient:
         refuse_green_threads()
         self.waits = trio.Semaphore(WAITS_MAX)
         self._gateway: LoopGateway
+        self._direct: DirectSender
         self._thread = LoopThread(partial(self._open, settings))
         self._thread.start()
 
@@ -58,9 +64,11 @@ class ClusterClient:
     async def _open(self, settings: ClientSettings) -> AsyncGenerator[OpenConnection]:
         async with open_session(settings, wait=False) as self._client, trio.open_nursery() as nursery:
             self._gateway = LoopGateway(self._client, nursery, NO_MEMBERS)
+            self._direct = DirectSender(self._client)
             self.is_open = True
             try:
-                yield OpenConnection(self._gateway, "", 0)
+                with self._direct.opened():
+                    yield OpenConnection(self._gateway, "", 0)
             finally:
                 self.is_open = False
                 nursery.cancel_scope.cancel()
@@ -75,7 +83,17 @@ class ClusterClient:
         return self._gateway
 
     def submit(self, command: Command, timeout: float | None = None) -> Any:
-        return self._gateway.request_blocking(Submit(command, timeout))
+        answer = self._direct.submit(command, timeout)
+        if answer is None:
+            return self._gateway.request_blocking(Submit(command, timeout))
+        value, error = answer
+        if isinstance(error, NotApplied | Rejected):
+            error = self._gateway.request_blocking(
+                RunThere(partial(self._client.driver.explain, command, error))
+            )
+        if error is not None:
+            raise error
+        return value
 
     def query(self, name: str, consistency: Consistency = "local", **args: Any) -> Any:
         return self._gateway.request_blocking(QueryRequest(name, args, consistency))

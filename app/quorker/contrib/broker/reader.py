@@ -101,8 +101,8 @@ class QueueReader:
             client.worker(queues, _total(slots), self._on_lost, _shares(queues, slots)) as self._receiver,
             trio.open_nursery() as nursery,
         ):
+            self._receiver.on_arrival = self._on_arrival
             await client.submit(KeepAlive())  # it follows the subscription
-            nursery.start_soon(self._receive)
             nursery.start_soon(self._follow)
             nursery.start_soon(self._report_late)
             yield OpenConnection(LoopGateway(client, nursery, NO_MEMBERS), "", 0)
@@ -110,10 +110,6 @@ class QueueReader:
             with trio.move_on_after(REPORT_SECONDS):
                 await self._receiver.wait_reported()
             nursery.cancel_scope.cancel()
-
-    async def _receive(self) -> None:
-        while True:
-            self._on_arrival(await self._receiver.receive())
 
     async def _follow(self) -> None:
         while True:

@@ -8,8 +8,7 @@ Only the messages of mailboxes are no jobs: see `mailboxes.py`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import kombu.exceptions
@@ -48,10 +47,10 @@ class Consumer(NamedTuple):
     callback: Callable[[Any], object]
 
 
-@contextmanager
-def _as_kombu_error() -> Generator[None]:
+def _as_kombu(request: Callable[..., Any], *args: object) -> Any:
+    """With the error that kombu expects."""
     try:
-        yield
+        return request(*args)
     except OperationError as error:
         raise OperationalError(str(error)) from error
 
@@ -89,15 +88,13 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
                 f"no queue is known here for exchange {exchange!r} and routing key {routing_key!r}, so the task was "
                 "not sent: name its queue, as in apply_async(queue=...)"
             )
-        with _as_kombu_error():
-            for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
-                self.cluster.submit(EnqueueJobs(tuple(jobs[start : start + JOBS_PER_COMMAND_MAX])))
-            if kind == "fanout" or (kind == "topic" and not is_task) or exchange.endswith(OF_REMOTE_CONTROL):
-                self.cluster.broadcast(topic_of(exchange, routing_key), mail_of(message))
+        for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
+            self._submit(EnqueueJobs(tuple(jobs[start : start + JOBS_PER_COMMAND_MAX])))
+        if kind == "fanout" or (kind == "topic" and not is_task) or exchange.endswith(OF_REMOTE_CONTROL):
+            _as_kombu(self.cluster.broadcast, topic_of(exchange, routing_key), mail_of(message))
 
     def _submit(self, command: Command) -> Any:
-        with _as_kombu_error():
-            return self.cluster.submit(command)
+        return _as_kombu(self.cluster.submit, command)
 
     def _type_of(self, exchange: str) -> str:
         return str(self.state.exchanges.get(exchange, {}).get("type", "direct"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
@@ -18,6 +19,7 @@ class Inbox(Generic[T]):
     def __init__(self) -> None:
         self._items: deque[T] = deque()
         self._ours, self._theirs = socket.socketpair()
+        self._ours.setblocking(False)
         self._theirs.setblocking(False)
 
     def fileno(self) -> int:
@@ -41,12 +43,22 @@ class Inbox(Generic[T]):
                 self._ours.recv(4096)
             except BlockingIOError:
                 raise TimeoutError("no message has arrived") from None
+            finally:
+                self._ours.setblocking(False)
             if len(self._items) > 1:
                 self.put([])  # readable for the others
         return self._items.popleft()
 
-    def __len__(self) -> int:
-        return len(self._items)
+    def take_all(self) -> Iterator[T]:
+        """Those that wait now. If the caller fails, the descriptor is readable for the others."""
+        with suppress(BlockingIOError):
+            self._ours.recv(4096)
+        try:
+            for _ in range(len(self._items)):
+                yield self._items.popleft()
+        finally:
+            if self._items:
+                self.put([])
 
     def close(self) -> None:
         self._ours.close()

@@ -9,11 +9,12 @@ from typing import Any, Final
 
 import kombu.utils.json
 
-from quorker.payload import decode_call, encode_call
+from quorker.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.wire.records import pack
 
 _json: Any = kombu.utils.json  # writes dates, decimals and UUIDs, too
 
@@ -33,7 +34,7 @@ def job_of(message: Mapping[str, Any], queue: str) -> NewJob:
     shown = {name: str(headers.pop(header, "")) for name, header in _SHOWN.items()}
     rest = {**message, "headers": headers}
     body = rest.pop("body")
-    args = encode_call((), {**shown, "message": [_json.dumps(rest), body]}, bytes_max=bounds.INT64_MAX)
+    args = pack(((), {**shown, "message": (_packed(rest), body)}))  # a call, of text and bytes only
     if len(args) > bounds.WIDE_VALUE_MAX:
         raise InvalidInput(
             f"the message of task {task} has {len(args)} bytes, at most {bounds.WIDE_VALUE_MAX}: store large "
@@ -51,6 +52,14 @@ def job_of(message: Mapping[str, Any], queue: str) -> NewJob:
     )
 
 
+def _packed(envelope: Mapping[str, Any]) -> bytes | str:
+    """JSON takes three times as long, but only it knows dates and the types that users register."""
+    try:
+        return pack(envelope)
+    except InvalidInput:
+        return str(_json.dumps(envelope))
+
+
 def tags_of(task_id: str) -> tuple[str, ...]:
     """By which the job of a task is found."""
     return (task_id,) if 0 < len(task_id) <= TAG_CHARS_MAX else ()
@@ -61,7 +70,7 @@ def message_of(grant: JobGrant) -> dict[str, Any]:
     _, shown = decode_call(grant.args)
     try:
         rest, body = shown["message"]
-        message: dict[str, Any] = _json.loads(rest)
+        message: dict[str, Any] = _json.loads(rest) if type(rest) is str else decode_result(rest)
         info = message["properties"]["delivery_info"]
     except (KeyError, TypeError) as error:
         raise ValueError("it was not sent by Celery") from error

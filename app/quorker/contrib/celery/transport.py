@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from importlib.metadata import version
 from typing import Any, TypeAlias
 
@@ -101,17 +100,19 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
         """Deliver one message, as on Redis: callers count these calls. Raises `TimeoutError`."""
-        channel, arrived = self.inbox.take(timeout)
-        if isinstance(arrived, Mail):
-            channel.deliver_mail(arrived)
-        elif not channel.closed:
-            channel.deliver(arrived)
+        _deliver(*self.inbox.take(timeout))
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
         loop.add_reader(self.inbox.fileno(), self._on_readable)
 
     def _on_readable(self) -> None:
         """Only what waits now, so that a flood does not hold up the worker's other work."""
-        with suppress(TimeoutError):
-            for _ in range(len(self.inbox) + 1):  # the last call empties the descriptor
-                self.drain_events(self, timeout=0)
+        for arrival in self.inbox.take_all():
+            _deliver(*arrival)
+
+
+def _deliver(channel: QuorkerChannel, arrived: JobGrant | Mail) -> None:
+    if isinstance(arrived, Mail):
+        channel.deliver_mail(arrived)
+    elif not channel.closed:
+        channel.deliver(arrived)

@@ -117,8 +117,5 @@ def to_wire(record: object) -> Wire:
 def _plain(value: Any) -> Any:
     if type(value) is not tuple:
         return to_wire(value)
-    return [_plain_item(item) for item in value]  # pyright: ignore[reportUnknownArgumentType, reportUnknownVariableType]  # any
-
-
-def _plain_item(item: Any) -> Any:
-    return item if type(item) in _SCALARS else _plain(item)
+    items: tuple[Any, ...] = value  # pyright: ignore[reportUnknownVariableType]  # of anything
+    return [item if type(item) in _SCALARS else _plain(item) for item in items]

@@ -1,0 +1,72 @@
+"""Lets another thread send a command itself while the event loop of its client sleeps.
+
+To wake that loop first would add a twentieth to the time from the call of a task to its start.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Generator
+from contextlib import contextmanager
+from queue import SimpleQueue
+from typing import Any, TypeAlias
+
+import trio
+
+from quorker_core.errors import QuorkerError, Unknown
+from quorker_core.jobs.commands.catalogue import Command
+from quorker_transport.client.client import Client
+
+Answer: TypeAlias = tuple[Any, QuorkerError | None]
+"""(value, None) or (None, error)."""
+
+
+class DirectSender(trio.abc.Instrument):
+    """The loop holds `_turn` except while it sleeps, so one thread at a time uses the client. Only
+    for a loop that runs nothing else, as each of its rounds takes the lock."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._token = trio.lowlevel.current_trio_token()
+        self._turn = threading.Lock()
+        self._turn.acquire()
+        self._waiting: set[SimpleQueue[Answer]] = set()
+
+    def before_io_wait(self, timeout: float) -> None:
+        self._turn.release()
+
+    def after_io_wait(self, timeout: float) -> None:
+        self._turn.acquire()
+
+    @contextmanager
+    def opened(self) -> Generator[None]:
+        """Use it in the event loop. Afterwards no command is sent, and none waits."""
+        trio.lowlevel.add_instrument(self)
+        try:
+            yield
+        finally:
+            trio.lowlevel.remove_instrument(self)
+            for answers in self._waiting.copy():
+                answers.put((None, Unknown("the connection was closed before the answer arrived")))
+
+    def submit(self, command: Command, timeout: float | None) -> Answer | None:
+        """Waits for the answer. None if nothing was sent, because the loop or the client is busy.
+
+        Raises `InvalidInput` for a command that is too large.
+        """
+        answers: SimpleQueue[Answer] = SimpleQueue()
+        try:
+            return answers.get() if self._send(command, timeout, answers) else None
+        finally:
+            self._waiting.discard(answers)
+
+    def _send(self, command: Command, timeout: float | None, answers: SimpleQueue[Answer]) -> bool:
+        if not self._turn.acquire(blocking=False):
+            return False
+        try:
+            self._waiting.add(answers)
+            return self._client.submit_from_thread(
+                command, timeout, lambda value, error: answers.put((value, error)), self._token
+            )
+        finally:
+            self._turn.release()

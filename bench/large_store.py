@@ -6,8 +6,10 @@ Each round starts two of three members, and stores the jobs. While callers enque
 second, it takes snapshots, backs up the leader, restarts the follower, and starts the third member,
 which gets a snapshot.
 
-Exit code 1: in the median, an event loop was late by 100 ms or more during a snapshot or backup.
-Measure on a quiet machine.
+Exit code 1: in the median, an event loop was late by 100 ms or more during a snapshot or backup. Or
+a backup took more memory than its bound: 64 MiB in the command, and in the leader 8 MiB and 100
+bytes a job. The leader copies a reference to each job, but no arguments or results.
+Measure on a quiet machine with Linux and glibc.
 """
 
 from __future__ import annotations
@@ -15,7 +17,6 @@ from __future__ import annotations
 import json
 import os
 import statistics
-import subprocess
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -32,6 +33,9 @@ LOAD_SECONDS = 5.0
 POLL_SECONDS = 0.05
 PATIENCE_SECONDS = 300.0
 LATE_MS_GOAL = 100.0
+COMMAND_MIB_MAX = 64.0
+LEADER_MIB_MAX = 8.0  # pieces under way, and the load
+LEADER_BYTES_PER_JOB_MAX = 100
 Figures = dict[str, float]
 
 
@@ -109,12 +113,20 @@ def measure_round(folder: Path, jobs: int) -> dict[str, Figures]:
 
 def measure_backup(cluster: Cluster, leader: int, file: Path) -> dict[str, Figures]:
     """By the command line, imports included."""
+    command = [*COMMAND, "backup", str(file), "--address", cluster.addresses[leader]]
+    before_mib = cluster.ask(leader, "reset_peak")["mib"]
     cluster.ask(leader, "lateness")
     start = time.monotonic()
-    subprocess.run([*COMMAND, "backup", str(file), "--address", cluster.addresses[leader]], check=True)
-    seconds = time.monotonic() - start
+    _, status, usage = os.wait4(os.posix_spawn(command[0], command, os.environ), 0)
+    if status:
+        raise RuntimeError(f"quorker backup ended with {os.waitstatus_to_exitcode(status)}")
     return {
-        "backup": {"seconds": seconds, "mib": file.stat().st_size / 2**20},
+        "backup": {
+            "seconds": time.monotonic() - start,
+            "mib": file.stat().st_size / 2**20,
+            "leader_extra_mib": cluster.ask(leader, "peak")["mib"] - before_mib,
+            "command_peak_mib": usage.ru_maxrss / 2**10,
+        },
         "backup, leader": cluster.ask(leader, "lateness"),
     }
 
@@ -156,6 +168,20 @@ def missed(rounds: list[dict[str, Figures]]) -> list[str]:
     ]
 
 
+def missed_memory(rounds: list[dict[str, Figures]], jobs: int) -> list[str]:
+    """A line for each process that took too much memory for the backup."""
+    bounds = {
+        "leader_extra_mib": LEADER_MIB_MAX + jobs * LEADER_BYTES_PER_JOB_MAX / 2**20,
+        "command_peak_mib": COMMAND_MIB_MAX,
+    }
+    found = {name: statistics.median(each["backup"][name] for each in rounds) for name in bounds}
+    return [
+        f"missed: {name} of a backup is {mib:.0f}; the bound is {bounds[name]:.0f}"
+        for name, mib in found.items()
+        if mib > bounds[name]
+    ]
+
+
 def main() -> int:
     parser = parser_of(__doc__, rounds=3)
     parser.add_argument("--jobs", type=int, default=300_000)
@@ -166,9 +192,9 @@ def main() -> int:
         return {**measure_round(folder, given.jobs), "machine": load}
 
     rounds = measure_rounds(given, measure)
-    too_late = missed(rounds)
-    print("\n".join([*table(rounds), *too_late]))
-    return int(bool(too_late))
+    misses = [*missed(rounds), *missed_memory(rounds, given.jobs)]
+    print("\n".join([*table(rounds), *misses]))
+    return int(bool(misses))
 
 
 if __name__ == "__main__":

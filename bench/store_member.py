@@ -6,6 +6,7 @@ programs did not cause.
 
 from __future__ import annotations
 
+import ctypes
 import json
 import sys
 import time
@@ -57,6 +58,17 @@ class Sampler:
         return {"late_p99_ms": p99, "late_max_ms": late[-1], "busy_max_ms": busy[-1]}
 
 
+def peak_mib() -> float:
+    """The most resident memory of this process since `reset_peak`."""
+    return int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0]) / 2**10
+
+
+def reset_peak() -> None:
+    """Returns freed memory to the system first: its reuse would not raise the peak."""
+    ctypes.CDLL(None).malloc_trim(0)
+    Path("/proc/self/clear_refs").write_text("5")
+
+
 class Bench:
     """Carries out the commands of the benchmark."""
 
@@ -80,6 +92,11 @@ class Bench:
                 return await self._snapshot()
             case "lateness":
                 return self.sampler.take()
+            case "reset_peak":
+                reset_peak()
+                return {"mib": peak_mib()}
+            case "peak":
+                return {"mib": peak_mib()}
             case other:
                 return {"error": f"unknown command {other}"}
 

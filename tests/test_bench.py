@@ -48,7 +48,8 @@ def test_late_loops_during_snapshots_fail_the_benchmark(
 
     def measure_round(*_: Any) -> dict[str, dict[str, float]]:
         quiet = {key: {"late_max_ms": 10.0} for key in ("snapshot, leader", "backup, leader")}
-        return {**quiet, "snapshot, follower": {"late_max_ms": next(left)}}
+        small = {"leader_extra_mib": 20.0, "command_peak_mib": 40.0}
+        return {**quiet, "backup": small, "snapshot, follower": {"late_max_ms": next(left)}}
 
     large_store = load("large_store")
     monkeypatch.setattr(large_store, "measure_round", measure_round)
@@ -56,6 +57,14 @@ def test_late_loops_during_snapshots_fail_the_benchmark(
     assert large_store.main() == code
     assert [each for each in capsys.readouterr().out.splitlines() if each.startswith("missed")] == [line][
         :code
+    ]
+
+
+def test_backup_that_holds_the_whole_store_misses_its_bounds(load: Load) -> None:
+    rounds = [{"backup": {"leader_extra_mib": 97.0, "command_peak_mib": 137.0}}]
+    assert load("large_store").missed_memory(rounds, 300_000) == [
+        "missed: leader_extra_mib of a backup is 97; the bound is 37",
+        "missed: command_peak_mib of a backup is 137; the bound is 64",
     ]
 
 

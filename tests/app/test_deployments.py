@@ -81,6 +81,7 @@ async def test_job_waits_until_a_server_has_its_task(serve: Serve, memory: Memor
         job = release.old.job(job_id)
         for _ in range(20):
             memory.advance(30_000)
+            await wait_all_tasks_blocked()
             assert await job.astate() == "Scheduled"
         with pytest.raises(JobPending, match=r"it is Scheduled, at .* UTC: no server has its task$"):
             await job.aresult(timeout=0)

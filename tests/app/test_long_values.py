@@ -10,10 +10,10 @@ import pytest
 from quorker import App, Limit
 from quorker.cli import main
 from quorker.errors import JobNotFound
-from quorker_core.errors import PART_CHARS, QuorkerError, Rejected, abridged
+from quorker_core.errors import QuorkerError, Rejected, abridged
 
 LONG: Any = "x" * 100_000
-MOST = 3 * PART_CHARS + 100
+MOST = 1_000
 app = App("long-values")
 
 

@@ -6,12 +6,14 @@ import asyncio
 import subprocess
 import sys
 import textwrap
+import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
-from quorker import App
+from quorker import App, cli
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError, IdentityMismatch, InvalidInput, NotApplied
 
@@ -144,3 +146,25 @@ def test_script_without_a_main_guard_is_explained(tmp_path: Path) -> None:
     assert ran.returncode != 0
     assert "a worker process imports your script to find its tasks" in ran.stderr
     assert 'put that part under `if __name__ == "__main__":`' in ran.stderr
+
+
+def test_ended_jobs_make_room_in_a_full_store(tmp_path: Path) -> None:
+    app = make_app()
+    with app.node(tmp_path, profile="fast") as node:
+        assert cli.main(["store", "set", "--max-jobs", "5", "--address", node.address]) == 0
+        assert [double(app).enqueue(x).result() for x in range(20)] == [2 * x for x in range(20)]
+
+
+@pytest.mark.trio
+async def test_node_works_while_all_threads_of_trio_are_busy(tmp_path: Path, nursery: trio.Nursery) -> None:
+    app, release = make_app(), threading.Event()
+    limiter = trio.to_thread.current_default_thread_limiter()
+    for _ in range(int(limiter.total_tokens)):
+        nursery.start_soon(trio.to_thread.run_sync, release.wait, 20)
+    while limiter.available_tokens:
+        await trio.lowlevel.checkpoint()
+    async with app.node(tmp_path, profile="fast"):
+        assert await (await double(app).aenqueue(21)).aresult() == 42
+        free = limiter.available_tokens
+        release.set()
+    assert not free, "the member waited for the threads of the program"

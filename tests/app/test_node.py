@@ -157,14 +157,19 @@ def test_ended_jobs_make_room_in_a_full_store(tmp_path: Path) -> None:
 
 @pytest.mark.trio
 async def test_node_works_while_all_threads_of_trio_are_busy(tmp_path: Path, nursery: trio.Nursery) -> None:
-    app, release = make_app(), threading.Event()
+    app, release = App("test"), threading.Event()
+
+    @app.task
+    async def size(data: bytes) -> int:
+        return len(data)
+
     limiter = trio.to_thread.current_default_thread_limiter()
-    for _ in range(int(limiter.total_tokens)):
-        nursery.start_soon(trio.to_thread.run_sync, release.wait, 20)
-    while limiter.available_tokens:
-        await trio.lowlevel.checkpoint()
     async with app.node(tmp_path, profile="fast"):
-        assert await (await double(app).aenqueue(21)).aresult() == 42
+        for _ in range(int(limiter.total_tokens)):
+            nursery.start_soon(trio.to_thread.run_sync, release.wait, 30)
+        for _ in range(150):  # until the log needs its next file
+            await size.aenqueue(bytes(60_000))
+        assert await (await size.using(delay=1).aenqueue(b"")).aresult(timeout=60) == 0
         free = limiter.available_tokens
         release.set()
     assert not free, "the member waited for the threads of the program"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import textwrap
@@ -173,3 +174,18 @@ async def test_node_works_while_all_threads_of_trio_are_busy(tmp_path: Path, nur
         free = limiter.available_tokens
         release.set()
     assert not free, "the member waited for the threads of the program"
+
+
+def own_process() -> int:
+    return os.getpid()
+
+
+@pytest.mark.trio
+async def test_node_opens_and_starts_processes_while_all_threads_of_trio_are_busy(tmp_path: Path) -> None:
+    app, limiter = App("test"), trio.to_thread.current_default_thread_limiter()
+    task = app.task(own_process)
+    for _ in range(int(limiter.total_tokens)):
+        limiter.acquire_on_behalf_of_nowait(object())
+    with trio.fail_after(60):
+        async with app.node(tmp_path, profile="fast"):
+            assert await (await task.aenqueue()).aresult() != os.getpid()

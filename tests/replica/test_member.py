@@ -254,7 +254,6 @@ def test_dead_leader_gets_no_new_job_from_the_next_one(workers: Any) -> None:
     workers.cut = {1}
     while not (workers.replicas[2].is_leader or workers.replicas[3].is_leader):
         workers.advance(10)
-    workers.advance(ELECTION_MS)
     assert workers.sessions[1].session_id in workers.replicas[3].store.sessions
     assert set(takers(workers, 3, 10)) == {2, 3}
 

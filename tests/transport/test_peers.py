@@ -14,7 +14,14 @@ import pytest
 import trio
 import trio.testing
 
-from quorker_core.raft.messages import AppendEntries, Entry, Heartbeat, HeartbeatResponse, TimeoutNow
+from quorker_core.raft.messages import (
+    AppendEntries,
+    AppendResponse,
+    Entry,
+    Heartbeat,
+    HeartbeatResponse,
+    TimeoutNow,
+)
 from quorker_core.wire.handshake import PeerIdentity, Reason
 from quorker_core.wire.records import pack
 from quorker_core.wire.requests import Propose, Role, SnapshotChunk
@@ -100,11 +107,25 @@ async def test_commit_index_without_entries_is_delayed() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert [message for _, message in server.recorder.named("message")] == [APPEND]
         links.flush_late()
+        links.send(1, replace(commit, commit_index=5))
+        links.hurry(1)
+        links.flush_late()
         links.flush_late()
         links.send(1, TimeoutNow(2, 1, 5))
         links.flush()
         got = [message for _, message in await server.recorder.wait_named("message", 3)]
-        assert got == [APPEND, replace(commit, commit_index=4), TimeoutNow(2, 1, 5)]
+        assert got == [APPEND, replace(commit, commit_index=5), TimeoutNow(2, 1, 5)]
+
+
+async def test_repeated_answer_waits_for_the_tick() -> None:
+    async with connected() as (dialling, server):
+        links, answer = dialling.links, AppendResponse(2, 1, 5, 7)
+        for message in (answer, replace(answer, commit_index=7), TimeoutNow(2, 1, 5)):
+            links.send(1, message)
+            links.flush_late()
+        links.flush_late(to_all=True)
+        got = [message for _, message in await server.recorder.wait_named("message", 3)]
+        assert got == [answer, TimeoutNow(2, 1, 5), replace(answer, commit_index=7)]
 
 
 async def test_groups_are_joined_up_to_a_size() -> None:

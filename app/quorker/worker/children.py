@@ -14,6 +14,7 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
 import trio
@@ -31,6 +32,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands.new_job import grant_from_wire
 from quorker_transport.descriptors import is_exhausted
 from quorker_transport.resident_memory import resident_mib
+from quorker_transport.threads import in_thread
 
 IDLE_SECONDS_MAX: Final = 300.0
 DISMISS_SECONDS: Final = 10.0  # the app may have functions for the end of a process
@@ -265,9 +267,9 @@ class Child:
         entries: list[object] = [*sys.path]
         path = json.dumps([each for each in entries if isinstance(each, str)])  # Python skips all else
         command = [sys.executable, "-c", _STARTER, path, *map(str, task_log_options())]
-        process = await trio.lowlevel.open_process(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-        )
+        pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
+        process = await in_thread(trio.run, start)  # in this loop it would wait for a thread of the program
         child = cls(process, nursery)
         try:
             if await child._receive() != ["ready"]:

@@ -2,7 +2,7 @@
 live, as the process may only be cut off.
 
 A member knows its own clients. The leader knows which member passes on the commands of a session;
-a new leader asks all sessions for one.
+a new leader stops grants to each session until it has sent one.
 """
 
 from __future__ import annotations
@@ -45,7 +45,9 @@ class Absences:
         self.on_gone([session_id for session_id, through in heard.items() if through == peer])
 
     def on_leader_changed(self) -> None:
-        self._look_later()
+        """The former leader may have died with its workers. Those that live speak in a moment."""
+        self.look()
+        self._look_later()  # for the sessions in entries that are not applied yet
 
     def _look_later(self) -> None:
         replica = self._replica

@@ -23,7 +23,7 @@ import trio
 from quorker_core.errors import ConfigurationError
 from quorker_transport.forks import call_in_forked_child
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.threads import look_up_in_own_threads
+from quorker_transport.threads import in_thread, look_up_in_own_threads
 
 BACKLOG: Final = 256
 UNIX_PATH_MAX: Final = 107
@@ -139,10 +139,11 @@ def find_unix_socket(data_dir: Path) -> Path | None:
 async def open_unix(path: Path) -> trio.SocketListener:
     """Listen on `path`, for this user only. Raises `ConfigurationError`."""
     fresh = path.with_name(path.name + _NEW)
-    sock = trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM)
+    unbound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock = trio.socket.from_stdlib_socket(unbound)
     try:
         fresh.unlink(missing_ok=True)
-        await sock.bind(str(fresh))
+        await in_thread(unbound.bind, str(fresh))  # trio's own `bind` waits for a thread of the program
         fresh.chmod(0o600)
         sock.listen(BACKLOG)
         fresh.replace(path)  # no client can connect before the mode is set

@@ -30,8 +30,7 @@ async def test_commands_of_threads_and_of_the_loop_apply_once_each(tmp_path):
             async with trio.open_nursery() as nursery:
                 for _ in range(3):
                     nursery.start_soon(trio.to_thread.run_sync, lambda: values.append(send(sender, COUNT)[0]))
-                for _ in range(20):
-                    values.append(await client.submit(COUNT))
+                values.extend([await client.submit(COUNT) for _ in range(20)])
             with pytest.raises(InvalidInput, match="one command has at most"):
                 await trio.to_thread.run_sync(send, sender, EnqueueJobs((NewJob("t", bytes(3 << 20)),)))
         assert sorted(values) == list(range(1, 25))

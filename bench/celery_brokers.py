@@ -1,6 +1,6 @@
 """Compares Celery on quorker with Celery on a Redis that fsyncs each write.
 
-    python bench/celery_brokers.py [--rounds 6] [--folder DIR]
+    python bench/celery_brokers.py [--rounds 12] [--folder DIR]
 
 Each broker has a prefork worker with two processes. All run at the same time, and take turns.
 """
@@ -67,7 +67,7 @@ def measure(program: str, folder: Path, rounds: int) -> dict[str, list[dict[str,
 
 def main() -> None:
     parser = parser_of(__doc__)
-    parser.add_argument("--rounds", type=int, default=6)
+    parser.add_argument("--rounds", type=int, default=12)
     given = parser.parse_args()
     try:
         program = install_redis()

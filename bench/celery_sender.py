@@ -58,7 +58,7 @@ def main() -> None:
                 figures = {
                     "1 sender, per_second": count / seconds_for(ran, 1, count),
                     "16 senders, per_second": count / seconds_for(ran, 16, count),
-                    "idle, p50_ms": statistics.median(idle_ms(ran) for _ in range(15)),
+                    "idle, p50_ms": statistics.median(idle_ms(ran) for _ in range(25)),
                 }
                 print(json.dumps(figures), flush=True)
         finally:

@@ -14,6 +14,8 @@ from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery import inbox
 from quorker_core.errors import ConfigurationError
+from quorker_jepsen_like.waiting import until
+from quorker_transport.client.client import Client
 
 
 @pytest.fixture
@@ -91,6 +93,26 @@ def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, ent
                 connection.drain_events(timeout=60)
     assert (sum(sent), len(list(filter(None, sent)))) == (6, entries)
     assert channel.basic_get(name) is None
+
+
+@pytest.mark.parametrize(("waiting", "kept"), [(4, 1), (24, 0)])
+def test_leader_may_keep_acknowledgements_only_while_slots_are_free(url, channel, monkeypatch, waiting, kept):
+    monkeypatch.setattr(reader, "GATHER_SECONDS", math.inf)
+    unhurried, name, held = [], f"kept-{waiting}", []
+    flush = Client.send_without_hurry
+    monkeypatch.setattr(Client, "send_without_hurry", lambda client: unhurried.append(flush(client)))
+    for number in range(waiting):
+        send(channel, name, number)
+    with Connection(url) as connection:
+        callbacks = [lambda _, message: held.append(message)]
+        with connection.Consumer([Queue(name)], callbacks=callbacks, prefetch_count=8):
+            for _ in range(min(waiting, 8)):
+                connection.drain_events(timeout=60)
+            for message in held:
+                message.ack()
+            counts = [max(0, waiting - 16), 8 if waiting > 8 else 0]
+            until(lambda: channel.cluster.query("queue_counts", queue=name) == counts, "they are applied")
+            assert len(unhurried) == kept
 
 
 def test_purge_deletes_what_waits(channel):

@@ -158,6 +158,11 @@ class Submit:
 
 
 @record
+class SubmitLater(Submit):
+    """A leader keeps it until other commands need an entry of the log, at most for a tick."""
+
+
+@record
 class Query:
     """Answered once `min_index` is applied, so a client sees its own writes at each member."""
 
@@ -338,7 +343,13 @@ _READ_KINDS: Final[dict[int, type[Any]]] = {
     39: CopyStore,
     40: Listen,
 }
-_WRITE_KINDS: Final[dict[int, type[Any]]] = {32: Attach, 33: Submit, 38: ChangeMember, 41: Broadcast}
+_WRITE_KINDS: Final[dict[int, type[Any]]] = {
+    32: Attach,
+    33: Submit,
+    38: ChangeMember,
+    41: Broadcast,
+    42: SubmitLater,
+}
 _ANSWER_KINDS: Final[dict[int, type[Any]]] = {48: Reply, 49: Answer, 50: Failed, 51: Notice}
 _COMMON_KINDS: Final[dict[int, type[Any]]] = {PING: Ping, 7: Pong, 8: Unsupported}
 _CLASSES: Final[dict[int, type[Any]]] = {
@@ -420,7 +431,7 @@ _SINGLE_FIELD: Final = frozenset(cls for cls in _KINDS if len(fields(cls)) == 1)
 _SHAPES: Final[dict[int, tuple[Callable[[Any], Any], ...]]] = {
     kind: tuple(_CHECKS[str(field.type)] for field in fields(cls)) for kind, cls in _CLASSES.items()
 }
-_FLAT: Final = frozenset(_KINDS[cls] for cls in (Submit, Reply, Notice))  # the frequent ones
+_FLAT: Final = frozenset(_KINDS[cls] for cls in (Submit, SubmitLater, Reply, Notice))  # the frequent ones
 _call: Any = call
 
 

@@ -56,6 +56,7 @@ from quorker_core.wire.requests import (
     Speech,
     StatusRequest,
     Submit,
+    SubmitLater,
     Unsupported,
     Wait,
 )
@@ -393,10 +394,14 @@ class Client:
                 await self.route.wait_sent()
                 self._flush()
 
-    def _flush(self) -> None:
+    def send_without_hurry(self) -> None:
+        """Send the commands so far. The leader may keep them for a tick: see `SubmitLater`."""
+        self._flush(SubmitLater)
+
+    def _flush(self, kind: type[Submit] = Submit) -> None:
         session = self.driver.session
         while self.route.has_room and (group := session.take_group()):
-            self.route.send(Submit(self._next_request, group))
+            self.route.send(kind(self._next_request, group))
             self._next_request += 1
 
     async def _run_timer(self) -> None:

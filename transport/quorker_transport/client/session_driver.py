@@ -339,6 +339,11 @@ class JobReceiver:
     def running(self) -> int:
         return len(self._worker.running)
 
+    @property
+    def held(self) -> int:
+        """Slots that the store counts as taken."""
+        return self.running + self._unreported
+
     async def receive(self) -> list[JobGrant]:
         while not self._arrived:
             if self._worker.stopped:

@@ -45,6 +45,7 @@ from quorker_core.wire.requests import (
     SnapshotResult,
     StatusRequest,
     Submit,
+    SubmitLater,
 )
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.snapshots import SnapshotMover
@@ -99,6 +100,7 @@ class Gateway:
                     replica.receive(message)
                 case Propose():
                     self._node.links.hurry(peer)
+                    self._node.submit_kept()
                     for group in message.groups:
                         replica.submit(group, peer)
                 case ProposeRefused():
@@ -156,8 +158,7 @@ class ConnectedClient:
         match request:
             case Submit():  # the frequent ones take nothing apart, which is slow
                 self._last_submit = request.request
-                self._node.member.submit(self, request.group)
-                self._node.wake()
+                self._node.submit_group(self, request.group, may_wait=type(request) is SubmitLater)
             case Attach(session):
                 self._node.member.attach(self, session)
                 self._node.wake()
@@ -263,6 +264,7 @@ class ConnectedClient:
         return Answer(number, self._node.replica.store_index, 0, pack(None))
 
     def close(self) -> None:
+        self._node.submit_kept()
         self._node.member.detach(self)
         self._notices.clear()
         self._broadcasts.listen(self._link, ())

@@ -50,6 +50,7 @@ log = logging.getLogger("quorker.transport.node")
 
 VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
+KEPT_MAX: Final = 8  # groups that wait for an entry; more are worth one
 LEADERLESS_ELECTIONS: Final = 5  # the times of so many elections without a leader are worth a line
 
 
@@ -78,6 +79,7 @@ class Node:
         self.own = SessionDriver(session, self.wake, config.default_timeout, self.out_of_reach)
         self._workers = workers.Workers()
         self._answered = False
+        self._kept: list[tuple[Client, bytes]] = []
         self._clock_news = ClockNews()
         self._news = LeaderNews(
             config.node_id, LEADERLESS_ELECTIONS * timing.election_ms, lambda: out_of_reach(self.status_now())
@@ -251,6 +253,20 @@ class Node:
         """The voters that this node cannot reach, with reasons; "" if there are none."""
         return out_of_reach(self.status_now())
 
+    # ------------------------------------------------------------------ commands of clients
+
+    def submit_group(self, client: Client, group: bytes, *, may_wait: bool) -> None:
+        """`may_wait`: it needs no entry of its own."""
+        self._kept.append((client, group))
+        if not may_wait or not self.is_leader or len(self._kept) > KEPT_MAX:
+            self.submit_kept()
+
+    def submit_kept(self) -> None:
+        kept, self._kept = self._kept, []
+        for client, group in kept:
+            self.member.submit(client, group)
+        self.wake()
+
     # ------------------------------------------------------------------ the session of this process
 
     def flush(self) -> None:
@@ -264,6 +280,7 @@ class Node:
 
     def tick(self, now_ms: int) -> None:
         self.own.tick(now_ms)
+        self.submit_kept()
         raft = self.replica.raft
         if len(raft.configuration.members()) > 1:  # else it elects itself at each start
             self._news.look(raft.leader, raft.term, now_ms)

@@ -23,6 +23,7 @@ from quorker_core.jobs.commands.catalogue import (
     KeepAlive,
     SlotAllocation,
 )
+from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
 
 log = logging.getLogger("quorker.broker")
@@ -56,6 +57,7 @@ class QueueReader:
         self._limited: trio.Event
         self._reports: list[tuple[JobGrant, Command]] = []
         self._reported: trio.Event
+        self._client: Client
         self._receiver: JobReceiver
         self._process = os.getpid()
         self._thread = LoopThread(self._open)
@@ -97,15 +99,17 @@ class QueueReader:
         self._limited, self._reported = trio.Event(), trio.Event()
         queues, slots = self._asked = self._wanted
         async with (
-            open_session(self._settings) as client,
-            client.worker(queues, _total(slots), self._on_lost, _shares(queues, slots)) as self._receiver,
+            open_session(self._settings) as self._client,
+            self._client.worker(
+                queues, _total(slots), self._on_lost, _shares(queues, slots)
+            ) as self._receiver,
             trio.open_nursery() as nursery,
         ):
             self._receiver.on_arrival = self._on_arrival
-            await client.submit(KeepAlive())  # it follows the subscription
+            await self._client.submit(KeepAlive())  # it follows the subscription
             nursery.start_soon(self._follow)
             nursery.start_soon(self._report_late)
-            yield OpenConnection(LoopGateway(client, nursery, NO_MEMBERS), "", 0)
+            yield OpenConnection(LoopGateway(self._client, nursery, NO_MEMBERS), "", 0)
             self._send_reports()
             with trio.move_on_after(REPORT_SECONDS):
                 await self._receiver.wait_reported()
@@ -121,9 +125,7 @@ class QueueReader:
     def _gather(self, grant: JobGrant, command: Command) -> None:
         """Acknowledgements share an entry of the log. Half of the slots stay free for messages."""
         self._reports.append((grant, command))
-        _, slots = self._asked
-        fewest = slots if isinstance(slots, int) else min(slots, default=0)
-        if isinstance(command, CompleteJob) and 2 * len(self._reports) < fewest:
+        if isinstance(command, CompleteJob) and 2 * len(self._reports) < self._fewest_slots:
             self._reported.set()
         else:
             self._send_reports()
@@ -136,9 +138,18 @@ class QueueReader:
             self._send_reports()
 
     def _send_reports(self) -> None:
+        """While messages flow and slots are free, these can share the entry of the next message."""
         reports, self._reports = self._reports, []
+        may_wait = len(reports) > 1 and self._receiver.held < self._fewest_slots
         for grant, command in reports:
             self._receiver.report_nowait(grant, command, _log_refusal)
+        if may_wait and all(isinstance(command, CompleteJob) for _, command in reports):
+            self._client.send_without_hurry()
+
+    @property
+    def _fewest_slots(self) -> int:
+        _, slots = self._asked
+        return slots if isinstance(slots, int) else min(slots, default=0)
 
     def _ask(self) -> None:
         if self._wanted != self._asked:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from dataclasses import replace
 
 import pytest
@@ -61,3 +62,12 @@ def test_restored_jobs_take_as_little_room_as_before() -> None:
     restored = JobStore.restore(lone.store.snapshot().chunks())
     assert restored.jobs == lone.store.jobs
     assert [len(row) for row in restored.jobs.rows.values()] == [HAS_SUCCEEDED, IS_WAITING, IS_RUNNING]
+
+
+def test_collector_need_not_visit_plain_jobs() -> None:
+    """Else each of its full passes would stop the program for as long as the store is large."""
+    lone = LoneStore()
+    lone.do(c.EnqueueJobs((NewJob("send", b"x"),) * 3))
+    gc.collect()
+    gc.collect()
+    assert [gc.is_tracked(row) for row in lone.store.jobs.rows.values()] == [False] * 3

@@ -62,7 +62,7 @@ class TimelineMachine(RuleBasedStateMachine):
     @invariant()
     def same(self) -> None:
         rows = list(self.model.items())
-        copied = [row for part in self.real.parts() for row in part.items()]
+        copied = list(self.real.copy())
         assert list(self.real) == copied == rows
         assert len(self.real) == self.real.size == len(rows)
         assert self.real.first() == (rows[0] if rows else None)

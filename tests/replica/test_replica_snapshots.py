@@ -38,6 +38,16 @@ def test_snapshot_trims_the_log(small: Any) -> None:
     assert {meta.conf_state for meta in small.snapshots} == {VOTERS}
 
 
+def test_tail_of_large_entries_is_bounded_by_bytes(lone: Any) -> None:
+    for _ in range(40):
+        lone.submit(1, EnqueueJobs((NewJob("t", bytes(250_000)),)))
+    replica = lone.replicas[1]
+    replica.request_snapshot()
+    lone.settle()
+    kept = replica.raft.last_index + 1 - replica.raft.first_index
+    assert kept == replica.config.keep_bytes // 250_000
+
+
 def test_only_one_snapshot_is_taken_at_a_time(small: Any) -> None:
     small.save_snapshots = False
     enqueue_many(small, 40)

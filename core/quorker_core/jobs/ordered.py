@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, Generic, TypeVar
 
 BUCKET_ROWS_MAX: Final = 1024
@@ -169,12 +170,16 @@ CHUNK_ITEMS_MAX: Final = 512
 
 
 class Timeline:
-    """(number, job id) in ascending order of the number. Read `size`, do not set it."""
+    """(number, job id) in ascending order of the number. Read `size`, do not set it.
 
-    __slots__ = ("_chunks", "_starts", "size")
+    Each job is in three of them, so an item has only 16 bytes: a chunk is an array and a list.
+    """
+
+    __slots__ = ("_ids", "_numbers", "_starts", "size")
 
     def __init__(self, ascending: Iterable[tuple[int, str]] = ()) -> None:
-        self._chunks: list[dict[int, str]] = []
+        self._numbers: list[array[int]] = []
+        self._ids: list[list[str]] = []
         self._starts: list[int] = []  # a lower bound of each chunk
         self.size = 0
         for number, job_id in ascending:
@@ -184,83 +189,85 @@ class Timeline:
         return self.size
 
     def __iter__(self) -> Iterator[tuple[int, str]]:
-        for chunk in self._chunks:
-            yield from chunk.items()
+        return chain.from_iterable(map(zip, self._numbers, self._ids))
 
-    def parts(self) -> list[dict[int, str]]:
-        """A copy in parts, ascending: without an object for each item, which the garbage collector
-        would have to visit."""
-        return [chunk.copy() for chunk in self._chunks]
+    def copy(self) -> Timeline:
+        other = Timeline()
+        other._numbers, other._ids = [each[:] for each in self._numbers], [each[:] for each in self._ids]
+        other._starts, other.size = self._starts[:], self.size
+        return other
 
     def append(self, number: int, job_id: str) -> None:
         """Add at the end; `number` is larger than all before it (the caller knows)."""
-        chunks = self._chunks
-        if not chunks or len(chunks[-1]) >= CHUNK_ITEMS_MAX:
-            chunks.append({})
-            self._starts.append(number)
-        chunks[-1][number] = job_id
+        if not self._ids or len(self._ids[-1]) >= CHUNK_ITEMS_MAX:
+            self._begin_chunk(number)
+        self._numbers[-1].append(number)
+        self._ids[-1].append(job_id)
         self.size += 1
 
     def extend(self, rows: list[tuple[int, str]]) -> None:
         """Add many at the end, as `append` does."""
-        chunks, start = self._chunks, 0
+        start = 0
         while start < len(rows):
-            if not chunks or len(chunks[-1]) >= CHUNK_ITEMS_MAX:
-                chunks.append({})
-                self._starts.append(rows[start][0])
-            end = start + CHUNK_ITEMS_MAX - len(chunks[-1])
-            chunks[-1].update(rows[start:end])
+            if not self._ids or len(self._ids[-1]) >= CHUNK_ITEMS_MAX:
+                self._begin_chunk(rows[start][0])
+            end = start + CHUNK_ITEMS_MAX - len(self._ids[-1])
+            numbers, ids = zip(*rows[start:end], strict=True)
+            self._numbers[-1].extend(numbers)
+            self._ids[-1] += ids
             start = end
         self.size += len(rows)
+
+    def _begin_chunk(self, number: int) -> None:
+        self._numbers.append(array("q"))
+        self._ids.append([])
+        self._starts.append(number)
 
     def remove(self, number: int) -> None:
         """Take out a number that is present (the caller knows)."""
         at = bisect_right(self._starts, number) - 1
-        chunk = self._chunks[at]
-        del chunk[number]
+        numbers = self._numbers[at]
+        place = bisect_left(numbers, number)
+        assert numbers[place] == number, "a number must be present to be removed"
+        del numbers[place], self._ids[at][place]
         self.size -= 1
-        if not chunk and at + 1 < len(self._chunks):
-            del self._chunks[at], self._starts[at]
+        if not numbers and at + 1 < len(self._ids):
+            del self._numbers[at], self._ids[at], self._starts[at]
 
     def first(self) -> tuple[int, str] | None:
-        return next(iter(self._chunks[0].items())) if self.size else None
+        return (self._numbers[0][0], self._ids[0][0]) if self.size else None
 
     def pop_first(self) -> tuple[int, str]:
         """Take out the first; there is one (the caller knows)."""
-        chunk = self._chunks[0]
-        number = next(iter(chunk))
-        job_id = chunk.pop(number)
+        numbers, ids = self._numbers[0], self._ids[0]
+        first = numbers[0], ids[0]
+        del numbers[0], ids[0]
         self.size -= 1
-        if not chunk and len(self._chunks) > 1:
-            del self._chunks[0], self._starts[0]
-        return number, job_id
+        if not ids and len(self._ids) > 1:
+            del self._numbers[0], self._ids[0], self._starts[0]
+        return first
 
     def page(self, start: int, stop: int, newest_first: bool = False) -> list[str]:
         """Job ids of rank `start` (inclusive, >= 0) to `stop` (exclusive), from the given end."""
         found: list[str] = []
-        for chunk in reversed(self._chunks) if newest_first else self._chunks:
+        for ids in reversed(self._ids) if newest_first else self._ids:
             if stop <= 0:
                 break
-            size = len(chunk)
+            size = len(ids)
             if start < size:
-                ids = reversed(chunk.values()) if newest_first else chunk.values()
-                found.extend(islice(ids, max(start, 0), stop))
+                found.extend(islice(reversed(ids) if newest_first else ids, max(start, 0), stop))
             start -= size
             stop -= size
         return found
 
     def after(self, number: int) -> Iterator[tuple[int, str]]:
         """Ascending from the first number above `number`: a cursor that survives changes."""
-        at = max(bisect_right(self._starts, number) - 1, 0)
-        for chunk in self._chunks[at:]:
-            for each, job_id in chunk.items():
-                if each > number:
-                    yield each, job_id
+        for at in range(max(bisect_right(self._starts, number) - 1, 0), len(self._ids)):
+            place = bisect_right(self._numbers[at], number)
+            yield from zip(self._numbers[at][place:], self._ids[at][place:], strict=True)
 
     def before(self, number: int) -> Iterator[tuple[int, str]]:
         """Descending from the last number below `number`."""
-        at = bisect_right(self._starts, number)
-        for chunk in reversed(self._chunks[:at]):
-            for each, job_id in reversed(chunk.items()):
-                if each < number:
-                    yield each, job_id
+        for at in reversed(range(bisect_right(self._starts, number))):
+            place = bisect_left(self._numbers[at], number)
+            yield from zip(reversed(self._numbers[at][:place]), reversed(self._ids[at][:place]), strict=True)

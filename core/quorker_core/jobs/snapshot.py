@@ -108,7 +108,7 @@ def _before_jobs(tables: Tables) -> Callable[[], Iterator[Row]]:
     head = (FORMAT, *RULES[tables.level].mark, *snapshot_rows.head_of(tables))
     rows = [head, *map(snapshot_rows.queue_row, queues), *map(snapshot_rows.limiter_row, limiters)]
     entries = [
-        (queue.name, priority, [lane.front.copy(), *lane.back.parts()])
+        (queue.name, priority, lane.front.copy(), lane.back.copy())
         for queue in queues
         for priority, lane in sorted(queue.levels.items())
     ]
@@ -116,8 +116,8 @@ def _before_jobs(tables: Tables) -> Callable[[], Iterator[Row]]:
 
     def encode() -> Iterator[Row]:
         yield from rows
-        for name, priority, parts in entries:
-            yield from snapshot_rows.entry_rows(name, priority, parts)
+        for name, priority, front, back in entries:
+            yield from snapshot_rows.entry_rows(name, priority, chain(front.items(), back))
         for line in lines:
             yield from snapshot_rows.limit_queue_rows(line)
 

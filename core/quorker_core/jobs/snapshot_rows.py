@@ -7,7 +7,7 @@ ones.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
@@ -124,10 +124,9 @@ def queue_row(queue: Queue) -> Row:
     return (QUEUE, queue.name, queue.paused, queue.reason, queue.author, queue.paused_wt)
 
 
-def entry_rows(name: str, priority: int, parts: list[dict[int, str]]) -> Iterator[Row]:
+def entry_rows(name: str, priority: int, entries: Iterator[tuple[int, str]]) -> Iterator[Row]:
     """(position, job id) of one priority, in segments; those returned to the head first, oldest
     first."""
-    entries = chain.from_iterable(part.items() for part in parts)
     while segment := list(islice(entries, SEGMENT_ITEMS)):
         yield (ENTRIES, name, priority, segment)
 
@@ -358,7 +357,7 @@ def _plain_row(jobs: JobTable, fields: Row) -> JobRow | None:
     states = tuple([record[0] for record in history])
     if spec[3:] != _PLAIN or not states or states != PLAIN_STATES[: len(states)]:
         return None
-    row: JobRow = (spec[1], jobs.template_of(NewJob(*spec)), created, created_wt, history[0][4])
+    row: JobRow = (spec[1], jobs.template_of(spec[0], spec[2]), created, created_wt, history[0][4])
     if len(states) > 1:
         _, _, at_wt, data, log_index = history[1]
         if [name for name, _ in data] != ["worker", "token"]:

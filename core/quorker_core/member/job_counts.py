@@ -12,7 +12,7 @@ from typing import Final
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.job_table import in_full, state_and_order
+from quorker_core.jobs.tables.job_table import QUEUE, TASK, in_full, state_and_order
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
@@ -40,13 +40,13 @@ class JobCounts:
         for new in reversed(rows.values()):
             if new[2] <= order:  # its `created`
                 break
-            self.enqueued[queues[new[1].queue]] += 1
+            self.enqueued[queues[new[1][QUEUE]]] += 1
         for job_id in store.outcome.finished:
             row = rows.get(job_id)
             if row is not None:
                 state, _ = state_and_order(row)
                 state = state if state in ENDED else _end_of(in_full(job_id, row))
-                self.ended[queues[row[1].queue], tasks[row[1].task], state] += 1
+                self.ended[queues[row[1][QUEUE]], tasks[row[1][TASK]], state] += 1
         for job, error_type in store.failed_attempts:
             reason = REASONS.get(error_type, "error")
             self.failed[queues[job.spec.queue], tasks[job.spec.task], reason] += 1

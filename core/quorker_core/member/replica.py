@@ -79,6 +79,7 @@ class ReplicaConfig:
     snapshot_after_bytes: int = 16 << 20
     snapshot_after_entries: int = 20_000
     keep_entries: int = 2_000
+    keep_bytes: int = 4 << 20
     maintenance_interval_ms: int = 10
     busy_retry_ms: int = 50
     claim_every_entries: int = 64
@@ -118,9 +119,8 @@ class Replica:
     _effects: list[ReplicaEffect] = field(default_factory=list[ReplicaEffect])
     _groups: deque[PendingGroup] = field(default_factory=deque[PendingGroup])
     _groups_bytes: int = 0
-    _rounds: dict[int, list[PendingGroup]] = field(
-        default_factory=dict[int, list[PendingGroup]]
-    )  # proposal context -> its groups
+    _rounds: dict[int, list[PendingGroup]] = field(default_factory=dict[int, list[PendingGroup]])
+    """The groups of each proposal, by its context."""
     _round_index: dict[int, int] = field(default_factory=dict[int, int])  # proposal context -> log index
     _next_context: int = 1
     _postponed: deque[Entry] = field(default_factory=deque[Entry])  # committed, not applied yet
@@ -268,7 +268,8 @@ class Replica:
         self.saving = None
         self._saved.append(meta.index)
         keep_entries = self.config.keep_entries if self.has_space else 0
-        keep_from = min(meta.index + 1 - keep_entries, self._first_needed())
+        tail = self.raft.log.newest_within(meta.index, keep_entries, self.config.keep_bytes)
+        keep_from = min(tail, self._first_needed())
         keep_from = max(self.raft.first_index, keep_from, self._saved[0] + 1 - keep_entries)
         self.raft.snapshot_made(meta, keep_from)
         return keep_from

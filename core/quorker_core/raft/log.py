@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
 from quorker_core.raft.messages import Entry, SnapshotMeta
@@ -67,6 +68,11 @@ class RaftLog:
             if total > max_bytes:
                 return tuple(found[: max(count, 1)])
         return tuple(found)
+
+    def newest_within(self, last: int, count: int, max_bytes: int) -> int:
+        """The first index of the most entries up to `last` that stay within both limits."""
+        sizes = accumulate(map(entry_bytes, reversed(self.entries(last + 1 - count, last + 1))))
+        return last + 1 - sum(size <= max_bytes for size in sizes)
 
     def matches(self, index: int, term: int) -> bool:
         return self.term_at(index) == term

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
-from quorker_core.jobs.tables.job_table import IS_WAITING, STATES_OF_PLAIN, JobRow
+from quorker_core.jobs.tables.job_table import IS_WAITING, QUEUE, STATES_OF_PLAIN, TASK, JobRow
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 from quorker_core.jobs.tables.records import JOB_BYTES, STATE_BYTES, Lease, LeaseKind, Queue, Session
 from quorker_core.jobs.tables.tables import PLACE_BYTES, Tables
@@ -25,14 +25,14 @@ def enqueue_all(tables: Tables, specs: tuple[NewJob, ...]) -> list[str]:
     wt, log_index, order, template_of = tables.wt, tables.applied_index, tables.order, tables.jobs.template_of
     rows: list[JobRow] = []
     lines: dict[str, list[tuple[int, str]]] = {}
-    template: NewJob | None = None
+    template: JobRow = ()
     line: list[tuple[int, str]] = []
     size = (JOB_BYTES + STATE_BYTES) * len(specs)
     for job_id, spec in zip(ids, specs, strict=True):
         args = spec.args
         size += len(args)
-        if template is None or spec.task != template.task or spec.queue != template.queue:
-            template, line = template_of(spec), lines.setdefault(spec.queue, [])
+        if not template or spec.task != template[TASK] or spec.queue != template[QUEUE]:
+            template, line = template_of(spec.task, spec.queue), lines.setdefault(spec.queue, [])
         rows.append((args, template, order + 1, wt, log_index))
         order += 2
         line.append((order, job_id))
@@ -55,7 +55,7 @@ def grant_next(tables: Tables, session: Session, queue: Queue) -> JobGrant | Non
     if lane is None or first is None or row is None or len(row) != IS_WAITING:
         return None
     args, template, _, created_wt, _ = row
-    if first[0] != row[2] + 1 or not session.may_have(template.task):
+    if first[0] != row[2] + 1 or not session.may_have(template[TASK]):
         return None
     token, wt = tables.next_token(), tables.wt
     if not token:
@@ -70,7 +70,7 @@ def grant_next(tables: Tables, session: Session, queue: Queue) -> JobGrant | Non
     lease = (token, job_id, name, session.id, _DISPATCHED, tables.lt, wt, 0, "", 0, False)
     tables.enter_lease(new_tuple(Lease, lease))
     granted: JobGrant = new_tuple(
-        JobGrant, (job_id, token, name, template.task, args, 1, 0, created_wt, 1, (), "", "")
+        JobGrant, (job_id, token, name, template[TASK], args, 1, 0, created_wt, 1, (), "", "")
     )
     return granted
 

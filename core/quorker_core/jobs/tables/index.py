@@ -11,9 +11,18 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final
 
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
-from quorker_core.jobs.tables.job_table import EXPIRES, HAS_SUCCEEDED, JobRow, JobTable, state_and_order
+from quorker_core.jobs.tables.job_table import (
+    BATCH,
+    EXPIRES,
+    HAS_SUCCEEDED,
+    TAGS,
+    TASK,
+    JobRow,
+    JobTable,
+    state_and_order,
+)
 from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, TAKEABLE
 from quorker_core.jobs.tables.records import Job
 
@@ -245,7 +254,7 @@ class JobIndex:
             return
         unlisted, self._changed = self._changed, {}
         rows = self._jobs.rows
-        created: list[tuple[int, str, NewJob]] = []
+        created: list[tuple[int, str, JobRow]] = []
         entered: dict[str, list[tuple[int, str]]] = {}
         for job_id, old in unlisted.items():
             new = rows.get(job_id)
@@ -273,24 +282,24 @@ class JobIndex:
         if len(self._ending) > CHANGED_MAX:
             self._sort_in()
 
-    def _list(self, created: list[tuple[int, str, NewJob]]) -> None:
+    def _list(self, created: list[tuple[int, str, JobRow]]) -> None:
         tasks: dict[str, list[tuple[int, str]]] = {}
         for number, job_id, spec in created:
-            tasks.setdefault(spec.task, []).append((number, job_id))
-            if spec.tags:
-                for tag in dict.fromkeys(spec.tags):
+            tasks.setdefault(spec[TASK], []).append((number, job_id))
+            if spec[TAGS]:
+                for tag in dict.fromkeys(spec[TAGS]):
                     _extend(self._tags, tag, [(number, job_id)])
-            if spec.batch_id:
-                _extend(self._batches, spec.batch_id, [(number, job_id)])
+            if spec[BATCH]:
+                _extend(self._batches, spec[BATCH], [(number, job_id)])
         for task, rows in tasks.items():
             _extend(self._tasks, task, rows)
 
-    def _unlist(self, spec: NewJob, created: int) -> None:
-        _remove(self._tasks, spec.task, created)
-        for tag in dict.fromkeys(spec.tags):
+    def _unlist(self, spec: JobRow, created: int) -> None:
+        _remove(self._tasks, spec[TASK], created)
+        for tag in dict.fromkeys(spec[TAGS]):
             _remove(self._tags, tag, created)
-        if spec.batch_id:
-            _remove(self._batches, spec.batch_id, created)
+        if spec[BATCH]:
+            _remove(self._batches, spec[BATCH], created)
 
     def _leave(self, name: str, order: int) -> None:
         if not name:

@@ -11,8 +11,9 @@ The tuple grows with the states of the job:
     RUNNING     ... order, token, worker, at_wt, log index
     SUCCEEDED   ... order, at_wt, log index, expires_lt, result
 
-`template` is a `NewJob` without arguments, which jobs of a task share. Fields 1 to 3 mean the same
-in a `Job`.
+`template` has the fields of a `NewJob` without arguments, and jobs of a task share it. It is a bare
+tuple, because only those drop out of the work of Python's collector. Fields 1 to 3 mean the same in
+a `Job`.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ IS_RUNNING: Final = 10
 HAS_SUCCEEDED: Final = 15
 TOKEN: Final = 6  # places of fields
 EXPIRES: Final = 13
+TASK, QUEUE, TAGS, BATCH = map(NewJob._fields.index, ("task", "queue", "tags", "batch_id"))  # in a template
 PLAIN_STATES: Final = (ENQUEUED, PROCESSING, SUCCEEDED)  # its whole history
 STATES_OF_PLAIN: Final = len(PLAIN_STATES)
 TEMPLATES_MAX: Final = 1000
@@ -47,7 +49,7 @@ class JobTable(MutableMapping[str, Job]):
     def __init__(self) -> None:
         self.rows: dict[str, JobRow] = {}
         self.places: dict[str, tuple[Place, ...]] = {}
-        self._templates: dict[tuple[str, str], NewJob] = {}
+        self._templates: dict[tuple[str, str], JobRow] = {}
 
     def __getitem__(self, job_id: str) -> Job:
         return in_full(job_id, self.rows[job_id])
@@ -74,14 +76,14 @@ class JobTable(MutableMapping[str, Job]):
         row = self.rows.get(job_id)
         return None if row is None else state_and_order(row)[0]
 
-    def template_of(self, spec: NewJob) -> NewJob:
+    def template_of(self, task: str, queue: str) -> JobRow:
         """That of a plain job."""
-        key = spec.task, spec.queue
+        key = task, queue
         template = self._templates.get(key)
         if template is None:
             if len(self._templates) >= TEMPLATES_MAX:
                 self._templates.clear()
-            template = self._templates[key] = spec._replace(args=b"")
+            template = self._templates[key] = tuple(NewJob(task, b"", queue))
         return template
 
     def places_of(self, job_id: str) -> tuple[Place, ...]:
@@ -118,7 +120,7 @@ class JobTable(MutableMapping[str, Job]):
 
 def _usual_place(row: JobRow) -> Place:
     """Of a plain job that waits: in its queue, with the next running number after its own."""
-    return row[1].queue, 0, row[2] + 1, ""
+    return row[1][QUEUE], 0, row[2] + 1, ""
 
 
 def in_full(job_id: str, row: JobRow) -> Job:

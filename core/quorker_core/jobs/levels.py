@@ -18,6 +18,7 @@ from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.tables import FIRST_LEVEL, Tables
 
 Handler: TypeAlias = Callable[[Tables, Any], Reply]
+Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], commands.Command]
 
 
 def claim_digest(tables: Tables, command: commands.ClaimDigest) -> Reply:
@@ -105,7 +106,7 @@ class Rules:
     mark: tuple[int, ...]
     commands: Mapping[int, type[commands.Command]]
     handlers: Mapping[int, Handler]
-    decode: Callable[[Any, Mapping[int, type[commands.Command]]], commands.Command]
+    decode: Decode
     untaken_ms: int = 0
     rows: frozenset[str] = frozenset()
     follows_clock: bool = False

@@ -318,8 +318,9 @@ PeerMessage: TypeAlias = (
     Message | Propose | ProposeRefused | SnapshotBegin | SnapshotChunk | SnapshotEnd | SnapshotResult | Heard
 )
 ClientRequest: TypeAlias = (
-    Attach | Submit | Query | StatusRequest | Wait | Cancel | ChangeMember | CopyStore | Listen | Broadcast
-)
+    Attach | Submit | SubmitLater | Query | StatusRequest | Wait | Cancel
+    | ChangeMember | CopyStore | Listen | Broadcast
+)  # fmt: skip
 ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | Heard
 Speech: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
 

@@ -81,7 +81,14 @@ def dying_members(seed: int) -> Case:
     """All begin at the newest level. One after the other is away for half a second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
-    return replace(case, plan=tuple(deaths), jobs=replace(case.jobs or JobsKnobs(), supports=NEWEST))
+    jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)  # some stay free for a few entries
+    return replace(
+        case,
+        plan=tuple(deaths),
+        jobs=jobs,
+        disk=DiskKnobs(median_ns=2 * MS),
+        network=NetworkKnobs(median_ns=MS),
+    )
 
 
 # ---------------------------------------------------------------------- bugs

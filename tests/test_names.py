@@ -13,6 +13,7 @@ import pytest
 
 import quorker
 from quorker import App, monitoring, options, task_options
+from quorker.cli import celery_words
 from quorker.cli.program import program
 from quorker.testing import AppUnderTest, survives
 
@@ -194,8 +195,8 @@ def test_named_commands_exist():
 
 def test_named_options_exist():
     """Where a page names one alone. Lines with other programs have their options."""
-    own = [path for path in SOURCES if path.name != "celery_words.py"]
-    assert shown(own, unknown_options) == []
+    of_celery = {f"app/quorker/cli/celery_words.py: {word}" for word in celery_words._INSTEAD}
+    assert set(shown(SOURCES, unknown_options)) <= of_celery
     assert shown(DOCUMENTS, lambda text: unknown_options(" ".join(ALONE.findall(text)))) == []
 
 

@@ -134,7 +134,8 @@ def test_no_dead_module() -> None:
 
 
 CORE_ALLOWED = {
-    "__future__", "abc", "base64", "bisect", "collections", "contextlib", "copy", "dataclasses", "datetime", "enum",
+    "__future__", "abc", "array", "base64", "bisect", "collections", "contextlib", "contextvars", "copy",
+    "dataclasses", "datetime", "enum",
     "functools", "hashlib", "heapq", "hmac", "inspect", "itertools", "math", "operator", "re", "string", "struct", "typing",
     "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
 }  # fmt: skip

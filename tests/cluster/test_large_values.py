@@ -37,26 +37,26 @@ async def test_arguments_and_results_of_one_mebibyte_survive_a_restart(tmp_path)
             assert len(await app.job(job.id).aresult(timeout=60)) == MIB - 5
 
 
+async def at_once(call, *args):
+    async with trio.open_nursery() as nursery:
+        for _ in range(COUNT):
+            nursery.start_soon(call, *args)
+
+
 async def test_many_large_commands_grants_and_answers_break_no_connection(tmp_path):
-    async with local_cluster(tmp_path, 1, **PATIENT) as cluster:
-        await cluster.wait_leader()
-        async with open_client([cluster[1].address]) as client:
-            await client.submit(SetRangeInHash("large", (("value", "x" * MIB),)))
-            async with trio.open_nursery() as nursery:
-                for _ in range(COUNT):
-                    nursery.start_soon(client.submit, EnqueueJobs((NewJob("t", bytes(MIB)),)))
-            assert len(cluster[1].replica.store.jobs) == COUNT
+    async with local_cluster(tmp_path, 1, **PATIENT) as cluster, open_client([cluster[1].address]) as client:
+        await client.submit(SetRangeInHash("large", (("value", "x" * MIB),)))
+        await at_once(client.submit, EnqueueJobs((NewJob("t", bytes(MIB)),)))
+        assert len(cluster[1].replica.store.jobs) == COUNT
 
-            async with client.worker(["default"], COUNT, print) as worker:
-                grants = []
-                while len(grants) < COUNT:
-                    grants += await worker.receive()
-            assert [grant.token for grant in grants] == sorted(grant.token for grant in grants)
+        async with client.worker(["default"], COUNT, print) as worker:
+            grants = []
+            while len(grants) < COUNT:
+                grants += await worker.receive()
+        assert [grant.token for grant in grants] == sorted(grant.token for grant in grants)
 
-            async with trio.open_nursery() as nursery:
-                for _ in range(COUNT):
-                    nursery.start_soon(client.query, "hash_entries", {"key": "large"})
-            assert client.route.connections == 1
+        await at_once(client.query, "hash_entries", {"key": "large"})
+        assert client.route.connections == 1
 
 
 async def test_first_level_refuses_them_and_repeats_no_work(tmp_path):

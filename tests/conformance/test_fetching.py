@@ -338,7 +338,7 @@ async def test_transaction_with_a_lost_lease_changes_nothing(
     assert found.name == "Enqueued"
 
 
-@pytest.mark.parametrize("queues", [[], [""], ["Upper"], ["a b"]])
+@pytest.mark.parametrize("queues", [[], [""], ["é"], ["a b"]])
 async def test_invalid_queues_are_refused(storage: StorageConnection, queues: list[str]) -> None:
     with pytest.raises(InvalidInput):
         await storage.fetch_next_job(queues)

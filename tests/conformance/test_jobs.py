@@ -269,7 +269,7 @@ async def test_jobs_survive_a_restart(
     [
         ("", "default", 1),
         ("send", "", 1),
-        ("send", "Upper", 1),
+        ("send", "a b", 1),
         ("send", "default", -1),
         ("se nd", "default", 1),
     ],

@@ -204,11 +204,11 @@ async def test_invalid_arguments_are_refused_at_once(storage: StorageConnection,
 
 async def test_oversized_transaction_is_refused_at_once(storage: StorageConnection) -> None:
     transaction = storage.create_write_transaction()
-    for number in range(4):
+    for number in range(10):
         transaction.insert_to_list("k", str(number) * 250_000)
     with pytest.raises(
         InvalidInput,
-        match=r"the command Transaction has 1000\d\d\d bytes: one command has at most 786432; split it",
+        match=r"the command Transaction has 2500\d\d\d bytes: one command has at most 2359296; split it",
     ):
         await transaction.commit()
     assert await storage.get_all_items_from_list("k") == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -42,6 +43,7 @@ def test_tail_of_large_entries_is_bounded_by_bytes(lone: Any) -> None:
     for _ in range(40):
         lone.submit(1, EnqueueJobs((NewJob("t", bytes(250_000)),)))
     replica = lone.replicas[1]
+    replica.config = replace(replica.config, keep_bytes=1 << 20)
     replica.request_snapshot()
     lone.settle()
     kept = replica.raft.last_index + 1 - replica.raft.first_index

@@ -7,7 +7,7 @@ from quorker_core.errors import InvalidInput, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, IncrementCounter, NewJob
 from quorker_jepsen_like.local_cluster import local_cluster
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport.client import client as client_module
+from quorker_transport.client import following
 from quorker_transport.client.client import open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.network.stream import SocketPipe
@@ -23,14 +23,20 @@ def send(sender, command):
     return answer
 
 
+async def count_together(client, sender):
+    values = []
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(trio.to_thread.run_sync, lambda: values.append(send(sender, COUNT)[0]))
+        values.extend([await client.submit(COUNT) for _ in range(20)])
+    return values
+
+
 async def test_commands_of_threads_and_of_the_loop_apply_once_each(tmp_path):
     async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
         sender, values = DirectSender(client), [await client.submit(COUNT)]
         with sender.opened():
-            async with trio.open_nursery() as nursery:
-                for _ in range(3):
-                    nursery.start_soon(trio.to_thread.run_sync, lambda: values.append(send(sender, COUNT)[0]))
-                values.extend([await client.submit(COUNT) for _ in range(20)])
+            values += await count_together(client, sender)
             with pytest.raises(InvalidInput, match="one command has at most"):
                 await trio.to_thread.run_sync(send, sender, EnqueueJobs((NewJob("t", bytes(3 << 20)),)))
         assert sorted(values) == list(range(1, 25))
@@ -64,8 +70,8 @@ async def test_caller_does_not_outwait_the_client(tmp_path, monkeypatch):
 
 
 async def test_client_moves_to_the_leader_unless_it_listens(tmp_path, monkeypatch):
-    monkeypatch.setattr(client_module, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(client_module, "NEWS_SECONDS", 0.05)
+    monkeypatch.setattr(following, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(following, "NEWS_SECONDS", 0.05)
     async with local_cluster(tmp_path) as cluster:
         addresses = [node.address for node in cluster.nodes]
         async with open_client(addresses) as client, open_client(addresses) as listener:

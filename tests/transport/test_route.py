@@ -17,7 +17,7 @@ from quorker_core.wire.requests import Role
 from quorker_jepsen_like.calls import enqueue
 from quorker_jepsen_like.local_cluster import local_cluster
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport.client import client
+from quorker_transport.client import following
 from quorker_transport.client.client import open_client
 from quorker_transport.client.route import Route
 from quorker_transport.network.endpoint import parse_addresses
@@ -112,7 +112,7 @@ async def test_loopback_addresses_of_other_machines_are_not_learned(given: str, 
 async def test_client_follows_members_that_moved_away_from_every_given_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(following, "LOOK_SECONDS", 0.01)
     async with local_cluster(tmp_path) as members:
         given = members.configs[1].listen
         async with open_client([given]) as caller:

@@ -79,11 +79,11 @@ class ReplicaConfig:
     snapshot_after_bytes: int = 16 << 20
     snapshot_after_entries: int = 20_000
     keep_entries: int = 2_000
-    keep_bytes: int = 4 << 20
     maintenance_interval_ms: int = 10
     busy_retry_ms: int = 50
     claim_every_entries: int = 64
     full_disk_retry_ms: int = 500
+    keep_bytes: int = 1 << 62  # of `keep_entries`; recordings of 0.1.0 lack it
 
     @property
     def leader_silent_ms(self) -> int:

@@ -76,12 +76,16 @@ def _other_than_none(wanted: Any) -> Any:
     return only
 
 
+_LATER_FIELDS: Final = frozenset({"keep_bytes"})  # 0.1.0 lacks them; their defaults say what it did
+
+
 def _record(wanted: Any, plain: Any) -> Any:
     name, *values = plain
-    if name != wanted.__name__ or len(values) != len(fields(wanted)):
+    lacking = {field.name for field in fields(wanted)[len(values) :]}
+    if name != wanted.__name__ or len(values) > len(fields(wanted)) or lacking - _LATER_FIELDS:
         raise TypeError(f"{name} with {len(values)} fields is no {wanted.__name__}")
     hints = get_type_hints(wanted)
-    named = zip(fields(wanted), values, strict=True)
+    named = zip(fields(wanted), values, strict=False)
     return wanted(**{field.name: _value(hints[field.name], value) for field, value in named})
 
 

@@ -61,6 +61,7 @@ from quorker_core.wire.requests import (
     Wait,
 )
 from quorker_transport.client.answers import error_of_read, grant_in, status_in
+from quorker_transport.client.following import follow_members
 from quorker_transport.client.route import Route
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms
@@ -76,8 +77,6 @@ log = logging.getLogger("quorker.transport.client")
 GOODBYE_SECONDS: Final = 1.0
 MEMBER_SHARE_MS: Final = 900  # per second of timeout: the member gives up first, and says why
 REASON_SECONDS: Final = 0.5  # for a member to name those that it cannot reach
-LOOK_SECONDS: Final = 2.0  # for a new connection, whose member may know others
-NEWS_SECONDS: Final = 60.0
 IDLE_SECONDS: Final = 30.0  # then the session is closed, because each renewal is an entry of the log
 STUCK_MS: Final = 3_000  # without an answer to an open request: try another member
 DOZE_MS: Final = 1_000  # without a question or an answer
@@ -344,7 +343,7 @@ class Client:
         nursery.start_soon(self.route.run)
         nursery.start_soon(self._run_pump)
         nursery.start_soon(self._run_timer)
-        nursery.start_soon(self._learn_members)
+        nursery.start_soon(follow_members, self.route, self._status_if_any, self._wants_leader)
 
     async def wait_connected(self, who: str, no_listener_seconds: float = math.inf) -> None:
         """Raises what `open_client` raises. `who`: this side, for errors."""
@@ -361,24 +360,12 @@ class Client:
             except OperationError as error:
                 log.info("the session could not be closed, it will expire: %s", error)
 
-    async def _learn_members(self) -> None:
-        """Members may move one after the other until none is at an address that was given."""
-        asked_of, since = 0, 0.0
-        while True:
-            await trio.sleep(LOOK_SECONDS)
-            if self.route.connections == asked_of and trio.current_time() < since + NEWS_SECONDS:
-                continue
-            asked_of, since = self.route.connections, trio.current_time()
-            answer = await self._ask_for(StatusRequest, self.default_timeout)
-            if isinstance(answer, requests.Answer):
-                status = status_in(answer)
-                self.route.learn(address for _, address in status.addresses)
-                if self.follows_leader and not self._listening and status.leader != status.node_id:
-                    address = dict(status.addresses).get(status.leader)
-                    if address:
-                        await self.route.move_to(address)
-                    else:
-                        asked_of = 0
+    async def _status_if_any(self) -> Status | None:
+        answer = await self._ask_for(StatusRequest, self.default_timeout)
+        return status_in(answer) if isinstance(answer, requests.Answer) else None
+
+    def _wants_leader(self) -> bool:
+        return self.follows_leader and not self._listening
 
     def _wake(self) -> None:
         self._note_asking()

@@ -18,7 +18,7 @@ from quorker_core.member.backup import PIECE_BYTES
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import Replies, RouteChanged, Said
 from quorker_core.member.reads import UNKNOWN, Wait
-from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, NodeId
+from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, ForwardRead, NodeId
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
 from quorker_core.wire.records import pack, unpack
@@ -113,6 +113,9 @@ class Gateway:
                     self.mover.on_end(peer, message)
                 case SnapshotResult():
                     self.mover.on_result(message)
+                case ForwardRead():
+                    self._node.links.hurry(peer)
+                    replica.receive(message)
                 case Heard():
                     self._broadcasts.deliver(message)
                 case _:

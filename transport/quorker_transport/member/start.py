@@ -69,6 +69,7 @@ log = logging.getLogger("quorker.transport.node")
 
 ANNOUNCE_SECONDS: Final = 3600.0
 ANSWER_SECONDS: Final = 5.0
+KEEP_BYTES: Final = 4 << 20  # of the log before a snapshot, for followers that lag
 GOODBYE_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
 
@@ -228,6 +229,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         snapshot_after_bytes=after_bytes,
         snapshot_after_entries=after_entries,
         keep_entries=config.keep_entries,
+        keep_bytes=KEEP_BYTES,
     )
 
 

@@ -7,6 +7,15 @@ from pathlib import Path
 from celery import Celery
 
 app = Celery("shop", broker=os.environ["SHOP_URL"], backend=os.environ["SHOP_URL"])
+if os.environ.get("SHOP_BEATS"):
+    app.conf.beat_schedule = {
+        "often": {"task": "shop_tasks.tick", "schedule": 0.2, "options": {"queue": "beats"}}
+    }
+
+
+@app.task
+def tick():
+    pass
 
 
 @app.task

@@ -2,8 +2,10 @@
 
 import os
 import signal
+import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import celery
 import pytest
@@ -11,6 +13,7 @@ from celery import chain, chord, group
 from celery.contrib.testing import worker as testing
 from celery.exceptions import ChordError, TaskRevokedError
 
+from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_jepsen_like.waiting import until
 
@@ -80,6 +83,27 @@ def test_failed_task_is_a_failed_job_with_its_error(app, start_worker, task):
 
     client.submit(RequeueJob(job_id))
     until(lambda: len(failures()[1]) == 2, "it has run again")
+
+
+def test_beat_sends_periodic_tasks(app, start_worker, tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_BEATS", "1")
+    start_worker("--beat", "--schedule", str(tmp_path / "schedule"), "--queues", "beats")
+
+    def succeeded():
+        rows = app.backend.client.query("jobs_by_task", task="shop_tasks.tick")["rows"]
+        return [row for row in rows if row["state"] == "Succeeded"]
+
+    until(lambda: len(succeeded()) >= 2, "two periodic tasks have run")
+
+
+@pytest.mark.parametrize(
+    ("patcher", "question"),
+    [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")],
+)
+def test_green_pools_are_refused(app, monkeypatch, patcher, question):
+    monkeypatch.setitem(sys.modules, patcher, SimpleNamespace(**{question: lambda name: True}))
+    with pytest.raises(ConfigurationError, match=r"gevent or eventlet .* the pool `threads`"):
+        app.connection().connect()
 
 
 def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):

@@ -1,8 +1,9 @@
 """Compares Celery on quorker with Celery on a Redis that fsyncs each write.
 
-    python bench/celery_brokers.py [--rounds 12] [--folder DIR]
+    python bench/celery_brokers.py [--rounds 10] [--folder DIR]
 
 Each broker has a prefork worker with two processes. All run at the same time, and take turns.
+The turns are short, so that those which are compared see the machine at the same speed.
 """
 
 from __future__ import annotations
@@ -23,7 +24,13 @@ from rounds import in_turns, parser_of, spread
 
 from quorker.members.loopback_addresses import free_addresses
 
-TASKS: Final = 480  # a multiple of the senders
+WARM_UP_TASKS: Final = 1600  # meanwhile a leader is elected, and clients move to it
+FIGURES: Final = {
+    "1 sender, per_second": (1, 120, 5),
+    "16 senders, per_second": (16, 480, 1),
+    "idle, p50_ms": (0, 5, 5),
+}
+"""Senders (0: one task after a pause), tasks of a turn, and turns of a round."""
 REDIS: Final = "Redis"
 
 
@@ -53,7 +60,9 @@ def project(url: str, socket: Path) -> Generator[Member]:
         sender.process.communicate()  # the end of its stdin stops it and its worker
 
 
-def measure(program: str, folder: Path, rounds: int) -> dict[str, list[dict[str, float]]]:
+def measure(program: str, folder: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
+    """By figure and broker, what each turn measured."""
+    found: dict[str, dict[str, list[float]]] = {}
     with ExitStack() as running:
         urls = {
             REDIS: running.enter_context(redis(program, folder))[1],
@@ -61,13 +70,18 @@ def measure(program: str, folder: Path, rounds: int) -> dict[str, list[dict[str,
             "three members": running.enter_context(members(3, folder)),
         }
         senders = [running.enter_context(project(url, folder / name)) for name, url in urls.items()]
-        found = in_turns([partial(sender.ask, "measure", count=TASKS) for sender in senders], rounds)
-    return {name: [each[place] for each in found] for place, name in enumerate(urls)}
+        for sender in senders:
+            sender.ask("measure", senders=16, count=WARM_UP_TASKS)
+        for what, (threads, count, turns) in FIGURES.items():
+            asks = [partial(sender.ask, "measure", senders=threads, count=count) for sender in senders]
+            rows = in_turns(asks, turns * rounds)
+            found[what] = {name: [row[place]["figure"] for row in rows] for place, name in enumerate(urls)}
+    return found
 
 
 def main() -> None:
     parser = parser_of(__doc__)
-    parser.add_argument("--rounds", type=int, default=12)
+    parser.add_argument("--rounds", type=int, default=10)
     given = parser.parse_args()
     try:
         program = install_redis()
@@ -76,10 +90,10 @@ def main() -> None:
         return
     with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
         found = measure(program, Path(folder), given.rounds)
-    for what in found[REDIS][0]:
-        for name, rounds in found.items():
-            ratios = [own[what] / other[what] for own, other in zip(rounds, found[REDIS], strict=True)]
-            print(f"{what:24}{name:14}{spread([each[what] for each in rounds]):40} to Redis:{spread(ratios)}")
+    for what, brokers in found.items():
+        for name, turns in brokers.items():
+            ratios = [own / other for own, other in zip(turns, brokers[REDIS], strict=True)]
+            print(f"{what:24}{name:14}{spread(turns):40} to Redis:{spread(ratios)}")
 
 
 if __name__ == "__main__":

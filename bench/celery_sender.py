@@ -54,13 +54,13 @@ def main() -> None:
         )
         try:
             for line in sys.stdin:
-                count = json.loads(line)["count"]
-                figures = {
-                    "1 sender, per_second": count / seconds_for(ran, 1, count),
-                    "16 senders, per_second": count / seconds_for(ran, 16, count),
-                    "idle, p50_ms": statistics.median(idle_ms(ran) for _ in range(25)),
-                }
-                print(json.dumps(figures), flush=True)
+                asked = json.loads(line)
+                senders, count = asked["senders"], asked["count"]
+                if senders:
+                    figure = count / seconds_for(ran, senders, count)
+                else:
+                    figure = statistics.median(idle_ms(ran) for _ in range(count))
+                print(json.dumps({"figure": figure}), flush=True)
         finally:
             worker.terminate()
             worker.wait()

@@ -45,6 +45,8 @@ FULL_DISK_RETRY_MS: Final = 100
 SPACE_LOOK_MS: Final = 500
 TICK_MS_MAX: Final = 25
 PUMP_ROUNDS_MAX: Final = 8  # then other tasks run
+DEFERRED_MAX: Final = 16  # entries
+PAUSE_MS: Final = 5
 _SESSION: Final = attrgetter("session")
 
 
@@ -159,16 +161,18 @@ class Driver:
         self.changed = trio.Event()  # replaced at each change of role, leader, members or state
         self.history = History(self.replica, owner.trouble_with)
         self.loop_late_ms_max = 0
+        self.waiting = 0  # calls of `wait`
         self.fsync_seconds = Histogram(FAST)
         self.commit_seconds = Histogram(FAST)  # of one write at a time
         self._timed_index = 0  # the last entry of that write, 0 for none
         self._timed_at = 0.0
         self._snapshots = snapshots
         self._woken = False
+        self._failure: Exception | None = None
         self._parked: trio.lowlevel.Task | None = None
         self._lane: list[Persist] = []
         self._told: list[Tell[Client]] = []
-        self._written_ms = 0
+        self._told_ms = self._written_ms = 0
         self._full_since_ms = 0
         self._write_at_ms = 0
         self._prepare_at_ms = 0
@@ -211,11 +215,14 @@ class Driver:
         wait.done = event.set
         if not self.member.waits.begin(wait):
             self.wake()
+            self.waiting += 1
             try:
                 await event.wait()
             except BaseException:
                 self.member.waits.cancel(wait)
                 raise
+            finally:
+                self.waiting -= 1
 
     async def hand_over(self, *to: NodeId) -> bool:
         """Transfer leadership to one of these voters, by default to the most up-to-date one that is
@@ -265,12 +272,26 @@ class Driver:
             task, self._parked = self._parked, None
             trio.lowlevel.reschedule(task)
 
+    def pump_now(self, *, may_defer: bool) -> None:
+        """Instead of `wake`, if no caller of this process has anything to add: saves a round of the
+        event loop. `may_defer`: see `pump`."""
+        if self._parked is None:
+            self.wake()
+            return
+        try:
+            self.pump(may_defer=may_defer)
+        except Exception as error:  # noqa: BLE001  # raised again by `run`
+            self._failure = error
+            self.wake()
+
     async def run(self) -> None:
         """Pump when woken, until cancelled or until an error ends this node."""
         while True:
             if not self._woken:
                 self._parked = trio.lowlevel.current_task()
                 await trio.lowlevel.wait_task_rescheduled(self._unpark)
+            if self._failure is not None:
+                raise self._failure
             self._woken = False
             if self.pump():
                 await self._wait_for_callers()
@@ -334,13 +355,15 @@ class Driver:
         else:
             log.warning("disk of node %s has space again", self.replica.node_id)
 
-    def pump(self) -> bool:
+    def pump(self, *, may_defer: bool = False) -> bool:
         """Perform effects until there are none, or until other tasks should run.
 
         True if callers in this process were answered: their next commands may carry the commit
-        index.
+        index. `may_defer`: nobody here waits for what is committed, so stop after a write. A few
+        entries are applied together in half the time, at the next tick at the latest.
         """
         self.replica.tick(monotonic_ms(), wall_ms())
+        raft = self.replica.raft
         for _ in range(PUMP_ROUNDS_MAX):
             self.owner.flush()
             effects = self.member.drain()
@@ -353,6 +376,8 @@ class Driver:
                 if self._told:
                     self._tell_clients()
             has_tried = bool(self._lane) and self._write_lane()
+            if has_tried and may_defer and raft.commit_index - raft.applied_index < DEFERRED_MAX:
+                return False
             if not effects and not has_tried:
                 answered = self.owner.take_answered()
                 if not answered:
@@ -363,9 +388,9 @@ class Driver:
 
     def _tell_clients(self) -> None:
         """Runs after messages to other members, which are more urgent. Notices come last in an
-        entry, but a worker has more to do with a grant than a caller with a reply."""
-        last = self._told[-1].client
-        if self._told[0].client is not last:
+        entry. After a pause they go first: then no caller waits to send its next command."""
+        last, before_ms, self._told_ms = self._told[-1].client, self._told_ms, self.replica.now_ms
+        if self._told[0].client is not last and self._told_ms > before_ms + PAUSE_MS:
             self._told.sort(key=lambda effect: effect.client is not last)
         for effect in self._told:
             effect.client.hear(effect.said)

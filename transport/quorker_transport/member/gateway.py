@@ -120,7 +120,15 @@ class Gateway:
                     self._broadcasts.deliver(message)
                 case _:
                     replica.receive(message)
-        self._node.wake()
+        if self._node.own.session.unanswered or self._node.own.worker is not None:
+            self._node.wake()
+        else:
+            is_append = type(messages[-1]) is AppendEntries
+            self._node.driver.pump_now(may_defer=is_append and self._is_unwatched())
+
+    def _is_unwatched(self) -> bool:
+        """Whether nobody waits here, and the only session is that of this process."""
+        return not self._node.driver.waiting and len(self._node.member.clients) <= 1
 
     # ------------------------------------------------------------------ clients
 

@@ -57,6 +57,7 @@ class QueueReader:
         self._limited: trio.Event
         self._reports: list[tuple[JobGrant, Command]] = []
         self._reported: trio.Event
+        self._report_at = 0.0
         self._client: Client
         self._receiver: JobReceiver
         self._process = os.getpid()
@@ -124,6 +125,8 @@ class QueueReader:
 
     def _gather(self, grant: JobGrant, command: Command) -> None:
         """Acknowledgements share an entry of the log. Half of the slots stay free for messages."""
+        if not self._reports:
+            self._report_at = trio.current_time() + GATHER_SECONDS
         self._reports.append((grant, command))
         if isinstance(command, CompleteJob) and 2 * len(self._reports) < self._fewest_slots:
             self._reported.set()
@@ -133,9 +136,10 @@ class QueueReader:
     async def _report_late(self) -> None:
         while True:
             await self._reported.wait()
-            await trio.sleep(GATHER_SECONDS)
-            self._reported = trio.Event()
-            self._send_reports()
+            await trio.sleep_until(self._report_at)
+            if trio.current_time() >= self._report_at:  # else they were sent, and newer ones wait
+                self._reported = trio.Event()
+                self._send_reports()
 
     def _send_reports(self) -> None:
         """While messages flow and slots are free, these can share the entry of the next message."""

@@ -44,6 +44,13 @@ def idle_ms(ran: socket.socket) -> float:
     return 1000 * (time.perf_counter() - began)
 
 
+def measure(ran: socket.socket, senders: int, count: int) -> float:
+    """Tasks a second; without senders, ms from call to start."""
+    if senders:
+        return count / seconds_for(ran, senders, count)
+    return statistics.median(idle_ms(ran) for _ in range(count))
+
+
 def main() -> None:
     command = "-m celery -q -A celery_sender worker --concurrency 2 --loglevel ERROR"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ran:
@@ -55,12 +62,7 @@ def main() -> None:
         try:
             for line in sys.stdin:
                 asked = json.loads(line)
-                senders, count = asked["senders"], asked["count"]
-                if senders:
-                    figure = count / seconds_for(ran, senders, count)
-                else:
-                    figure = statistics.median(idle_ms(ran) for _ in range(count))
-                print(json.dumps({"figure": figure}), flush=True)
+                print(json.dumps({"figure": measure(ran, asked["senders"], asked["count"])}), flush=True)
         finally:
             worker.terminate()
             worker.wait()

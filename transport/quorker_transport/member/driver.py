@@ -173,8 +173,7 @@ class Driver:
         self._lane: list[Persist] = []
         self._told: list[Tell[Client]] = []
         self._told_ms = self._written_ms = 0
-        self._full_since_ms = 0
-        self._write_at_ms = 0
+        self._full_since_ms = self._write_at_ms = 0
         self._prepare_at_ms = 0
         self._space_looked_ms = 0
         self._segment = 0

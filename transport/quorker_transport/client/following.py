@@ -30,7 +30,9 @@ async def follow_members(
             continue
         addresses = dict(status.addresses)
         route.learn(addresses.values())
-        if wants_leader() and status.leader == NOBODY:
+        if not wants_leader():
+            continue
+        if status.leader == NOBODY:
             asked_of = 0  # ask again soon
-        elif wants_leader() and status.leader != status.node_id and addresses.get(status.leader):
+        elif status.leader != status.node_id and addresses.get(status.leader):
             await route.move_to(addresses[status.leader])

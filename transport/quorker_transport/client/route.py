@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -118,9 +119,8 @@ class Route:
         if address not in self._given:
             return
         try:
-            async with dialled(dial_tcp(address)) as stream:
-                hello = Hello(self._role, self._party, name=self._name)
-                (await greet_dialled(stream, self._credentials, hello, address.host)).close()
+            async with self._greeted(address) as framed:
+                framed.close()
         except (OSError, ConnectionLost, ConnectionRefused, ProtocolError) as error:
             log.info("%s: %s", address, error)
         else:
@@ -217,7 +217,8 @@ class Route:
         text = text_of(address)
         before = str(self._errors.get(text, ""))
         try:
-            await self._connect(address)
+            async with self._greeted(address) as framed:
+                await self._use(framed)
         except ConnectionRefused as error:
             self._errors[text] = error.refusal.to_error(text)
         except ProtocolError as error:
@@ -243,13 +244,13 @@ class Route:
             return ""
         return f": {WANTS_TLS if self._credentials.tls is None else WANTS_NO_TLS}"
 
-    async def _connect(self, address: Endpoint | Path) -> None:
+    @asynccontextmanager
+    async def _greeted(self, address: Endpoint | Path) -> AsyncGenerator[FrameStream]:
         private = isinstance(address, Path)
         host = LOCALHOST if isinstance(address, Path) else address.host
         hello = Hello(self._role, self._party, name=self._name)
         async with dialled(dial_unix(address) if isinstance(address, Path) else dial_tcp(address)) as stream:
-            framed = await greet_dialled(stream, self._credentials, hello, host, private=private)
-            await self._use(framed)
+            yield await greet_dialled(stream, self._credentials, hello, host, private=private)
 
     async def _use(self, framed: FrameStream) -> None:
         self._stream, self.remote = framed, framed.established.remote

@@ -19,6 +19,7 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import Replies, RouteChanged, Said
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, ForwardRead, NodeId
+from quorker_core.session import SessionState
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
 from quorker_core.wire.records import pack, unpack
@@ -120,7 +121,8 @@ class Gateway:
                     self._broadcasts.deliver(message)
                 case _:
                     replica.receive(message)
-        if self._node.own.session.unanswered or self._node.own.worker is not None:
+        own = self._node.own
+        if own.session.unanswered or own.session.state is SessionState.OPENING or own.worker is not None:
             self._node.wake()
         else:
             is_append = type(messages[-1]) is AppendEntries

@@ -121,11 +121,12 @@ def job_context(
     )
 
 
-_running: ContextVar[JobContext] = ContextVar("quorker_current_job")
+_running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
 
 
-def enter_job(job: JobContext) -> None:
-    """Make `job` the current one. Each attempt has its own context, so nothing has to be reset."""
+def enter_job(job: JobContext | Callable[[], JobContext]) -> None:
+    """Make `job` the current one. Each attempt has its own context, so nothing has to be reset.
+    Most tasks never ask for it, so it may be a function."""
     _running.set(job)
 
 
@@ -156,7 +157,8 @@ class CurrentJob:
 
     def get(self) -> JobContext | None:
         """The running job, or None outside of a job."""
-        return _running.get(None)
+        job = _running.get(None)
+        return job() if callable(job) else job
 
     def parent_result(self) -> Any:
         """The result of the job that this one has waited for (`then`, `using(after=...)`). Never
@@ -227,7 +229,7 @@ class CurrentJob:
 
     @property
     def _running(self) -> JobContext:
-        job = _running.get(None)
+        job = self.get()
         if job is None:
             raise NotInJob(
                 "no job is running here: current_job is for tasks on a worker, current_job.get() works anywhere"
@@ -361,10 +363,12 @@ class Journals:
         self._open: dict[int, OpenJournal] = {}
 
     def open(self, grant: JobGrant) -> JournalWriter:
-        """Open the journal of a job that starts."""
-        writer = JournalWriter(self._wake)
-        self._open[grant.token] = OpenJournal(grant, writer)
-        return writer
+        """The journal of a job that runs. Safe to call from its threads."""
+        return self._open.setdefault(grant.token, OpenJournal(grant, JournalWriter(self._wake))).writer
+
+    def forget(self, grant: JobGrant) -> None:
+        """For a thread that has opened it after the end of its job."""
+        self._open.pop(grant.token, None)
 
     def close(self, grant: JobGrant) -> None:
         """Send the last notes of a job now, before its outcome."""
@@ -376,11 +380,11 @@ class Journals:
         """Runs as long as the worker."""
         while True:
             await self._news.wait()
-            for journal in self._open.values():
+            for journal in [*self._open.values()]:
                 if not journal.is_sending:
                     self._send(journal)
             await trio.sleep(PAUSE_SECONDS)
-            if not any(journal.writer.has_notes for journal in self._open.values()):
+            if not any(journal.writer.has_notes for journal in [*self._open.values()]):
                 self._news = trio.Event()
 
     def _send(self, journal: OpenJournal) -> None:

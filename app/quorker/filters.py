@@ -337,6 +337,7 @@ class FilterChain:
         self.is_for_clients = bool(self.enqueuing or self.enqueued)
         others = [each for each in self.filters if not isinstance(each, RetryRules | RetryDelays)]
         self.elects_failures_only = not any(_hook(each, "electing") for each in others)
+        self.ignores_success = self.elects_failures_only and not self.around_attempts and not self.applied
 
     def _hooks(self, name: str) -> tuple[Hook, ...]:
         return tuple([hook for each in self.filters if (hook := _hook(each, name)) is not None])

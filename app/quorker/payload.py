@@ -11,13 +11,11 @@ from typing import Any, Final, NoReturn, cast
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker.errors import BadPayload
-from quorker_core.errors import ProtocolError
-from quorker_core.wire.records import list_of
 
 _codec: Any = msgpack
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 100
-_NOTHING: Final[bytes] = _codec.packb(None)
+NO_RESULT: Final[bytes] = _codec.packb(None)
 _packer: Final[Any] = _codec.Packer()  # for scalars: threads may share it
 _SCALARS: Final = frozenset({bytes, str, int, bool, type(None)})
 PLAIN_TYPES: Final = (
@@ -65,13 +63,11 @@ def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_m
 
 def decode_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
     """The arguments of a call. Raises `BadPayload` for bytes that `encode_call` did not write."""
-    try:
-        args, kwargs = list_of(_unpack(data, "the arguments of this job"), 2)
-        return list_of(args), _keywords(kwargs)
-    except ProtocolError:
-        raise BadPayload(
-            "the arguments of this job are not [positional, keyword]: another program wrote them"
-        ) from None
+    call: Any = _unpack(data, "the arguments of this job")
+    args, kwargs = call if call.__class__ is list and len(call) == 2 else (None, None)
+    if args.__class__ is not list or kwargs.__class__ is not dict or (kwargs and _has_other_keys(kwargs)):
+        raise BadPayload("the arguments of this job are not [positional, keyword]: another program wrote them")
+    return cast("tuple[list[Any], dict[str, Any]]", (args, kwargs))
 
 
 def readable_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
@@ -94,16 +90,13 @@ def call_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any
         return None, None
 
 
-def _keywords(value: Any) -> dict[str, Any]:
-    if type(value) is not dict or not _TEXT.issuperset(map(type, cast("Any", value))):
-        raise ProtocolError("not keyword arguments")
-    keywords: dict[str, Any] = value  # pyright: ignore[reportUnknownVariableType]  # checked in the line above
-    return keywords
+def _has_other_keys(keywords: Any) -> bool:
+    return not _TEXT.issuperset(map(type, keywords))
 
 
 def encode_result(value: object, *, bytes_max: int) -> bytes:
     """The bytes of a result. Raises `BadPayload`."""
-    packed = _NOTHING if value is None else _pack(value)
+    packed = NO_RESULT if value is None else _pack(value)
     if packed is None:
         _refuse(_first_fault(value, "result", 0), "result", "cannot be encoded")
     if len(packed) > bytes_max:

@@ -47,6 +47,8 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 
 P = ParamSpec("P")
 R = TypeVar("R")
+COPIES_MAX: Final = 64
+_SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class TaskHost(JobHost, Protocol):
@@ -76,6 +78,7 @@ class Task(Generic[P, R]):
     _keyed: StartPlan | None = field(init=False, repr=False)  # if arguments are part of the limit key
     _unique: KeyMaker | None = field(init=False, repr=False)  # if arguments are part of the unique key
     _is_plain: bool = field(init=False, repr=False, default=False)  # takes only plain data
+    _copies: dict[object, Any] = field(init=False, repr=False, default_factory=dict[object, Any])  # of `using`
 
     def __post_init__(self) -> None:
         option = replace(self.options, hide=places_of(self.options.hide, self.signature))
@@ -152,10 +155,20 @@ class Task(Generic[P, R]):
 
         The options are those of the table below. Raises `InvalidInput`.
         """
+        kinds = (*map(type, options.values()),)
+        key = (kinds, *options.items()) if _SIMPLE.issuperset(kinds) else None
+        known: Self | None = self._copies.get(key)
+        if known is not None:
+            return known
         changes = read_options(known_options("Task.using", options, UsingOptions), self.signature)
         if (retry := options.get("retry")) is not None:
             self.require_own_delays(retry)
-        return self.with_options(changes)
+        made = self.with_options(changes)
+        if len(self._copies) >= COPIES_MAX:
+            self._copies.clear()
+        if key is not None:
+            self._copies[key] = made
+        return made
 
     def with_options(self, changes: dict[str, Any]) -> Self:
         """A copy with other `JobSettings`."""

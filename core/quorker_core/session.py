@@ -121,9 +121,10 @@ class ClientSession:
         self.now_ms = now_ms
         seq = self._next_seq
         body = self._packer.pack((seq, encode(command)))
-        check_size(command, len(body))
+        if len(body) > COMMAND_BYTES_MAX:
+            check_size(command, len(body))
         pending = Pending(seq, body, deadline_ms, resolve, command.OP)
-        if pending.op != KeepAlive.OP:
+        if type(command) is not KeepAlive:
             self._used_ms = now_ms
         self._next_seq = seq + 1
         self._outstanding[seq] = pending
@@ -275,7 +276,8 @@ class ClientSession:
         if reply[0] and reply[1] == "session_expired":
             self.on_lost(reply[2] or "the session expired")
             return
-        self._renewed_ms = max(self._renewed_ms, pending.first_sent_ms)
+        if pending.first_sent_ms > self._renewed_ms:  # noqa: PLR1730  # `max` takes five times as long
+            self._renewed_ms = pending.first_sent_ms
         self._forget(seq)
         if pending.resolve is None:
             return

@@ -42,21 +42,6 @@ def test_ordered_rows_stay_ordered_across_many_buckets() -> None:
     assert rows.first() is None
 
 
-@given(st.lists(st.tuples(st.integers(0, 9), st.integers(0, 5 * BUCKET_ROWS_MAX // 2)), max_size=6))
-def test_extending_with_many_rows_equals_a_sorted_list(stretches: list[tuple[int, int]]) -> None:
-    rows: OrderedRows[tuple[int, int]] = OrderedRows()
-    plain: list[tuple[int, int]] = []
-    for at, (place, count) in enumerate(stretches):
-        more = [(place, at * 10_000 + step) for step in reversed(range(count))]
-        rows.extend(list(more))
-        plain = sorted(plain + more)
-    assert list(rows) == plain
-    assert len(rows) == len(plain)
-    for row in plain[::7]:
-        rows.remove(row)
-    assert list(rows) == [row for at, row in enumerate(plain) if at % 7]
-
-
 def test_copy_of_ordered_rows_is_independent() -> None:
     rows = OrderedRows([(1,), (3,)])
     copy = rows.copy()

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorker_core.jobs.commands import bounds
@@ -49,7 +49,8 @@ from quorker_core.jobs.commands.catalogue import (
     grant_from_wire,
     grant_to_wire,
 )
-from quorker_core.jobs.commands.new_job import plain_job, plain_to_wire
+from quorker_core.jobs.commands.new_job import plain_to_wire
+from quorker_core.jobs.commands.runs import completions, plain_enqueues
 from quorker_core.jobs.commands.wire_form import to_wire
 
 _codec: Any = msgpack
@@ -358,13 +359,24 @@ SHORT_FIELDS = st.sampled_from(
 
 @given(st.lists(SHORT_FIELDS, max_size=4))
 def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> None:
-    short = plain_job(fields)
+    short = plain_enqueues([[1, [EnqueueJobs.OP, [fields]]]], 0)
     try:
         long = commands.decode_narrow([EnqueueJobs.OP, [fields]], commands.COMMANDS).jobs[0]
     except BadCommand:
         long = None
-    assert short == (long if 2 <= len(fields) <= 3 else None)
-    assert short is None or type(short) is NewJob
+    assert short == ([long[:3]] if long and 2 <= len(fields) <= 3 else [])
+
+
+@given(st.lists(SHORT_FIELDS | st.sampled_from(["0000000000ABC", 7, 2**63, -1, True]), max_size=4))
+@example(["0000000000ABC", 7])
+@example(["0000000000ABC", 7, b"done"])
+@example(["0000000000ABC", True, b""])
+@example(["0000000000ABÇ", 7, b""])
+@example(["0000000000ABC", 7, bytes(64 * 1024 + 1)])
+def test_fast_decoding_of_completions_takes_only_valid_ones(fields: list[Any]) -> None:
+    wire = [CompleteJob.OP, *fields]
+    for _, *short in completions([[1, wire]], 0):
+        assert CompleteJob(*short) == commands.decode_narrow(wire, commands.COMMANDS)
 
 
 @pytest.mark.parametrize("job", [job for job, fits in JOBS if fits])
@@ -386,10 +398,11 @@ def test_plain_jobs_are_encoded_the_fast_way() -> None:
 
 @given(SHORT_FIELDS | st.tuples(SHORT_FIELDS, SHORT_FIELDS))
 def test_fast_decoding_takes_lists_only(value: Any) -> None:
-    assert plain_job(value) is None
+    assert plain_enqueues([[1, [EnqueueJobs.OP, [value]]]], 0) == []
 
 
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])
 def test_only_enqueue_commands_use_the_fast_decoding(number: object) -> None:
     with pytest.raises(BadCommand):
         commands.decode([number, [["t", b""]]])
+    assert plain_enqueues([[1, [number, [["t", b""]]]]], 0) == []

@@ -471,7 +471,7 @@ def test_jobs_without_limits_add_nothing_to_the_wire_form(lone: LoneStore) -> No
     lone.do(FetchJobs(("default",), 1), session)
     (job,) = [job for job in lone.store.jobs.values() if job.spec.task == "plain"]
     (lease,) = lone.store.leases.values()
-    assert len(job_row(job.id, job)[2]) == NewJob._fields.index("start")
+    assert len(job_row(job)[2]) == NewJob._fields.index("start")
     assert len(lease_row(lease)) == 1 + Lease._fields.index("limit_key")
 
 

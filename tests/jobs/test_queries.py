@@ -240,9 +240,10 @@ class Unscanned(dict[str, Any]):
 
 
 @pytest.mark.parametrize("name", sorted(QUERIES))
-def test_no_query_iterates_over_all_jobs(name: str) -> None:
+def test_no_query_iterates_over_all_jobs(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     store = filled()
-    store.store.jobs.rows = Unscanned(store.store.jobs.rows)
+    store.store.jobs.full = Unscanned(store.store.jobs.full)
+    monkeypatch.setattr(type(store.store.jobs), "__iter__", Unscanned.__iter__)
     store.query(name, **arguments_for(store, name))
 
 

@@ -64,7 +64,7 @@ def whole(store: JobStore) -> bytes:
 def test_store_of_these_tests_has_rows_of_each_kind() -> None:
     view = busy_store().snapshot()
     kinds = {row[0] for row in (*view.before(), *view.behind())}
-    assert view.jobs
+    assert any(view.jobs())
     assert kinds >= {
         rows.QUEUE, rows.ENTRIES, rows.SESSION, rows.LEASE, rows.LOCK, rows.UNIQUE_KEY, rows.RECURRING, rows.COLLECTION,
     }  # fmt: skip

@@ -19,6 +19,7 @@ class TimelineMachine(RuleBasedStateMachine):
         self.real = Timeline()
         self.model: dict[int, str] = {}
         self.number = 0
+        self.copied = Timeline(), []
 
     def teardown(self) -> None:
         ordered.CHUNK_ITEMS_MAX = 512  # type: ignore[misc]  # as it was
@@ -26,15 +27,32 @@ class TimelineMachine(RuleBasedStateMachine):
     @rule(gap=st.integers(1, 3))
     def append(self, gap: int) -> None:
         self.number += gap
-        self.real.append(self.number, f"j{self.number}")
+        self.real.put(self.number, f"j{self.number}")
         self.model[self.number] = f"j{self.number}"
 
     @rule(count=st.integers(0, 8))
     def extend(self, count: int) -> None:
-        rows = [(self.number + step, f"j{self.number + step}") for step in range(1, count + 1)]
+        numbers = range(self.number + 1, self.number + count + 1)
         self.number += count
-        self.real.extend(rows)
-        self.model.update(rows)
+        self.real.extend(numbers, [f"j{number}" for number in numbers])
+        self.model.update({number: f"j{number}" for number in numbers})
+
+    @rule(numbers=st.sets(st.integers(-3, 40), max_size=6), item=st.sampled_from("ab"))
+    def put_anywhere(self, numbers, item):
+        self.real.extend(sorted(numbers), [item] * len(numbers))
+        self.model = dict(sorted({**self.model, **dict.fromkeys(numbers, item)}.items()))
+        self.number = max([self.number, *numbers])
+
+    @rule(most=st.integers(1, 5))
+    def drop_head(self, most):
+        head = list(self.real.head(most))
+        assert head == list(self.model.items())[: len(head) or 1]
+        self.real.drop_head(len(head))
+        self.model = dict(list(self.model.items())[len(head) :])
+
+    @rule()
+    def copy(self):
+        self.copied = self.real.copy(), list(self.model.items())
 
     @precondition(lambda self: self.model)
     @rule(data=st.data())
@@ -56,14 +74,15 @@ class TimelineMachine(RuleBasedStateMachine):
         assert self.real.page(start, start + count, newest_first=True) == ids[::-1][start : start + count]
         after = [row for row in self.model.items() if row[0] > number]
         before = [row for row in self.model.items() if row[0] < number]
+        assert self.real.get(number) == self.model.get(number)
         assert list(self.real.after(number)) == after
         assert list(self.real.before(number)) == before[::-1]
 
     @invariant()
     def same(self) -> None:
         rows = list(self.model.items())
-        copied = list(self.real.copy())
-        assert list(self.real) == copied == rows
+        assert list(self.real) == rows
+        assert list(self.copied[0]) == self.copied[1]
         assert len(self.real) == self.real.size == len(rows)
         assert self.real.first() == (rows[0] if rows else None)
 

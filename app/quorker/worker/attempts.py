@@ -33,7 +33,7 @@ from quorker.filters import (
     log_error,
 )
 from quorker.location import locate_function
-from quorker.payload import decode_call
+from quorker.payload import NO_RESULT, decode_call
 from quorker.tasks import RegisteredTask
 from quorker.typed_values import packed_result, typed_arguments
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
@@ -228,6 +228,13 @@ class Executor:
         else:
             result = await self._run_in_thread(task, args, kwargs)
         return Done(packed_result(task.function, result, self._result_bytes_max))
+
+    async def run_on_trio(self, task: RegisteredTask, packed: bytes, job: Callable[[], JobContext]) -> bytes:
+        """`run` for a task that runs in trio, whose steps the caller watches. Returns its result."""
+        enter_job(job)
+        args, kwargs = typed_arguments(task.function, *decode_call(packed))
+        result = await task.function(*args, **kwargs)
+        return NO_RESULT if result is None else packed_result(task.function, result, self._result_bytes_max)
 
     async def _answer_child(self, stopping: TellsStop, ask: Any) -> Any:
         """The node answers one request of worker processes itself, the store all others."""

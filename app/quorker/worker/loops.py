@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Gene
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context, copy_context
 from functools import partial
+from operator import call
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import trio
@@ -191,44 +192,36 @@ T = TypeVar("T")
 BLOCKING_SECONDS: Final = 1.0  # a leader that is silent for this long may be replaced
 
 
-def told_when_blocking(task: str, attempt: Coroutine[Any, Any, T]) -> Awaitable[T]:
-    """Await the attempt, and log a warning for each step that blocked the event loop.
+@types.coroutine
+def told_when_blocking(
+    task: str, attempt: Coroutine[Any, Any, T], perform: Callable[..., Any] = call
+) -> Generator[Any, Any, T]:
+    """Await the attempt, and log a warning for each step that blocked the event loop, unless `task`
+    is "". `perform` calls the function that takes a step.
 
     The node shares the event loop. While it is blocked, the node is silent and may lose its jobs;
     the warning gives the reason. Tasks in nurseries of the attempt are not watched.
     """
-
-    def timed(step: Callable[..., Any], *value: Any) -> Any:
-        since = time.monotonic()
-        try:
-            return step(*value)
-        finally:
-            seconds = time.monotonic() - since
-            if seconds >= BLOCKING_SECONDS:
-                _tell(task, seconds)
-
-    return _by_steps(attempt, timed)
-
-
-def in_own_context(work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-    """Await `work`, whose context variables are its own, as if it were another task."""
-    return _by_steps(work, copy_context().run)
-
-
-@types.coroutine
-def _by_steps(work: Coroutine[Any, Any, T], perform: Callable[..., Any]) -> Generator[Any, Any, T]:
-    """Await `work`. `perform` calls the function that takes each of its steps."""
-    step: Callable[[Any], Any] = work.send
+    step: Callable[[Any], Any] = attempt.send
     value: Any = None
     while True:
+        since = time.monotonic()
         try:
             asked = perform(step, value)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
+        finally:
+            if task and (seconds := time.monotonic() - since) >= BLOCKING_SECONDS:
+                _tell(task, seconds)
         try:
-            step, value = work.send, (yield asked)
-        except BaseException as error:  # noqa: BLE001  # the work decides what comes of it
-            step, value = work.throw, error
+            step, value = attempt.send, (yield asked)
+        except BaseException as error:  # noqa: BLE001  # the attempt decides what comes of it
+            step, value = attempt.throw, error
+
+
+def in_own_context(work: Coroutine[Any, Any, T], task: str = "") -> Awaitable[T]:
+    """Await `work`, whose context variables are its own, as if it were another task."""
+    return told_when_blocking(task, work, copy_context().run)
 
 
 def _tell(task: str, seconds: float) -> None:

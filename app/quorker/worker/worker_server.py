@@ -9,7 +9,7 @@ import difflib
 import logging
 import threading
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from quorker.context import JobContext, Journals, job_context, timeout_seconds
+from quorker.context import JobContext, Journals, enter_job, job_context, timeout_seconds
 from quorker.errors import ResultNotStored
 from quorker.failure import Failure, describe, error_line, timed_out
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
@@ -46,7 +46,7 @@ from quorker_core.counts import SLOW, Histograms
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_core.jobs.commands.catalogue import CompleteJob, JobGrant
 from quorker_core.jobs.tables.lifecycle import UNFINISHED
 from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
 from quorker_transport.connection import LENT_MAX, WorkerHandle
@@ -126,12 +126,14 @@ def _task_names(tasks: Mapping[str, RegisteredTask]) -> tuple[str, ...]:
 
 @dataclass(slots=True, eq=False)
 class RunningJob:
-    """A job that runs here. `shutdown`: set when its worker shuts down. `stop_reason`: why it must
-    stop, or ""."""
+    """A job that runs here. `shutdown`: set when its worker shuts down. `scope`: of its attempt,
+    once that has begun. `stop_reason`: why it must stop, or "". `context`: once it was asked
+    for."""
 
     grant: JobGrant
     shutdown: threading.Event
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    scope: trio.CancelScope | None = None
+    context: JobContext | None = None
     stop_reason: str = ""
     put_off_ms: int = 0
     knows_time_is_up: bool = False
@@ -149,7 +151,16 @@ class RunningJob:
 
     def stop(self, reason: str) -> None:
         self.stop_reason = self.stop_reason or reason
-        self.scope.cancel()
+        if self.scope is not None:
+            self.scope.cancel()
+
+
+@dataclass(slots=True)
+class EndedAttempt:
+    """It did not succeed on the short way. `error`: None if it was stopped."""
+
+    began: float
+    error: BaseException | None
 
 
 @dataclass(slots=True)
@@ -228,13 +239,67 @@ class WorkerServer:
         self._will_take = False
         until = perf_counter() + TOGETHER_SECONDS
         while self._ready:
-            job = self._ready.popleft()
-            if self._ready and not self._will_take:
-                self._will_take = True
-                nursery.start_soon(self._take_jobs, handle, nursery)
-            await in_own_context(self._run(job, handle))
+            if self._short_way(self._ready[0].grant.task) and _is_simple(self._ready[0]):
+                await self._succeed_together(handle, nursery, until)
+            else:
+                await in_own_context(self._run(self._take_next(handle, nursery), handle))
             if perf_counter() > until:
                 return
+
+    def _take_next(self, handle: WorkerHandle, nursery: trio.Nursery) -> RunningJob:
+        job = self._ready.popleft()
+        if self._ready and not self._will_take:
+            self._will_take = True
+            nursery.start_soon(self._take_jobs, handle, nursery)
+        return job
+
+    def _short_way(self, name: str) -> Callable[..., Coroutine[Any, Any, bytes]] | None:
+        """What runs this task, if that is done on this event loop and no filter sees a success."""
+        task = self._app.tasks.get(name)
+        if task is None or task.runs_in != "trio" or not isinstance(self._executor, Executor):
+            return None
+        return partial(self._executor.run_on_trio, task) if self._app.filters_for(name).ignores_success else None
+
+    async def _succeed_together(self, handle: WorkerHandle, nursery: trio.Nursery, until: float) -> None:
+        """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They
+        share a cancel scope, and get their context when they ask for it."""
+        ready, running, counts = self._ready, self._running, self.counts
+        job, began, error = ready[0], perf_counter(), None
+        name = job.grant.task
+        run: Any = self._short_way(name)
+        try:
+            with trio.CancelScope() as scope:
+                while True:
+                    job = self._take_next(handle, nursery)
+                    job.scope, grant = scope, job.grant
+                    counts.started += 1
+                    result = await in_own_context(run(grant.args, partial(self._context_of, job)), name)
+                    began, before = perf_counter(), began
+                    counts.seconds[grant.queue].add(began - before)
+                    counts.succeeded += 1
+                    del running[grant.token]
+                    self._journals.close(grant)
+                    completion = CompleteJob(grant.job_id, grant.token, result)
+                    handle.report_nowait(grant, completion, partial(self._on_completed, grant, result))
+                    goes_on = ready and ready[0].grant.task == name and _is_simple(ready[0])
+                    if not goes_on or job.stop_reason or began > until:
+                        return self._tell_if_idle()
+        except BaseException as raised:  # noqa: BLE001  # judged like that of any attempt
+            error = raised
+        return await in_own_context(self._run(job, handle, EndedAttempt(began, error)))
+
+    def _on_completed(self, grant: JobGrant, result: bytes, value: Any, error: QuorkerError | None) -> None:
+        if error is not None:
+            ReportReply(self._gateway, grant, Succeed(result), None).set(value, error)
+
+    def _context_of(self, job: RunningJob) -> JobContext:
+        """Also called from the threads of a job, which may outlive it."""
+        if job.context is None:
+            parent = Parent(job.grant, self._gateway, self._app.read_result)
+            job.context = job_context(job.grant, self._journals.open(job.grant), parent, job)
+            if self._running.get(job.grant.token) is not job:
+                self._journals.forget(job.grant)
+        return job.context
 
     async def _leave_jobs(self, grant: JobGrant, handle: WorkerHandle) -> bool:
         """Take no more jobs once another process takes them. Returns whether one does."""
@@ -274,14 +339,12 @@ class WorkerServer:
         while self._running:
             await self._changed.wait()
 
-    async def _run(self, job: RunningJob, handle: WorkerHandle) -> None:
+    async def _run(self, job: RunningJob, handle: WorkerHandle, ended: EndedAttempt | None = None) -> None:
         try:
-            self.counts.started += 1
-            began = perf_counter()
-            chain = self._app.filters_for(job.grant.task)
-            parent = Parent(job.grant, self._gateway, self._app.read_result)
-            context = job_context(job.grant, self._journals.open(job.grant), parent, job)
-            outcome = await self._outcome(job, context, chain)
+            self.counts.started += ended is None
+            began = perf_counter() if ended is None else ended.began
+            chain, context = self._app.filters_for(job.grant.task), self._context_of(job)
+            outcome = await self._outcome(job, context, chain, ended)
             self.counts.seconds[job.grant.queue].add(perf_counter() - began)
             self._journals.close(job.grant)
             await self._report(job.grant, context, outcome, chain, handle)
@@ -292,17 +355,25 @@ class WorkerServer:
             raise
         finally:
             del self._running[job.grant.token]
-            if not self._running:
-                self._changed.set()
-                self._changed = trio.Event()
+            self._tell_if_idle()
 
-    async def _outcome(self, job: RunningJob, context: JobContext, chain: FilterChain) -> Outcome:
+    def _tell_if_idle(self) -> None:
+        if not self._running and self._shutdown.is_set():
+            self._changed.set()
+            self._changed = trio.Event()
+
+    async def _outcome(
+        self, job: RunningJob, context: JobContext, chain: FilterChain, made: EndedAttempt | None
+    ) -> Outcome:
         task = self._app.tasks.get(job.grant.task)
         if task is None:
             if not self._is_alone and job.grant.deliveries < PUT_OFFS_MAX:
                 logger.info("job %s waits for a server with its task %s", job.grant.job_id, job.grant.task)
                 return GiveBack(_put_off_ms(job.grant))
             ended: Done | Failure | Delete = _unknown_task(job.grant.task, self._app.tasks)
+        elif made is not None:
+            enter_job(context)
+            ended = self._failure(job, made.error) or _timed_out(task, None)
         else:
             ended = await self._attempt(job, task, context, chain)
         if isinstance(ended, Done) and chain.elects_failures_only:
@@ -319,32 +390,38 @@ class WorkerServer:
         Worker processes apply the timeout themselves, after they have imported the task.
         """
         timeout = None if task.runs_in == "process" else timeout_seconds(job.grant)
-        if timeout is not None:
-            job.scope.deadline = trio.current_time() + timeout
+        job.scope = scope = trio.CancelScope() if timeout is None else trio.move_on_after(timeout)
+        if job.stop_reason:
+            scope.cancel()
         filtered = FilteredAttempt(chain, job.grant, context) if chain.around_attempts else None
         ended: Done | Failure | Delete | None = None
         try:
-            with job.scope:
+            with scope:
                 attempt = partial(self._executor.run, task, job.grant, context)
                 ended = await (attempt() if filtered is None else filtered.run(attempt))
-        except LeaseOver as error:
-            self.on_cancel(job.grant.token, str(error))
-        except PutOff as error:
-            job.put_off_ms = _put_off_ms(job.grant)
-            self.on_cancel(job.grant.token, str(error))
         except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
-            ends_worker = part_for_worker(error)
-            if ends_worker is not None:
-                if filtered is not None:
-                    await filtered.follow_at_shutdown("the worker is shutting down")
-                raise ends_worker from None
-            ended = describe(error)
+            if filtered is not None and part_for_worker(error) is not None:
+                await filtered.follow_at_shutdown("the worker is shutting down")
+            ended = self._failure(job, error)
         returned_early = job.knows_time_is_up and isinstance(ended, Done)  # before the event loop looked
         if ended is None or returned_early:
             ended = _timed_out(task, timeout)
         if filtered is not None:
             await filtered.follow(ended, job.stop_reason)
         return ended
+
+    def _failure(self, job: RunningJob, error: BaseException | None) -> Failure | None:
+        """None if the job was stopped. Raises the part of the error that is not the task's."""
+        if isinstance(error, PutOff):
+            job.put_off_ms = _put_off_ms(job.grant)
+        if isinstance(error, LeaseOver | PutOff):
+            self.on_cancel(job.grant.token, str(error))
+        elif error is not None:
+            ends_worker = part_for_worker(error)
+            if ends_worker is not None:
+                raise ends_worker from None
+            return describe(error)
+        return None
 
     async def _report(
         self,
@@ -425,6 +502,10 @@ class ReportReply:
         self._outcome = Fail(describe(ResultNotStored(why)), may_retry=False)
         self._gateway.connection.submit_nowait(command_of(self._outcome, grant), self.set)
         return True
+
+
+def _is_simple(job: RunningJob) -> bool:
+    return not job.grant.timeout_ms and not job.stop_reason
 
 
 async def _stop_quietly(handle: WorkerHandle) -> None:

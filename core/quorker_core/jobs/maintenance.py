@@ -8,6 +8,7 @@ store has nothing due, so an idle cluster writes nothing.
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import islice
 
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
@@ -179,7 +180,7 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     Continuations that still wait for an evicted job are deleted first, and count as well.
     """
     evicted = orphans = spent = 0
-    for expires_lt, _, job_id in tables.index.retention.page(0, limit):
+    for expires_lt, _, job_id in [*islice(tables.index.retention, limit)]:
         if expires_lt > tables.lt or spent >= limit or job_id in tables.unresolved:
             break  # continuations of an end that is not dealt with are released first
         if tables.jobs[job_id].expires_lt != expires_lt:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 BUCKET_ROWS_MAX: Final = 1024
+NUMBER_MIN: Final = -(2**63)
 
+ItemT = TypeVar("ItemT")
 RowT = TypeVar("RowT", bound=tuple[Any, ...])
 
 
@@ -56,23 +58,6 @@ class OrderedRows(Generic[RowT]):
         insort(bucket, row)
         if len(bucket) > BUCKET_ROWS_MAX:
             self._split(at)
-
-    def extend(self, rows: list[RowT]) -> None:
-        """`add` for many; rows behind all others cost next to nothing."""
-        rows.sort()
-        if len(rows) < 2 or (self._last and rows[0] <= self._last[-1]):
-            for row in rows:
-                self.add(row)
-            return
-        self._size += len(rows)
-        for start in range(0, len(rows), BUCKET_ROWS_MAX // 2):
-            part = rows[start : start + BUCKET_ROWS_MAX // 2]
-            if self._buckets and len(self._buckets[-1]) + len(part) <= BUCKET_ROWS_MAX:
-                self._buckets[-1].extend(part)
-                self._last[-1] = part[-1]
-            else:
-                self._buckets.append(part)
-                self._last.append(part[-1])
 
     def remove(self, row: RowT) -> None:
         """Delete a row that is present (the caller knows)."""
@@ -169,105 +154,149 @@ class ExpiryIndex:
 CHUNK_ITEMS_MAX: Final = 512
 
 
-class Timeline:
-    """(number, job id) in ascending order of the number. Read `size`, do not set it.
+class Numbered(Generic[ItemT]):
+    """(number, item) in ascending order of distinct numbers. Read `size`, do not set it.
 
-    Each job is in three of them, so an item has only 16 bytes: a chunk is an array and a list.
+    Each job is in several, so an item has only 16 bytes: a chunk is an array and a list. A full or
+    copied chunk has a tuple instead, and is copied before it changes. So a copy shares all chunks,
+    and Python's collector need not visit them.
     """
 
-    __slots__ = ("_ids", "_numbers", "_starts", "size")
+    __slots__ = ("_items", "_numbers", "_starts", "size")
 
-    def __init__(self, ascending: Iterable[tuple[int, str]] = ()) -> None:
-        self._numbers: list[array[int]] = []
-        self._ids: list[list[str]] = []
-        self._starts: list[int] = []  # a lower bound of each chunk
+    def __init__(self, ascending: Iterable[tuple[int, ItemT]] = ()) -> None:
+        self._numbers = [array("q")]  # only the last chunk can be empty
+        self._items: list[list[ItemT] | tuple[ItemT, ...]] = [()]
+        self._starts = [NUMBER_MIN]  # a lower bound of each chunk
         self.size = 0
-        for number, job_id in ascending:
-            self.append(number, job_id)
+        for number, item in ascending:
+            self.put(number, item)
 
     def __len__(self) -> int:
         return self.size
 
-    def __iter__(self) -> Iterator[tuple[int, str]]:
-        return chain.from_iterable(map(zip, self._numbers, self._ids))
+    def __iter__(self) -> Iterator[tuple[int, ItemT]]:
+        return chain.from_iterable(map(zip, self._numbers, self._items))
 
-    def copy(self) -> Timeline:
-        other = Timeline()
-        other._numbers, other._ids = [each[:] for each in self._numbers], [each[:] for each in self._ids]
+    def values(self) -> Iterator[ItemT]:
+        return chain.from_iterable(self._items)
+
+    def copy(self) -> Self:
+        other = type(self)()
+        self._items = [*map(tuple, self._items)]
+        other._numbers, other._items = self._numbers[:], self._items[:]
         other._starts, other.size = self._starts[:], self.size
         return other
 
-    def append(self, number: int, job_id: str) -> None:
-        """Add at the end; `number` is larger than all before it (the caller knows)."""
-        if not self._ids or len(self._ids[-1]) >= CHUNK_ITEMS_MAX:
-            self._begin_chunk(number)
-        self._numbers[-1].append(number)
-        self._ids[-1].append(job_id)
+    def get(self, number: int) -> ItemT | None:
+        at = bisect_right(self._starts, number) - 1
+        numbers = self._numbers[at]
+        place = bisect_left(numbers, number)
+        return self._items[at][place] if place < len(numbers) and numbers[place] == number else None
+
+    def put(self, number: int, item: ItemT) -> None:
+        """Add an item, or replace the one of this number."""
+        at = bisect_right(self._starts, number) - 1
+        numbers, items = self._own(at)
+        place = bisect_left(numbers, number)
+        if place < len(numbers) and numbers[place] == number:
+            items[place] = item
+            return
+        numbers.insert(place, number)
+        items.insert(place, item)
         self.size += 1
+        if len(items) > CHUNK_ITEMS_MAX:
+            self._split(at, place == CHUNK_ITEMS_MAX)
 
-    def extend(self, rows: list[tuple[int, str]]) -> None:
-        """Add many at the end, as `append` does."""
-        start = 0
-        while start < len(rows):
-            if not self._ids or len(self._ids[-1]) >= CHUNK_ITEMS_MAX:
-                self._begin_chunk(rows[start][0])
-            end = start + CHUNK_ITEMS_MAX - len(self._ids[-1])
-            numbers, ids = zip(*rows[start:end], strict=True)
-            self._numbers[-1].extend(numbers)
-            self._ids[-1] += ids
+    def extend(self, added: Sequence[int], more: Sequence[ItemT]) -> None:
+        """`put` for many, whose numbers ascend. Those behind all others cost next to nothing."""
+        last = self._numbers[-1]
+        start = bisect_right(added, last[-1] if last else self._starts[-1])
+        for place in range(start):
+            self.put(added[place], more[place])
+        self.size += len(added) - start
+        while start < len(added):
+            numbers, items = self._own(-1)
+            end = start + CHUNK_ITEMS_MAX + 1 - len(items)
+            numbers.extend(added[start:end])
+            items += more[start:end]
+            if len(items) > CHUNK_ITEMS_MAX:
+                self._split(len(self._items) - 1, True)
             start = end
-        self.size += len(rows)
 
-    def _begin_chunk(self, number: int) -> None:
-        self._numbers.append(array("q"))
-        self._ids.append([])
-        self._starts.append(number)
+    def _own(self, at: int) -> tuple[array[int], list[ItemT]]:
+        """A chunk that is about to change."""
+        items = self._items[at]
+        if isinstance(items, tuple):
+            items = self._items[at] = list(items)
+            self._numbers[at] = self._numbers[at][:]
+        return self._numbers[at], items
+
+    def _split(self, at: int, grows_at_end: bool) -> None:
+        numbers, items = self._numbers[at], self._items[at]
+        cut = CHUNK_ITEMS_MAX if grows_at_end else len(items) // 2
+        self._numbers[at : at + 1] = numbers[:cut], numbers[cut:]
+        self._items[at : at + 1] = tuple(items[:cut]), items[cut:]
+        self._starts.insert(at + 1, numbers[cut])
 
     def remove(self, number: int) -> None:
         """Take out a number that is present (the caller knows)."""
         at = bisect_right(self._starts, number) - 1
-        numbers = self._numbers[at]
-        place = bisect_left(numbers, number)
-        assert numbers[place] == number, "a number must be present to be removed"
-        del numbers[place], self._ids[at][place]
-        self.size -= 1
-        if not numbers and at + 1 < len(self._ids):
-            del self._numbers[at], self._ids[at], self._starts[at]
+        place = bisect_left(self._numbers[at], number)
+        assert self._numbers[at][place] == number, "a number must be present to be removed"
+        self._drop(at, place, 1)
 
-    def first(self) -> tuple[int, str] | None:
-        return (self._numbers[0][0], self._ids[0][0]) if self.size else None
+    def _drop(self, at: int, place: int, count: int) -> None:
+        numbers, items = self._own(at)
+        del numbers[place : place + count], items[place : place + count]
+        self.size -= count
+        if not items and at + 1 < len(self._items):
+            del self._numbers[at], self._items[at], self._starts[at or 1]
 
-    def pop_first(self) -> tuple[int, str]:
+    def first(self) -> tuple[int, ItemT] | None:
+        return (self._numbers[0][0], self._items[0][0]) if self.size else None
+
+    def pop_first(self) -> tuple[int, ItemT]:
         """Take out the first; there is one (the caller knows)."""
-        numbers, ids = self._numbers[0], self._ids[0]
-        first = numbers[0], ids[0]
-        del numbers[0], ids[0]
-        self.size -= 1
-        if not ids and len(self._ids) > 1:
-            del self._numbers[0], self._ids[0], self._starts[0]
+        first = self._numbers[0][0], self._items[0][0]
+        self._drop(0, 0, 1)
         return first
 
-    def page(self, start: int, stop: int, newest_first: bool = False) -> list[str]:
-        """Job ids of rank `start` (inclusive, >= 0) to `stop` (exclusive), from the given end."""
-        found: list[str] = []
-        for ids in reversed(self._ids) if newest_first else self._ids:
+    def head(self, most: int) -> Iterator[tuple[int, ItemT]]:
+        """Some of the first ones."""
+        return islice(zip(self._numbers[0], self._items[0], strict=False), most)
+
+    def drop_head(self, count: int) -> None:
+        """Take out so many of those that `head` gave."""
+        self._drop(0, 0, count)
+
+    def page(self, start: int, stop: int, newest_first: bool = False) -> list[ItemT]:
+        """Items of rank `start` (inclusive, >= 0) to `stop` (exclusive), from the given end."""
+        found: list[ItemT] = []
+        for items in reversed(self._items) if newest_first else self._items:
             if stop <= 0:
                 break
-            size = len(ids)
+            size = len(items)
             if start < size:
-                found.extend(islice(reversed(ids) if newest_first else ids, max(start, 0), stop))
+                found.extend(islice(reversed(items) if newest_first else items, max(start, 0), stop))
             start -= size
             stop -= size
         return found
 
-    def after(self, number: int) -> Iterator[tuple[int, str]]:
+    def after(self, number: int) -> Iterator[tuple[int, ItemT]]:
         """Ascending from the first number above `number`: a cursor that survives changes."""
-        for at in range(max(bisect_right(self._starts, number) - 1, 0), len(self._ids)):
+        for at in range(bisect_right(self._starts, number) - 1, len(self._items)):
             place = bisect_right(self._numbers[at], number)
-            yield from zip(self._numbers[at][place:], self._ids[at][place:], strict=True)
+            yield from zip(self._numbers[at][place:], self._items[at][place:], strict=True)
 
-    def before(self, number: int) -> Iterator[tuple[int, str]]:
+    def before(self, number: int) -> Iterator[tuple[int, ItemT]]:
         """Descending from the last number below `number`."""
         for at in reversed(range(bisect_right(self._starts, number))):
             place = bisect_left(self._numbers[at], number)
-            yield from zip(reversed(self._numbers[at][:place]), reversed(self._ids[at][:place]), strict=True)
+            yield from zip(self._numbers[at][:place][::-1], self._items[at][:place][::-1], strict=True)
+
+
+class Timeline(Numbered[str]):
+    """Job ids by a running number."""
+
+    __slots__ = ()

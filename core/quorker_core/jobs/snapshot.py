@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
-from itertools import chain, islice, starmap
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -17,7 +17,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 from quorker_core.errors import CorruptionError
 from quorker_core.jobs import snapshot_rows
 from quorker_core.jobs.levels import RULES
-from quorker_core.jobs.snapshot_rows import Row
+from quorker_core.jobs.snapshot_rows import Reader, Row
 from quorker_core.jobs.tables.job_table import JobRow
 from quorker_core.jobs.tables.tables import Tables
 
@@ -31,8 +31,8 @@ ROWS_AT_ONCE: Final = 16  # few, as one may be large
 ROW_ITEMS_MAX: Final = 2**20
 TEXT_BYTES_MAX: Final = 2**23  # a character can have four
 
-PackedJobs: TypeAlias = dict[str, tuple[JobRow, bytes]]
-"""By id: jobs as they were at the last digest, and their bytes."""
+PackedJobs: TypeAlias = dict[object, tuple[JobRow, object, bytes]]
+"""By their first field: jobs as they were at the last digest, their writer, and their bytes."""
 
 
 class BadSnapshot(CorruptionError):
@@ -47,7 +47,8 @@ class SnapshotView(NamedTuple):
 
     applied_index: int
     before: Callable[[], Iterator[Row]]  # the jobs
-    jobs: dict[str, JobRow]
+    jobs: Callable[[], Iterator[JobRow]]
+    job_row: Callable[[JobRow], Row]
     behind: Callable[[], Iterator[Row]]
 
     def chunks(self, limit_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
@@ -56,7 +57,7 @@ class SnapshotView(NamedTuple):
         pack = _codec.Packer().pack
         seen, rows = sha256(), 0
         buffer = bytearray()
-        jobs = starmap(snapshot_rows.job_row, self.jobs.items())
+        jobs = map(self.job_row, self.jobs())
         packed_rows: Iterator[bytes] = map(pack, chain(self.before(), jobs, self.behind()))
         while some := [*islice(packed_rows, ROWS_AT_ONCE)]:
             packed = b"".join(some)
@@ -80,27 +81,30 @@ class SnapshotView(NamedTuple):
         for row in self.before():
             seen.update(pack(row))
         if packed_jobs is None:
-            for row in starmap(snapshot_rows.job_row, self.jobs.items()):
+            for row in map(self.job_row, self.jobs()):
                 seen.update(pack(row))
         else:
-            seen.update(b"".join([_packed(*each, pack, packed_jobs) for each in self.jobs.items()]))
+            seen.update(b"".join([self._packed(row, pack, packed_jobs) for row in self.jobs()]))
         for row in self.behind():
             seen.update(pack(row))
         return seen.digest()
 
-
-def _packed(job_id: str, row: JobRow, pack: Callable[[Row], bytes], packed_jobs: PackedJobs) -> bytes:
-    """A record never changes: the same one has the same bytes."""
-    known = packed_jobs.get(job_id)
-    if known is None or known[0] is not row:
-        known = packed_jobs[job_id] = row, pack(snapshot_rows.job_row(job_id, row))
-    return known[1]
+    def _packed(self, row: JobRow, pack: Callable[[Row], bytes], packed_jobs: PackedJobs) -> bytes:
+        """A record never changes: the same one has the same bytes, if it is written the same
+        way."""
+        known = packed_jobs.get(row[0])
+        if known is None or known[0] is not row or known[1] is not self.job_row:
+            known = packed_jobs[row[0]] = row, self.job_row, pack(self.job_row(row))
+        return known[2]
 
 
 def take(tables: Tables) -> SnapshotView:
-    """An instant copy: costs a few copies of tables, and nothing for what is in their records."""
-    jobs = tables.jobs.rows.copy()
-    return SnapshotView(tables.applied_index, _before_jobs(tables), jobs, _behind_jobs(tables))
+    """An instant copy: costs a few copies of tables, and next to nothing for jobs and queues."""
+    has_short_rows = "PLAIN_JOB" in RULES[tables.level].rows
+    job_row = snapshot_rows.shortest_job_row if has_short_rows else snapshot_rows.job_row
+    return SnapshotView(
+        tables.applied_index, _before_jobs(tables), tables.jobs.freeze(), job_row, _behind_jobs(tables)
+    )
 
 
 def _before_jobs(tables: Tables) -> Callable[[], Iterator[Row]]:
@@ -152,7 +156,7 @@ def _behind_jobs(tables: Tables) -> Callable[[], Iterator[Row]]:
 
 def load(tables: Tables, chunks: Iterable[bytes]) -> None:
     """Fill empty tables. Raises `BadSnapshot`; the tables are of no use then."""
-    reader = snapshot_rows.Reader(tables)
+    reader = Reader(tables)
     rows = 0
     stream = _verified(chunks)
     try:

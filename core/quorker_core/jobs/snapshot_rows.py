@@ -6,21 +6,20 @@ ones.
 
 from __future__ import annotations
 
+from array import array
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
+from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.journal import JobProgress, Journal, JournalLine
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy, StartRules
 from quorker_core.jobs.rules.sessions import add_session
+from quorker_core.jobs.tables import job_table
 from quorker_core.jobs.tables.collections import Collections
-from quorker_core.jobs.tables.job_table import (
-    PLAIN_STATES,
-    JobRow,
-    JobTable,
-    fields_of_plain,
-)
+from quorker_core.jobs.tables.job_table import JobRow, in_full, plain_row_of, size_of_plain
 from quorker_core.jobs.tables.limiters import Limiter, LimitQueue
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import (
@@ -37,6 +36,7 @@ from quorker_core.jobs.tables.records import (
     StateRecord,
     UniqueKey,
     Waiter,
+    job_id_of,
 )
 from quorker_core.jobs.tables.tables import EPOCH_MAX, INDEX_MAX, Tables
 
@@ -63,11 +63,11 @@ JOURNAL: Final = 23
 SERVER_PAUSE: Final = 24
 SESSION_TASKS: Final = 25
 FIRED_SLOTS: Final = 26
+PLAIN_JOB: Final = 27
 SEGMENT_ITEMS: Final = 256
 LAST_OF_HISTORY: Final = -1
 _NEWEST: Final = NewJob._fields.index("start")
 _NOTHING_NEW: Final = tuple(NewJob(""))[_NEWEST:]
-_PLAIN: Final = tuple(NewJob(""))[3:_NEWEST]
 
 
 # --- records to rows ---
@@ -78,11 +78,15 @@ def head_of(tables: Tables) -> Head:
     return tables.applied_index, *times, tables.order, tables.epoch, tables.chain, tables.limits.values()
 
 
-def job_row(job_id: str, job: JobRow) -> Row:
+def shortest_job_row(row: JobRow) -> Row:
+    """That of a plain job for each job that could be kept as one, however this member keeps it."""
+    plain = plain_row_of(row) if type(row) is Job else row
+    return job_row(row) if plain is None else (PLAIN_JOB, *plain)
+
+
+def job_row(row: JobRow) -> Row:
     """The current state is written as its place in the history, or in full if it is not there."""
-    if type(job) is not Job:
-        spec, states, rest = fields_of_plain(job)
-        return (JOB, job_id, spec[:_NEWEST], *job[2:4], LAST_OF_HISTORY, states, *rest)
+    job = row if type(row) is Job else in_full(job_id_of(row[0]), row)
     current, history = job.current, job.history
     if current is None:
         where: Any = None
@@ -166,10 +170,13 @@ class Reader:
         self._tables = tables
         self._collections: list[Row] = []
         self._finished = False
+        self._last_plain = 0  # its number
+        self._usual: defaultdict[str, array[int]] = defaultdict(lambda: array("q"))  # positions by queue
         self._readers = {
             QUEUE: self._queue,
             ENTRIES: self._entries,
             JOB: self._job,
+            PLAIN_JOB: self._plain_job,
             SESSION: self._session,
             LEASE: self._lease,
             LOCK: self._lock,
@@ -190,12 +197,12 @@ class Reader:
 
     def head(self, fields: Row) -> None:
         tables = self._tables
-        *numbers, chain, limits = fields
+        *numbers, digest, limits = fields
         tables.applied_index, tables.lt, tables.wt, tables.order, tables.epoch = numbers
         _require(all(type(number) is int and number >= 0 for number in numbers), "head")
         _require(tables.applied_index <= INDEX_MAX and tables.epoch <= EPOCH_MAX, "head")
-        _require(type(chain) is bytes, "chain")
-        tables.chain = chain
+        _require(type(digest) is bytes, "chain")
+        tables.chain = digest
         tables.limits = Limits.from_values(limits)
 
     def row(self, row: Row) -> None:
@@ -206,7 +213,9 @@ class Reader:
         """Rebuild what is not stored."""
         _require(self._finished, "the last row is missing")
         tables = self._tables
-        tables.index.rebuild(keeps_parents=tables.makes_room)
+        for queue in tables.queues.values():
+            self._note_places(queue)
+        tables.index.finish_stored(keeps_parents=tables.makes_room)
         for token in tables.fetched:
             tables.index.pin(tables.leases[token].job_id, tables.index.fetched)
         for session in tables.sessions.values():
@@ -226,20 +235,63 @@ class Reader:
 
     def _entries(self, fields: Row) -> None:
         name, priority, entries = fields
-        for position, job_id in entries:
+        returned = [entry for entry in entries if entry[0] < 0]
+        for position, job_id in returned:
             self._tables.place(self._tables.queues[name], priority, position, job_id)
+        if len(returned) < len(entries):
+            self._tables.fill_lane(self._tables.queues[name], priority, *zip(*entries[len(returned) :], strict=True))
+
+    def _note_places(self, queue: Queue) -> None:
+        """All but the usual places of plain jobs."""
+        usual = iter(self._usual[queue.name])
+        next_usual = next(usual, 0)
+        for priority, lane in sorted(queue.levels.items()):
+            for position, job_id in lane.back:
+                if position == next_usual:
+                    next_usual = next(usual, 0)
+                else:
+                    self._tables.jobs.add_place(job_id, (queue.name, priority, position, ""))
 
     def _job(self, fields: Row) -> None:
         job_id, spec, created, created_wt, where, history, *rest = fields
-        jobs = self._tables.jobs
-        _require(job_id not in jobs, "a job twice")
-        self._tables.bytes += rest[-1]
-        plain = _plain_row(jobs, fields)
-        if plain is not None and jobs.add_stored(job_id, plain):
-            return
-        records = tuple([StateRecord(*record) for record in history])
+        records = tuple([new_tuple(StateRecord, record) for record in history])
         current = records[where] if type(where) is int else where and StateRecord(*where)
-        jobs[job_id] = Job(job_id, _spec(spec), created, created_wt, current, records, *rest)
+        job = Job(job_id, _spec(spec), created, created_wt, current, records, *rest)
+        plain = plain_row_of(job)
+        if plain is None or not self._add_plain(job_id, plain):
+            self._add_full(job)
+
+    def _plain_job(self, fields: Row) -> None:
+        job_id = job_id_of(fields[0])
+        if not self._add_plain(job_id, fields):
+            self._add_full(in_full(job_id, fields))
+
+    def _add_full(self, job: Job) -> None:
+        tables = self._tables
+        _require(job.id not in tables.jobs, "a job twice")
+        tables.jobs[job.id] = job
+        tables.bytes += job.size
+        tables.index.add_stored(job.id, job)
+
+    def _add_plain(self, job_id: str, row: JobRow) -> bool:
+        """False if it waits in another place than the usual one, or if a client chose an id that is
+        out of turn."""
+        tables, number = self._tables, row[0]
+        if number <= self._last_plain or not tables.has_come_to(number) or job_id in tables.jobs.full:
+            return False
+        if len(row) == job_table.IS_WAITING:
+            name, position = row[1][2], row[2] + 1
+            lane = tables.queues[name].levels.get(0) if name in tables.queues else None
+            placed = None if lane is None else lane.back.get(position)
+            if placed is None or placed != job_id:
+                return False
+            job_id = placed  # one text in all tables
+            self._usual[name].append(position)
+        self._last_plain = number
+        tables.jobs.plain[job_id] = row
+        tables.bytes += size_of_plain(row)
+        tables.index.add_stored(job_id, row)
+        return True
 
     def _session(self, fields: Row) -> None:
         (
@@ -349,23 +401,6 @@ class Reader:
         self._tables.queues_to_dispatch = dict.fromkeys(queues_to_dispatch)
         self._tables.ages = [*ages]
         self._finished = True
-
-
-def _plain_row(jobs: JobTable, fields: Row) -> JobRow | None:
-    """The short form of a job; None if it has none. Writing it again proves it."""
-    _, spec, created, created_wt, _, history, order, *_, expires_lt, result, _, _ = fields
-    states = tuple([record[0] for record in history])
-    if spec[3:] != _PLAIN or not states or states != PLAIN_STATES[: len(states)]:
-        return None
-    row: JobRow = (spec[1], jobs.template_of(spec[0], spec[2]), created, created_wt, history[0][4])
-    if len(states) > 1:
-        _, _, at_wt, data, log_index = history[1]
-        if [name for name, _ in data] != ["worker", "token"]:
-            return None
-        row += (order, data[1][1], data[0][1], at_wt, log_index)
-    if len(states) == len(PLAIN_STATES):
-        row += (order, history[2][2], history[2][4], expires_lt, result)
-    return row if job_row(fields[0], row) == (JOB, *fields) else None
 
 
 def _spec(fields: Row) -> NewJob:

@@ -8,7 +8,7 @@ other commands. A command is refused before it changes anything, or carried out 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from itertools import repeat
 from operator import itemgetter
@@ -18,7 +18,6 @@ from zlib import crc32
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.jobs import maintenance
-from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import (
     BadEntry,
     CommandBatch,
@@ -27,14 +26,16 @@ from quorker_core.jobs.commands.batch import (
     decode_numbered,
 )
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import Command, CompleteJob, EnqueueJobs, Frequent, NewJob, Wire
+from quorker_core.jobs.commands.catalogue import Command, PlainJob, Wire
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
+from quorker_core.jobs.commands.runs import completions, plain_enqueues
 from quorker_core.jobs.levels import RULES, TOKEN_MAKERS
 from quorker_core.jobs.queries import catalogue as queries
+from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
-from quorker_core.jobs.rules.dispatch import open_due, settle
+from quorker_core.jobs.rules.dispatch import offer_slots, open_due, settle
 from quorker_core.jobs.rules.enqueue import resolve, would_fit
-from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
+from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, make_room, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
 from quorker_core.jobs.snapshot import PackedJobs, SnapshotView, load, take
@@ -51,6 +52,7 @@ from quorker_core.jobs.tables.tables import (
 _codec: Any = msgpack
 _packer: Any = _codec.Packer(unicode_errors="surrogatepass")
 _reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
+_seq_of: Callable[[list[Any]], int] = itemgetter(0)
 CHAIN_BYTES: Final = 16
 
 
@@ -69,7 +71,7 @@ def link(tables: Tables, data: bytes) -> bytes:
             tables.wt,
             tables.order,
             tables.state_bytes,
-            len(tables.jobs.rows),
+            len(tables.jobs),
             len(tables.leases),
             len(tables.locks),
             len(tables.sessions),
@@ -112,6 +114,7 @@ class JobStore(Tables):
         """Apply the log entry at `index`, which must be above all before it. Never fails for any
         `data`."""
         assert self.applied_index < index <= INDEX_MAX
+        self.index.catch_up()
         outcome = ApplyResult()
         self.begin(index, outcome)
         self.applied_index = index
@@ -164,7 +167,6 @@ class JobStore(Tables):
             count_ended(self)
         if len(self.queues) > self.limits.max_queues and self.makes_room:
             drop_unused_queues(self)
-        self.index.catch_up()
 
     def _apply_group(self, data: bytes) -> None:
         try:
@@ -191,43 +193,37 @@ class JobStore(Tables):
                 _forget_replies(session, acked_below)
             if session.suspended:
                 resume(self, session)
-        replies = self.outcome.replies
-        run: dict[int, Frequent] = {}  # by sequence
-        kind: type[Any] | None = None
-        for at, (seq, wire) in enumerate(numbered):
-            command = commands.frequent(wire)
-            if run and (type(command) is not kind or seq in run):
-                self._answer_run(session_id, run, numbered[at - len(run) : at])
-                run = {}
-            if command is None:
-                replies.append((session_id, seq, self._answer(session_id, seq, wire)))
-            else:
-                run[seq], kind = command, type(command)
-        if run:
-            self._answer_run(session_id, run, numbered[-len(run) :])
+        replies, at = self.outcome.replies, 0
+        while at < len(numbered):
+            jobs = plain_enqueues(numbered, at)
+            reports = [] if jobs else completions(numbered, at)
+            run = numbered[at : at + (len(jobs) or len(reports) or 1)]
+            at += len(run)
+            if not (jobs or reports) or not self._answer_run(session_id, run, jobs, reports):
+                replies += [(session_id, seq, self._answer(session_id, seq, wire)) for seq, wire in run]
 
-    def _answer_run(self, session_id: int, run: dict[int, Frequent], numbered: list[Any]) -> None:
-        """`_answer` in half the time, for frequent commands of one kind in a row, by sequence. They
-        are handled together, unless one of them might get another answer then."""
-        session, replies = self.sessions.get(session_id), self.outcome.replies
-        each = self._perform_run(session, run) if session is not None and _are_new(session, run) else None
-        if session is None or each is None:
-            replies.extend([(session_id, seq, self._answer(session_id, seq, wire)) for seq, wire in numbered])
-            return
-        session.replies.update(zip(run, each, strict=True))
-        replies.extend(zip(repeat(session_id), run, each))
-
-    def _perform_run(self, session: Session, run: dict[int, Frequent]) -> Sequence[Reply] | None:
-        """Their replies; None, and nothing has happened, if not all of these jobs can be made."""
+    def _answer_run(self, session_id: int, run: list[Any], jobs: list[PlainJob], reports: list[Any]) -> bool:
+        """`_answer` in a fifth of the time, for enqueues or completions in a row. False, and
+        nothing has happened, if one of them might get another answer alone."""
+        session, seqs = self.sessions.get(session_id), [*map(_seq_of, run)]
+        if session is None or not _are_new(session, seqs):
+            return False
+        if jobs and (self.tokens_used + len(jobs) > ORDINALS_FOR_COMMANDS or not would_fit(self, jobs)):
+            return False
         self.session = session
-        reports = [each for each in run.values() if type(each) is CompleteJob]
-        if reports:
-            return [self._carry_out(command) for command in reports]
-        jobs = tuple([each for each in run.values() if type(each) is NewJob])
-        if self.tokens_used + len(jobs) > ORDINALS_FOR_COMMANDS or not would_fit(self, jobs):
-            return None
-        reply = self._carry_out(EnqueueJobs(jobs))
-        return [(0, (job_id,)) for job_id in reply[1]] if reply[0] == 0 else [reply] * len(jobs)
+        each: list[Reply]
+        try:
+            if jobs:
+                make_room(self, len(jobs))
+                each = [(0, (job_id,)) for job_id in plain_jobs.enqueue_all(self, jobs)]
+            else:
+                each = plain_jobs.complete_all(self, reports, self._carry_out, offer_slots)
+        except Exception as error:  # noqa: BLE001  any bug at all
+            self._report_bug("EnqueueJobs" if jobs else "CompleteJob", error)
+            each = [rejected("internal_error", type(error).__name__)] * len(run)
+        session.replies.update(zip(seqs, each, strict=True))
+        self.outcome.replies += zip(repeat(session_id), seqs, each)
+        return True
 
     def _answer(self, session_id: int, seq: int, wire: Any) -> Reply:
         session = self.sessions.get(session_id)
@@ -331,10 +327,12 @@ class JobStore(Tables):
         return store
 
 
-def _are_new(session: Session, run: dict[int, Frequent]) -> bool:
-    """Neither answered before nor outside of the window."""
+def _are_new(session: Session, seqs: list[int]) -> bool:
+    """Neither repeated nor outside of the window."""
     low, high = session.acked_below, session.acked_below + WINDOW
-    return low <= min(run) and max(run) < high and session.replies.keys().isdisjoint(run)
+    if min(seqs) < low or max(seqs) >= high:
+        return False
+    return len({*seqs}) == len(seqs) and session.replies.keys().isdisjoint(seqs)
 
 
 def _forget_replies(session: Session, acked_below: int) -> None:

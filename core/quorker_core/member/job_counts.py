@@ -12,8 +12,8 @@ from typing import Final
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.job_table import QUEUE, TASK, in_full, state_and_order
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.tables.job_table import QUEUE, TASK
+from quorker_core.jobs.tables.lifecycle import ENDED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
@@ -33,30 +33,28 @@ class JobCounts:
         self._queues = Labels()
         self._tasks = Labels()
 
-    def on_applied(self, store: JobStore, order: int) -> None:
-        """One entry was applied. `order`: that of the store before. Few calls for each job, as
-        `bench/metrics_cost.py` counts them."""
-        rows, queues, tasks = store.jobs.rows, self._queues, self._tasks
-        for new in reversed(rows.values()):
-            if new[2] <= order:  # its `created`
-                break
-            self.enqueued[queues[new[1][QUEUE]]] += 1
+    def on_applied(self, store: JobStore) -> None:
+        """One entry was applied. Few calls for each job, as `bench/metrics_cost.py` counts them."""
+        jobs, queues, tasks = store.jobs, self._queues, self._tasks
+        for queue in store.made_in:
+            self.enqueued[queues[queue]] += 1
         for job_id in store.outcome.finished:
-            row = rows.get(job_id)
+            row = jobs.plain.get(job_id) or jobs.row_of(job_id)
             if row is not None:
-                state, _ = state_and_order(row)
-                state = state if state in ENDED else _end_of(in_full(job_id, row))
+                state = _end_of(row) if type(row) is Job else SUCCEEDED
                 self.ended[queues[row[1][QUEUE]], tasks[row[1][TASK]], state] += 1
         for job, error_type in store.failed_attempts:
             reason = REASONS.get(error_type, "error")
             self.failed[queues[job.spec.queue], tasks[job.spec.task], reason] += 1
         for _, _, grant in store.outcome.notices:
-            if type(grant) is JobGrant and grant.job_id in rows:
-                row = rows[grant.job_id]
-                since_wt = could_start_wt(row, STARTED) if type(row) is Job else grant.created_wt
+            if type(grant) is JobGrant:
+                job = jobs.full.get(grant.job_id)
+                since_wt = grant.created_wt if job is None else could_start_wt(job, STARTED)
                 self.waits[grant.queue].add((store.wt - since_wt) / 1000)
 
 
 def _end_of(job: Job) -> str:
     """The state in which it ended, although the same entry has restarted it."""
+    if job.state in ENDED:
+        return job.state
     return next((each.name for each in reversed(job.history) if each.name in ENDED), job.state)

@@ -5,8 +5,10 @@ A driver hands in the messages of clients and members, and performs the effects 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from quorker_core.frozen import record
@@ -27,6 +29,7 @@ from quorker_core.wire.records import group_names, session_of
 from quorker_core.wire.requests import ProposeRefused
 
 ClientT = TypeVar("ClientT")
+_SESSION: Final = itemgetter(0)
 
 
 @record
@@ -37,12 +40,17 @@ class Replies:
 
 
 @record
+class Notices:
+    notices: list[Notice]
+
+
+@record
 class RouteChanged:
     """Unanswered commands may be lost: send them again."""
 
 
 ROUTE_CHANGED: Final = RouteChanged()
-Said: TypeAlias = Replies | Notice | ProposeRefused | RouteChanged
+Said: TypeAlias = Replies | Notices | ProposeRefused | RouteChanged
 
 
 @record
@@ -256,18 +264,16 @@ class Member(Generic[ClientT]):
 
     def _tell(self, outcome: ApplyResult) -> None:
         """Replies to one client are one effect, unless a notice comes between them."""
-        session_id, replies = 0, list[tuple[int, int, Reply]]()  # of the reply before
-        for reply in outcome.replies:
-            if not reply[0] or reply[0] != session_id:
-                session_id = reply[0]
-                client = self._by_session.get(session_id) if session_id else self._opened(reply[1], reply[2])
-                replies = [] if client is None else self._replies_to(client)
-            replies.append(reply)
-        for notice in outcome.notices:
-            client = self._by_session.get(notice.session)
+        for session_id, replies in groupby(outcome.replies, _SESSION):
+            if not session_id:
+                self._tell_opened(replies)
+            elif session_id in self._by_session:
+                self._replies_to(self._by_session[session_id]).extend(replies)
+        for session_id, notices in groupby(outcome.notices, _SESSION):
+            client = self._by_session.get(session_id)
             if client is not None:
                 self._replies.pop(client, None)
-                self._told.append(Tell(client, notice))
+                self._told.append(Tell(client, Notices([*notices])))
 
     def _replies_to(self, client: ClientT) -> list[tuple[int, int, Reply]]:
         """Those that are about to be told, to which more may be added."""
@@ -277,12 +283,14 @@ class Member(Generic[ClientT]):
             self._told.append(Tell(client, Replies(replies)))
         return replies
 
-    def _opened(self, nonce: int, reply: Reply) -> ClientT | None:
-        """The client that opened this session. If it was refused, there is none to remember."""
-        client = self._by_nonce.pop(nonce, None)
-        if client is not None and reply[0] == 0:
-            self._by_session[reply[1]] = client
-        return client
+    def _tell_opened(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
+        """A session belongs to the client that opened it, unless that was refused."""
+        for _, nonce, reply in replies:
+            client = self._by_nonce.pop(nonce, None)
+            if client is not None:
+                self._replies_to(client).append((0, nonce, reply))
+                if reply[0] == 0:
+                    self._by_session[reply[1]] = client
 
     def _repeat_missed(self, session_id: int) -> None:
         self._tell(missed_by(self.replica.store, session_id))

@@ -530,10 +530,10 @@ class Replica:
 
     def _apply_batch(self, entry: Entry, batch: bytes) -> None:
         self._bytes_since_snapshot += len(batch)
-        index, order = entry.index, self.store.order
+        index = entry.index
         outcome = self.store.apply(index, batch)
         if entry.term == self._led_term:
-            self.job_counts.on_applied(self.store, order)
+            self.job_counts.on_applied(self.store)
         self._agreement.remember(index, self.store.chain)
         self._effects.append(Applied(index, outcome))
         for claim in outcome.claims:

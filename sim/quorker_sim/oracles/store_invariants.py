@@ -40,6 +40,7 @@ from quorker_core.jobs.tables.records import (
     Session,
     Shares,
 )
+from quorker_core.jobs.tables.retention import Retention
 from quorker_core.jobs.tables.tables import Tables
 
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
@@ -55,6 +56,7 @@ OF_ONE_APPLY: Final = frozenset(
     {
         "outcome",
         "failed_attempts",
+        "made_in",
         "session",
         "sequence",
         "first_history",
@@ -144,6 +146,7 @@ FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     dict: _of_dict,
     OrderedRows: list,
     Timeline: list,
+    Retention: list,
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
     JobIndex: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
     **dict.fromkeys((JobStore, Limiters, Limiter, LimitQueue, Queue, Session, Shares, Lock), _of_object),

@@ -16,7 +16,7 @@ from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.goodbye import Goodbye, SessionOwner
-from quorker_core.member.member import Member, RefuseForwarded, Replies, Tell, WaitOver
+from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, Tell, WaitOver
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.core import Raft
@@ -421,14 +421,18 @@ class ReplicaNode(Host):
                         connection.to_client(client.on_opened, seq, reply[1])
                     else:
                         connection.to_client(client.on_reply, session_id, seq, reply)
-            case Notice(session, kind, payload):
-                if kind == "session_closed":
-                    self.jobs.told_ends.on_told(f"n{self.id}", session, str(payload))
-                connection.to_client(client.on_notice, said)
+            case Notices(notices):
+                for notice in notices:
+                    self._tell_notice(connection, notice)
             case ProposeRefused():
                 connection.to_client(client.on_refused, said)
             case _:
                 connection.to_client(client.on_route_changed)
+
+    def _tell_notice(self, connection: SimConnection, notice: Notice) -> None:
+        if notice.kind == "session_closed":
+            self.jobs.told_ends.on_told(f"n{self.id}", notice.session, str(notice.payload))
+        connection.to_client(connection.client.on_notice, notice)
 
     # ------------------------------------------------------------------ effects
 

@@ -35,6 +35,7 @@ from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.member.history import SLOW_SECONDS, History
+from quorker_transport.network.peers import HURRY_MS
 from quorker_transport.threads import in_thread
 
 log = logging.getLogger("quorker.transport.driver")
@@ -172,7 +173,7 @@ class Driver:
         self._parked: trio.lowlevel.Task | None = None
         self._lane: list[Persist] = []
         self._told: list[Tell[Client]] = []
-        self._told_ms = self._written_ms = 0
+        self._told_ms = self._written_ms = self._hurried_until_ms = 0
         self._full_since_ms = self._write_at_ms = 0
         self._prepare_at_ms = 0
         self._space_looked_ms = 0
@@ -182,7 +183,7 @@ class Driver:
         self._perform: dict[type[Any], Callable[[Any], object]] = {
             Send: self._send,
             Persist: self._lane.append,
-            Forward: lambda effect: links.forward(effect.to, effect.group),
+            Forward: self._forward,
             RefuseForwarded: lambda effect: links.say(effect.to, effect.refused),
             Tell: self._told.append,
             WaitOver: lambda effect: effect.wait.done(),
@@ -238,6 +239,10 @@ class Driver:
         self.member.on_state_replaced()
         self._change(None)
 
+    def _forward(self, effect: Forward) -> None:
+        self._hurried_until_ms = self.replica.now_ms + HURRY_MS
+        self.links.forward(effect.to, effect.group)
+
     def _need_level(self, effect: LevelNeeded) -> None:
         self.disk.need_level(effect.level)
         self.owner.on_level_needed(effect.level)
@@ -271,14 +276,18 @@ class Driver:
             task, self._parked = self._parked, None
             trio.lowlevel.reschedule(task)
 
-    def pump_now(self, *, may_defer: bool) -> None:
-        """Instead of `wake`, if no caller of this process has anything to add: saves a round of the
-        event loop. `may_defer`: see `pump`."""
+    def pump_now(self, *, has_entries: bool = False) -> None:
+        """Instead of `wake`, when a member's message has come: saves a round of the event loop.
+
+        `has_entries`: it was an append. If nobody here waits for what is committed, see `pump`.
+        """
         if self._parked is None:
             self.wake()
             return
+        may_defer = has_entries and not self.waiting and self.replica.now_ms >= self._hurried_until_ms
         try:
-            self.pump(may_defer=may_defer)
+            if self.pump(may_defer=may_defer):
+                self.links.flush_late()
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self._failure = error
             self.wake()
@@ -389,6 +398,7 @@ class Driver:
         """Runs after messages to other members, which are more urgent. Notices come last in an
         entry. After a pause they go first: then no caller waits to send its next command."""
         last, before_ms, self._told_ms = self._told[-1].client, self._told_ms, self.replica.now_ms
+        self._hurried_until_ms = self._told_ms + HURRY_MS
         if self._told[0].client is not last and self._told_ms > before_ms + PAUSE_MS:
             self._told.sort(key=lambda effect: effect.client is not last)
         for effect in self._told:

@@ -16,10 +16,9 @@ from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.member.backup import PIECE_BYTES
 from quorker_core.member.changes import Action, MemberChange
-from quorker_core.member.member import Replies, RouteChanged, Said
+from quorker_core.member.member import Notices, Replies, RouteChanged, Said
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, ForwardRead, NodeId
-from quorker_core.session import SessionState
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
 from quorker_core.wire.records import pack, unpack
@@ -121,16 +120,8 @@ class Gateway:
                     self._broadcasts.deliver(message)
                 case _:
                     replica.receive(message)
-        own = self._node.own
-        if own.session.unanswered or own.session.state is SessionState.OPENING or own.worker is not None:
-            self._node.wake()
-        else:
-            is_append = type(messages[-1]) is AppendEntries
-            self._node.driver.pump_now(may_defer=is_append and self._is_unwatched())
-
-    def _is_unwatched(self) -> bool:
-        """Whether nobody waits here, and the only session is that of this process."""
-        return not self._node.driver.waiting and len(self._node.member.clients) <= 1
+        last = messages[-1]
+        self._node.driver.pump_now(has_entries=type(last) is AppendEntries and bool(last.entries))
 
     # ------------------------------------------------------------------ clients
 
@@ -292,11 +283,9 @@ class ConnectedClient:
             case Replies():
                 index = self._node.replica.store_index
                 self._link.send(requests.Reply(index, requests.pack_replies(said.replies)))
-            case Notice():
-                if self._notices or self._link.is_behind:
-                    self._keep_notice(said)
-                else:
-                    self._send_notice(said)
+            case Notices():
+                for notice in said.notices:
+                    (self._keep_notice if self._notices or self._link.is_behind else self._send_notice)(notice)
             case ProposeRefused():
                 self._link.send(said)
             case RouteChanged():

@@ -10,19 +10,20 @@ import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from importlib.metadata import version
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 import trio
 
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, SlotAllocation
-from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.commands.outcome import Cancelled, Notice
+from quorker_core.jobs.commands.outcome import Notice, Reply
 from quorker_core.member.changes import MemberChange
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.divergence import Contradicted
 from quorker_core.member.log_rows import log_rows
-from quorker_core.member.member import Member, Replies, RouteChanged, Said
+from quorker_core.member.member import Member, Notices, Replies, RouteChanged, Said
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
@@ -52,6 +53,7 @@ VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
 KEPT_MAX: Final = 8  # groups that wait for an entry; more are worth one
 LEADERLESS_ELECTIONS: Final = 5  # the times of so many elections without a leader are worth a line
+_KIND, _PAYLOAD = itemgetter(1), itemgetter(2)
 
 
 class Node:
@@ -291,30 +293,37 @@ class Node:
         session = self.own.session
         match said:
             case Replies():
-                for session_id, seq, reply in said.replies:
-                    if session_id and session_id == session.session_id:
-                        self._answered = True
-                        self.own.on_reply(seq, reply)
-                    elif not session_id and seq == session.nonce and reply[0] == 0:
-                        self.own.on_opened(reply[1])
-            case Notice():
-                if said.session == session.session_id:
-                    self._on_notice(said)
+                self._on_replies(said.replies)
+            case Notices():
+                self._on_notices(said.notices)
             case ProposeRefused():
                 session.on_refused(said.seqs, said.retry_after_ms, said.reason, said.leader)
             case RouteChanged():
                 session.on_route_changed()
 
-    def _on_notice(self, notice: Notice) -> None:
-        match notice.payload:
-            case JobGrant() as grant:
-                self.own.on_grants((grant,))
-            case Cancelled(token, _, reason):
-                self.own.on_cancel(token, reason)
-            case str() as reason:
-                self.own.on_lost(reason)
-            case _:
-                pass  # a granted lock: `quorker` polls the ticket of its command
+    def _on_replies(self, replies: list[tuple[int, int, Reply]]) -> None:
+        session = self.own.session
+        self._answered = True
+        for session_id, seq, reply in replies:
+            if not session_id:
+                if seq == session.nonce and reply[0] == 0:
+                    self.own.on_opened(reply[1])
+            elif session_id == session.session_id:
+                (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)  # a refusal may end it
+
+    def _on_notices(self, notices: list[Notice]) -> None:
+        """Of one session. The task that waits for a lock polls its ticket."""
+        for kind, alike in groupby(notices, _KIND):
+            if notices[0].session != self.session_id:
+                return
+            payloads: list[Any] = [*map(_PAYLOAD, alike)]
+            if kind == "job":
+                self.own.on_grants(payloads)
+            elif kind == "cancel":
+                for token, _, reason in payloads:
+                    self.own.on_cancel(token, reason)
+            elif kind == "session_closed":
+                self.own.on_lost(payloads[0])
 
     # ------------------------------------------------------------------ for operators
 

@@ -8,18 +8,15 @@ pass: the rules rely on it.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.compound import *
 from quorker_core.jobs.commands.journal import *
 from quorker_core.jobs.commands.new_job import *
 from quorker_core.jobs.commands.recurring import *
 from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
-
-Frequent: TypeAlias = NewJob | CompleteJob
 
 COMMANDS: Final = commands_in(globals())
 
@@ -48,20 +45,3 @@ def decode_narrow(wire: Any, known: Mapping[int, type[Command]]) -> Command:
         return decode(wire, known)
     finally:
         bounds.is_narrow.reset(before)
-
-
-def frequent(wire: Any) -> Frequent | None:
-    """Decodes the two most frequent commands in a third of the time of `decode`: a completion with
-    a result, and `EnqueueJobs` with one plain job. None for anything else, valid or not."""
-    if type(wire) is not list or not 2 <= len(wire) <= 4 or type(wire[0]) is not int:  # pyright: ignore[reportUnknownArgumentType]  # any list
-        return None
-    number = wire[0]
-    if number == CompleteJob.OP and len(wire) == 4:  # pyright: ignore[reportUnknownArgumentType]
-        try:
-            return CompleteJob(bounds.job_id(wire[1]), bounds.TOKEN(wire[2]), bounds.SMALL_RESULT(wire[3]))
-        except BadCommand:
-            return None
-    if number != EnqueueJobs.OP or len(wire) != 2:  # pyright: ignore[reportUnknownArgumentType]
-        return None
-    jobs: Any = wire[1]  # pyright: ignore[reportUnknownVariableType]
-    return plain_job(jobs[0]) if type(jobs) is list and len(jobs) == 1 else None  # pyright: ignore[reportUnknownArgumentType]

@@ -6,9 +6,8 @@ Named tuples, because there is one for every job, and these are made and packed 
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
-from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import (
     ON,
@@ -135,7 +134,9 @@ class NewJob(NamedTuple):
     start: Annotated[StartRules | None, bounds.maybe(start_rules_from_wire)] = None
 
 
-_PLAIN: Final = tuple(NewJob("", b""))[3:]  # all that comes after the queue, left out
+PlainJob: TypeAlias = tuple[str, bytes, str]
+"""Task, arguments and queue of a job that asks for nothing else."""
+NOTHING_ELSE: Final = tuple(NewJob(""))[3:]
 
 
 class JobGrant(NamedTuple):
@@ -162,33 +163,13 @@ def new_job_from_wire(value: Any) -> NewJob:
     return from_wire(NewJob, bounds.array("job", value))
 
 
-def plain_job(value: Any) -> NewJob | None:
-    """`new_job_from_wire` for a task, its arguments and perhaps a queue, in a third of the time:
-    nearly every job. None for anything else, valid or not."""
-    if type(value) is not list:
-        return None
-    if len(value) == 2:  # pyright: ignore[reportUnknownArgumentType]  # any list
-        task, args = value  # pyright: ignore[reportUnknownVariableType]
-        queue = DEFAULT_QUEUE
-    elif len(value) == 3:  # pyright: ignore[reportUnknownArgumentType]
-        task, args, queue = value  # pyright: ignore[reportUnknownVariableType]
-    else:
-        return None
-    if type(task) is not str or type(args) is not bytes or type(queue) is not str:  # pyright: ignore[reportUnknownArgumentType]
-        return None
-    if len(args) > bounds.ARGS_BYTES_MAX or not bounds.is_task(task) or not bounds.is_queue(queue):
-        return None
-    made: NewJob = new_tuple(NewJob, (task, args, queue, *_PLAIN))
-    return made
-
-
 def is_plain(job: NewJob) -> bool:
     """Whether it asks for nothing but a task, its arguments and a queue."""
-    return job[3:] == _PLAIN
+    return job[3:] == NOTHING_ELSE
 
 
 def plain_to_wire(job: NewJob) -> Wire | None:
-    """`to_wire` for a job that `plain_job` reads, in a third of the time; None for others."""
+    """`to_wire` for a plain job, in a third of the time; None for others."""
     if not is_plain(job) or not job.args:
         return None
     return [job.task, job.args] if job.queue == DEFAULT_QUEUE else [job.task, job.args, job.queue]

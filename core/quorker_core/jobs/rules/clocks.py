@@ -118,14 +118,13 @@ def _joined(stretches: Iterable[tuple[int, int]], now_wt: int) -> Stretches:
 def carry_over(tables: Tables) -> None:
     """Level 3 kept neither the log time of a delay, nor the slots that have fired, nor how far a
     plan had come. Its wall time may be ahead for years."""
-    ahead, delays = tables.lt - tables.wt, list[tuple[int, int, str]]()
+    ahead = tables.lt - tables.wt
     for due_wt, order, job_id in tables.index.schedule:
         job = tables.jobs[job_id]
         if due_wt != job.spec.at_wt and job.current is not None:
             due_lt = max(1, due_wt + ahead)
             tables.jobs[job_id] = _with_due_lt(job, job.current, due_lt)
-            delays.append((due_lt, order, job_id))
-    tables.index.delays.extend(delays)
+            tables.index.delays.add((due_lt, order, job_id))
     slots = _slots_of_jobs(tables)
     for entry in list(tables.recurring.values()):
         plan_wt = max(entry.plan_wt, entry.last_slot_wt, min(tables.wt, entry.next_wt - 1))
@@ -138,7 +137,7 @@ def carry_over(tables: Tables) -> None:
 def _slots_of_jobs(tables: Tables) -> dict[str, list[int]]:
     """By recurring id. Clients may have given other jobs such headers, too."""
     slots: dict[str, list[int]] = {}
-    for job in tables.jobs.values():
+    for job in tables.jobs.full.values():
         headers = dict(job.spec.headers) if job.spec.headers else {}
         slot = headers.get(SLOT_HEADER, "")
         if slot.isascii() and slot.isdecimal() and len(slot) <= INSTANT_DIGITS:

@@ -90,7 +90,7 @@ def _can_give(queue: Queue) -> bool:
 def _drain(tables: Tables, queue: Queue) -> None:
     """Only this queue has something for a ready session, so none of them prefers another."""
     sessions, ready = tables.sessions, queue.ready
-    while ready and _give(tables, sessions[next(iter(ready))], queue):
+    while ready and queue.has_next and _give(tables, sessions[next(iter(ready))], queue, may_prefer_another=False):
         pass
 
 
@@ -98,7 +98,7 @@ def _give_once(tables: Tables, lines: list[Queue]) -> None:
     """One grant, to the session whose turn it is, from the non-empty queue that it prefers."""
     first_in_line = [tables.sessions[next(iter(queue.ready))] for queue in lines]
     session = min(first_in_line, key=lambda each: each.turn)
-    _give(tables, session, _preferred(tables, session))
+    _give(tables, session, _preferred(tables, session), may_prefer_another=True)
 
 
 def _preferred(tables: Tables, session: Session) -> Queue:
@@ -109,10 +109,11 @@ def _preferred(tables: Tables, session: Session) -> Queue:
     return queues[shares.choose(ready)]
 
 
-def _give(tables: Tables, session: Session, queue: Queue) -> bool:
+def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another: bool) -> bool:
     """False if there is nothing to give."""
-    granted = plain_jobs.grant_next(tables, session, queue)
-    if granted is None:
+    is_alone = len(queue.ready) == 1 and session.shares is None and not may_prefer_another
+    count = plain_jobs.grant_some(tables, session, queue, session.slots - session.busy if is_alone else 1)
+    if not count:
         job = take_next(tables, queue)
         if job is None:
             return False
@@ -123,8 +124,8 @@ def _give(tables: Tables, session: Session, queue: Queue) -> bool:
                 return True
             session = able
         granted = grant(tables, session, queue.name, job, _DISPATCHED)
-    tables.outcome.notices.append(new_tuple(Notice, (session.id, "job", granted)))
-    session.busy = busy = session.busy + 1
+        tables.outcome.notices.append(new_tuple(Notice, (session.id, "job", granted)))
+    session.busy = busy = session.busy + (count or 1)
     if session.shares is not None:
         session.shares.count(queue.name, 1)
     if busy < session.slots:

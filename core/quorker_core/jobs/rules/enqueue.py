@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs
-from quorker_core.jobs.commands.new_job import NewJob, is_plain
+from quorker_core.jobs.commands.new_job import NewJob, PlainJob, is_plain
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
@@ -57,13 +57,13 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     return (0, make_jobs(tables, jobs))
 
 
-def would_fit(tables: Tables, jobs: tuple[NewJob, ...]) -> bool:
+def would_fit(tables: Tables, jobs: list[PlainJob]) -> bool:
     """Whether each of these plain jobs could be enqueued alone, one after the other."""
     limits, queues = tables.limits, tables.queues
     size = plain_jobs.PLAIN_BYTES * len(jobs)
-    for job in jobs:
-        size += len(job.args)
-        if job.queue not in queues:
+    for _, args, queue in jobs:
+        size += len(args)
+        if queue not in queues:
             return False
     return no_room(tables, len(jobs)) is None and tables.state_bytes + size <= limits.max_state_bytes
 
@@ -71,8 +71,8 @@ def would_fit(tables: Tables, jobs: tuple[NewJob, ...]) -> bool:
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
     """The ids, in order. There is room and a place for each (the caller knows)."""
     make_room(tables, len(jobs), _parents(jobs))
-    if all(map(is_plain, jobs)):
-        return tuple(plain_jobs.enqueue_all(tables, jobs))
+    if jobs and all(map(is_plain, jobs)):
+        return tuple(plain_jobs.enqueue_all(tables, [job[:3] for job in jobs]))
     made: list[str] = []
     for spec in jobs:
         made.append(make(tables, spec, made))

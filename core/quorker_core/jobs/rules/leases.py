@@ -18,12 +18,10 @@ from quorker_core.jobs.commands.catalogue import CompleteJob, FailJob, ReleaseJo
 from quorker_core.jobs.commands.journal import EMPTY, written
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
-from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.dispatch import offer_slots, take_back_start
 from quorker_core.jobs.rules.room import make_room, no_room
 from quorker_core.jobs.rules.transitions import add_record, enter
-from quorker_core.jobs.tables.job_table import IS_RUNNING, STATES_OF_PLAIN, in_full, token_of
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
     ENDED,
@@ -124,14 +122,10 @@ PUT_OFF: Final = "put off by its worker"
 def complete_job(tables: Tables, command: CompleteJob) -> Reply:
     """Result, counters, expiry, continuations, lease and slot: all in this one step."""
     job_id, token = command.job_id, command.token
-    lease, row = tables.leases.get(token), tables.jobs.rows.get(job_id)
-    if lease is None or row is None or token_of(row) != token:
+    lease, job = tables.leases.get(token), tables.jobs.get(job_id)
+    if lease is None or job is None or job.token != token:
         return _stale(tables, job_id, token)
     free(tables, lease)
-    if len(row) == IS_RUNNING and tables.limits.history_max >= STATES_OF_PLAIN:
-        plain_jobs.succeed(tables, job_id, row, command.result)
-        return OK
-    job = in_full(job_id, row)
     since_wt = lease.since_wt
     latency_ms = since_wt - (could_start_wt(job, STARTED) if tables.knows_waits else job.created_wt)
     duration_ms = tables.wt - since_wt

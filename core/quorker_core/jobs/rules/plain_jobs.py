@@ -1,89 +1,135 @@
-"""The usual way of a plain job, in a third of the time: enqueued, granted, succeeded.
+"""The usual way of plain jobs, many at a time: enqueued, granted, succeeded.
 
-Each step does what `enqueue.make`, `dispatch.grant` and `transitions.enter` do with any job; a test
-compares them. A plain job that goes another way is a `Job` from there on (`tables/job_table.py`).
+Each step does what `enqueue.make`, `dispatch.grant` and `leases.complete_job` do with any job, in a
+tenth of the time; a test compares them. A plain job that goes another way is a `Job` from there on
+(`tables/job_table.py`).
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from itertools import repeat
+from typing import Any, Final
 
 from quorker_core.frozen import new_tuple
-from quorker_core.jobs.commands.new_job import JobGrant, NewJob
-from quorker_core.jobs.tables.job_table import IS_WAITING, QUEUE, STATES_OF_PLAIN, TASK, JobRow
+from quorker_core.jobs.commands.catalogue import CompleteJob, JobGrant, PlainJob
+from quorker_core.jobs.commands.outcome import OK, Notice, Reply
+from quorker_core.jobs.tables.job_table import IS_RUNNING, IS_WAITING, STATES_OF_PLAIN, TASK, TOKEN, JobRow
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 from quorker_core.jobs.tables.records import JOB_BYTES, STATE_BYTES, Lease, LeaseKind, Queue, Session
+from quorker_core.jobs.tables.retention import Expiry
 from quorker_core.jobs.tables.tables import PLACE_BYTES, Tables
 
 _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every lease
 PLAIN_BYTES: Final = JOB_BYTES + STATE_BYTES + PLACE_BYTES  # without the arguments
 
 
-def enqueue_all(tables: Tables, specs: tuple[NewJob, ...]) -> list[str]:
+def enqueue_all(tables: Tables, jobs: list[PlainJob]) -> list[str]:
     """Their ids. Each takes a running number for itself, and one for its place in the queue."""
-    ids = tables.new_job_ids(len(specs))
-    wt, log_index, order, template_of = tables.wt, tables.applied_index, tables.order, tables.jobs.template_of
-    rows: list[JobRow] = []
-    lines: dict[str, list[tuple[int, str]]] = {}
-    template: JobRow = ()
-    line: list[tuple[int, str]] = []
-    size = (JOB_BYTES + STATE_BYTES) * len(specs)
-    for job_id, spec in zip(ids, specs, strict=True):
-        args = spec.args
-        size += len(args)
-        if not template or spec.task != template[TASK] or spec.queue != template[QUEUE]:
-            template, line = template_of(spec.task, spec.queue), lines.setdefault(spec.queue, [])
-        rows.append((args, template, order + 1, wt, log_index))
-        order += 2
-        line.append((order, job_id))
-    tables.order = order
-    tables.add_plain(ids, rows, size)
-    for name, line in lines.items():
-        tables.append_plain(name, line)
+    count, first, changed = len(jobs), tables.order + 1, tables.index.changed
+    numbers, ids = tables.new_job_ids(count)
+    tables.order += 2 * count
+    created, positions = range(first, first + 2 * count, 2), range(first + 1, first + 2 * count, 2)
+    tables.jobs.plain.update(zip(ids, zip(numbers, jobs, created, repeat(tables.wt)), strict=True))
+    for job_id in ids:
+        changed.setdefault(job_id)
+    _, args, queues = zip(*jobs, strict=True)
+    tables.bytes += (JOB_BYTES + STATE_BYTES) * count + sum(map(len, args))
+    tables.made_in += queues
+    if queues.count(queues[0]) == count:
+        tables.append_plain(queues[0], positions, ids)
+    else:
+        for name, position, job_id in zip(queues, positions, ids, strict=True):
+            tables.append_plain(name, (position,), (job_id,))
     return ids
 
 
-def grant_next(tables: Tables, session: Session, queue: Queue) -> JobGrant | None:
-    """The next job of the queue, if it is a plain one that waits in the usual way, and the session
-    has its task. None, and nothing has happened, for any other."""
-    levels = queue.levels
-    if queue.limited or len(levels) != 1 or tables.limits.history_max < STATES_OF_PLAIN:
-        return None
-    lane = levels.get(0)
-    first = None if lane is None or lane.front else lane.back.first()
-    row = tables.jobs.rows.get(first[1]) if first is not None else None
-    if lane is None or first is None or row is None or len(row) != IS_WAITING:
-        return None
-    args, template, _, created_wt, _ = row
-    if first[0] != row[2] + 1 or not session.may_have(template[TASK]):
-        return None
-    token, wt = tables.next_token(), tables.wt
-    if not token:
-        return None
-    lane.back.pop_first()
-    job_id, name = first[1], queue.name
-    tables.order = order = tables.order + 1
-    tables.jobs.rows[job_id] = (*row, order, token, session.name, wt, tables.applied_index)
-    tables.bytes += STATE_BYTES + len(session.name) - PLACE_BYTES
-    queue.length -= 1
-    tables.index.move(job_id, row)
-    lease = (token, job_id, name, session.id, _DISPATCHED, tables.lt, wt, 0, "", 0, False)
-    tables.enter_lease(new_tuple(Lease, lease))
-    granted: JobGrant = new_tuple(
-        JobGrant, (job_id, token, name, template[TASK], args, 1, 0, created_wt, 1, (), "", "")
-    )
-    return granted
+def grant_some(tables: Tables, session: Session, queue: Queue, most: int) -> int:
+    """Grant the next jobs of the queue while they are plain, wait in the usual way, and the session
+    has their task. Returns how many. The session takes a turn between two of them."""
+    lane = queue.levels.get(0)
+    if lane is None or lane.front or queue.limited or len(queue.levels) != 1:
+        return 0
+    jobs, tasks = tables.jobs, session.task_set
+    found: list[tuple[str, JobRow]] = []
+    for position, job_id in lane.back.head(min(most, tables.tokens_left)):
+        row = jobs.plain.get(job_id) or jobs.unpack(job_id)
+        if row is None or len(row) != IS_WAITING or position != row[2] + 1:
+            break
+        if tasks and row[1][TASK] not in tasks:
+            break
+        found.append((job_id, row))
+    if not found or tables.limits.history_max < STATES_OF_PLAIN:
+        return 0
+    lane.back.drop_head(len(found))
+    queue.length -= len(found)
+    _lease_all(tables, session, queue, found)
+    return len(found)
 
 
-def succeed(tables: Tables, job_id: str, row: JobRow, result: bytes | None) -> None:
-    """Its lease has ended."""
-    tables.order = order = tables.order + 1
-    expires_lt = tables.lt + tables.limits.succeeded_ttl_ms or 1
-    tables.jobs.rows[job_id] = (*row, order, tables.wt, tables.applied_index, expires_lt, result)
-    tables.bytes += STATE_BYTES + len(result or b"")
-    tables.index.move(job_id, row)
-    tables.index.expire(expires_lt, row[2], job_id)
-    tables.ended_counts[SUCCEEDED] = tables.ended_counts.get(SUCCEEDED, 0) + 1
-    tables.outcome.finished.append(job_id)
-    if job_id in tables.index.children:
-        tables.unresolved[job_id] = None
+def _lease_all(tables: Tables, session: Session, queue: Queue, found: list[tuple[str, JobRow]]) -> None:
+    plain, changed, notices = tables.jobs.plain, tables.index.changed, tables.outcome.notices
+    leases, of_queue, of_session = tables.leases, queue.fetched, session.leases
+    name, holder, worker, lt, wt = queue.name, session.id, session.name, tables.lt, tables.wt
+    order = tables.order - 1
+    for token, (job_id, row) in zip(tables.next_tokens(len(found)), found, strict=True):
+        number, job, created, created_wt = row
+        order += 2
+        plain[job_id] = number, job, created, created_wt, order, token, worker, wt
+        changed.setdefault(job_id, row)
+        leases[token] = new_tuple(Lease, (token, job_id, name, holder, _DISPATCHED, lt, wt, 0, "", 0, False))
+        of_queue[token] = job_id
+        of_session[token] = None
+        grant = new_tuple(JobGrant, (job_id, token, name, job[0], job[1], 1, 0, created_wt, 1, (), "", ""))
+        notices.append(new_tuple(Notice, (holder, "job", grant)))
+    tables.order = order
+    tables.bytes += (STATE_BYTES + len(worker) - PLACE_BYTES) * len(found)
+
+
+def complete_all(
+    tables: Tables,
+    reports: list[Any],
+    complete_other: Callable[[CompleteJob], Reply],
+    offer_slots: Callable[[Tables, Session], None],
+) -> list[Reply]:
+    """The replies to completions in wire form."""
+    jobs, leases, index, wt, log_index = tables.jobs, tables.leases, tables.index, tables.wt, tables.applied_index
+    finished, expires_lt = tables.outcome.finished, tables.lt + tables.limits.succeeded_ttl_ms or 1
+    has_room = tables.limits.history_max >= STATES_OF_PLAIN
+    replies: list[Reply] = []
+    ended: list[Expiry] = []
+    for _, named, token, result in reports:
+        row = jobs.plain.get(named, ())
+        if len(row) != IS_RUNNING or row[TOKEN] != token or leases[token].kind is not _DISPATCHED or not has_room:
+            _note_ends(tables, ended)
+            replies.append(complete_other(CompleteJob(named, token, result)))
+            continue
+        _, job_id, queue, holder, _, _, _, _, _, _, _ = leases.pop(token)  # all tables share this id
+        session = tables.sessions[holder]
+        del tables.queues[queue].fetched[token], session.leases[token]
+        session.busy -= 1
+        if session.shares is not None:
+            session.shares.count(queue, -1)
+        if not session.turn or session.shares is not None:
+            offer_slots(tables, session)
+        tables.order = order = tables.order + 1
+        tables.bytes += STATE_BYTES + len(result)
+        number, job, created, at_wt, _, _, worker, since_wt = row
+        jobs.plain[job_id] = (
+            number, job, created, at_wt, order, token, worker, since_wt, wt, log_index, expires_lt, result,
+        )  # fmt: skip
+        index.changed.setdefault(job_id, row)
+        ended.append((expires_lt, created, job_id))
+        finished.append(job_id)
+        if job_id in index.children:
+            tables.unresolved[job_id] = None
+        replies.append(OK)
+    _note_ends(tables, ended)
+    return replies
+
+
+def _note_ends(tables: Tables, ended: list[Expiry]) -> None:
+    if ended:
+        tables.index.expire(ended)
+        tables.ended_counts[SUCCEEDED] = tables.ended_counts.get(SUCCEEDED, 0) + len(ended)
+        ended.clear()

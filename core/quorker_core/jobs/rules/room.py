@@ -32,7 +32,7 @@ def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | No
     """A full store refuses new jobs first; work that finishes jobs continues. `needed`: ids of jobs
     that the command names."""
     limits = tables.limits
-    count, size = len(tables.jobs.rows), tables.state_bytes
+    count, size = len(tables.jobs), tables.state_bytes
     if (count + jobs <= limits.max_jobs and size < limits.max_state_bytes) or _enough(tables, jobs, needed):
         return None
     if count + jobs > limits.max_jobs:

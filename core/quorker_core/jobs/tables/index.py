@@ -7,26 +7,19 @@ jobs have changed, so that a job which runs at once is listed only where it ends
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
-from quorker_core.jobs.tables.job_table import (
-    BATCH,
-    EXPIRES,
-    HAS_SUCCEEDED,
-    TAGS,
-    TASK,
-    JobRow,
-    JobTable,
-    state_and_order,
-)
+from quorker_core.jobs.tables.job_table import EXPIRES, HAS_SUCCEEDED, TASK, JobRow, JobTable, state_and_order
 from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, TAKEABLE
 from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.tables.retention import Expiry, Retention
 
 CHANGED_MAX: Final = 1024  # changed jobs that a reader may have to wait for
+Listed: TypeAlias = list[tuple[int, str]]
 
 
 class JobIndex:
@@ -38,19 +31,19 @@ class JobIndex:
     `read_later`, jobs and batches that unfinished continuations may read. `children`: awaiting
     continuations by parent id, in order.
 
-    `_changed`: each job that has changed since the lists were updated, as it was then; None if it
+    `changed`: each job that has changed since the lists were updated, as it was then; None if it
     is new. `_ending`: rows that are not in `_retention` yet.
     """
 
     __slots__ = (
         "_batches",
-        "_changed",
         "_ending",
         "_jobs",
         "_retention",
         "_states",
         "_tags",
         "_tasks",
+        "changed",
         "children",
         "delays",
         "fetched",
@@ -62,7 +55,7 @@ class JobIndex:
 
     def __init__(self, jobs: JobTable) -> None:
         self._jobs = jobs
-        self._changed: dict[str, JobRow | None] = {}
+        self.changed: dict[str, JobRow | None] = {}
         self._states: dict[str, Timeline] = {name: Timeline() for name in STATES}
         self._tasks: dict[str, Timeline] = {}
         self._tags: dict[str, Timeline] = {}
@@ -70,8 +63,8 @@ class JobIndex:
         self.schedule: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.retries: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.delays: OrderedRows[tuple[int, int, str]] = OrderedRows()
-        self._retention: OrderedRows[tuple[int, int, str]] = OrderedRows()
-        self._ending: list[tuple[int, int, str]] = []
+        self._retention = Retention()
+        self._ending: list[Expiry] = []
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
         self.keeps_parents = False
@@ -100,7 +93,7 @@ class JobIndex:
         return self._batches
 
     @property
-    def retention(self) -> OrderedRows[tuple[int, int, str]]:
+    def retention(self) -> Retention:
         self._sort_in()
         return self._retention
 
@@ -110,18 +103,18 @@ class JobIndex:
 
     # --- kept by Tables ---
 
-    def rebuild(self, *, keeps_parents: bool) -> None:
-        """Fill an empty index from all jobs."""
-        rows = self._jobs.rows
-        self._changed = dict.fromkeys(rows)
-        self.update()
-        plain = ((job_id, row) for job_id, row in rows.items() if len(row) == HAS_SUCCEEDED)
-        self._ending = [(row[EXPIRES], row[2], job_id) for job_id, row in plain if row[EXPIRES]]
-        others = self._not_plain()
-        ending = (job for job in others if job.expires_lt and not job.token)
-        self._ending += [(job.expires_lt, job.created, job.id) for job in ending]
-        self._sort_in()
-        waiting = [job for job in others if job.due_wt or job.state == AWAITING]
+    def add_stored(self, job_id: str, row: JobRow) -> None:
+        """A job out of a snapshot. Call `finish_stored` after the last one."""
+        self.changed[job_id] = None
+        if type(row) is Job:
+            self._expire(row)
+        elif len(row) == HAS_SUCCEEDED:
+            self._ending.append((row[EXPIRES], row[2], job_id))
+        if len(self.changed) > CHANGED_MAX:
+            self.catch_up()
+
+    def finish_stored(self, *, keeps_parents: bool) -> None:
+        waiting = [job for job in self._jobs.full.values() if job.due_wt or job.state == AWAITING]
         for job in sorted(waiting, key=_ORDER):
             self._wait(job)
         if keeps_parents:
@@ -130,26 +123,17 @@ class JobIndex:
     def keep_parents(self) -> None:
         """From now on, jobs and members of batches stay while a continuation may read them."""
         self.keeps_parents = True
-        for job in self._not_plain():
+        for job in self._jobs.full.values():
             if _reads_parent(job):
                 self.pin(job.spec.parent_id, self.read_later)
 
-    def _not_plain(self) -> list[Job]:
-        return [row for row in self._jobs.rows.values() if type(row) is Job]
-
     def add(self, job: Job) -> None:
         """A job with the highest `created` and `order` so far."""
-        self.list_later((job.id,))
+        self.changed.setdefault(job.id)
         if job.due_wt or job.spec.parent_id:
             self._wait(job)
             if self.keeps_parents and _reads_parent(job):
                 self.pin(job.spec.parent_id, self.read_later)
-
-    def list_later(self, ids: Iterable[str]) -> None:
-        """Jobs that have just been made."""
-        for job_id in ids:
-            if job_id not in self._changed:
-                self._changed[job_id] = None
 
     def change(self, old: Job, new: Job) -> None:
         if new.order != old.order:
@@ -164,13 +148,13 @@ class JobIndex:
 
     def move(self, job_id: str, old: JobRow) -> None:
         """It enters another state."""
-        if job_id not in self._changed:
-            self._changed[job_id] = old
+        self.changed.setdefault(job_id, old)
 
-    def expire(self, expires_lt: int, created: int, job_id: str) -> None:
-        """A job without a lease has ended."""
-        if job_id not in self.fetched and job_id not in self.read_later:
-            self._ending.append((expires_lt, created, job_id))
+    def expire(self, ended: list[Expiry]) -> None:
+        """Jobs without a lease have ended."""
+        if self.fetched or self.read_later:
+            ended = [row for row in ended if row[2] not in self.fetched and row[2] not in self.read_later]
+        self._ending += ended
 
     def remove(self, job: Job) -> None:
         self.move(job.id, job)
@@ -249,57 +233,54 @@ class JobIndex:
             self._ending = []
 
     def update(self) -> None:
-        """Bring the lists to where the jobs are."""
-        if not self._changed:
+        """Bring the lists to where the jobs are. Then plain jobs can be packed."""
+        if not self.changed:
             return
-        unlisted, self._changed = self._changed, {}
-        rows = self._jobs.rows
-        created: list[tuple[int, str, JobRow]] = []
-        entered: dict[str, list[tuple[int, str]]] = {}
+        unlisted, self.changed = self.changed, {}
+        plain, full = self._jobs.plain, self._jobs.full
+        entered: defaultdict[str, Listed] = defaultdict(list)
+        tasks: defaultdict[str, Listed] = defaultdict(list)
         for job_id, old in unlisted.items():
-            new = rows.get(job_id)
+            new = plain.get(job_id) or full.get(job_id)
             if old is not None:
                 self._leave(*state_and_order(old))
-            if new is not None:
-                name, order = state_and_order(new)
-                if name:
-                    entered.setdefault(name, []).append((order, job_id))
-            if old is None or new is None or new[2] != old[2]:
-                if old is not None:
-                    self._unlist(old[1], old[2])
-                if new is not None:
-                    created.append((new[2], job_id, new[1]))
-        for name, added in entered.items():
-            _extend(self._states, name, added)
-        created.sort()
-        self._list(created)
+                if new is None or new[2] != old[2]:
+                    self._unlist(old)
+            if new is None:
+                continue
+            name, order = state_and_order(new)
+            entered[name].append((order, job_id))
+            if old is None or new[2] != old[2]:
+                tasks[new[1][TASK]].append((new[2], job_id))
+                if type(new) is Job:
+                    self._list_groups(new)
+        entered.pop("", None)
+        _extend(self._states, entered)
+        _extend(self._tasks, tasks)
+        self._jobs.pack()
 
     def catch_up(self) -> None:
-        """After every apply, so that no query has to process more than a bounded number of
+        """With every apply, so that no query has to process more than a bounded number of
         changes."""
-        if len(self._changed) > CHANGED_MAX:
+        if len(self.changed) > CHANGED_MAX:
             self.update()
         if len(self._ending) > CHANGED_MAX:
             self._sort_in()
 
-    def _list(self, created: list[tuple[int, str, JobRow]]) -> None:
-        tasks: dict[str, list[tuple[int, str]]] = {}
-        for number, job_id, spec in created:
-            tasks.setdefault(spec[TASK], []).append((number, job_id))
-            if spec[TAGS]:
-                for tag in dict.fromkeys(spec[TAGS]):
-                    _extend(self._tags, tag, [(number, job_id)])
-            if spec[BATCH]:
-                _extend(self._batches, spec[BATCH], [(number, job_id)])
-        for task, rows in tasks.items():
-            _extend(self._tasks, task, rows)
+    def _list_groups(self, job: Job) -> None:
+        listed = [(job.created, job.id)]
+        if job.spec.tags:
+            _extend(self._tags, dict.fromkeys(job.spec.tags, listed))
+        if job.spec.batch_id:
+            _extend(self._batches, {job.spec.batch_id: listed})
 
-    def _unlist(self, spec: JobRow, created: int) -> None:
-        _remove(self._tasks, spec[TASK], created)
-        for tag in dict.fromkeys(spec[TAGS]):
-            _remove(self._tags, tag, created)
-        if spec[BATCH]:
-            _remove(self._batches, spec[BATCH], created)
+    def _unlist(self, row: JobRow) -> None:
+        _remove(self._tasks, row[1][TASK], row[2])
+        if type(row) is Job:
+            for tag in dict.fromkeys(row.spec.tags):
+                _remove(self._tags, tag, row.created)
+            if row.spec.batch_id:
+                _remove(self._batches, row.spec.batch_id, row.created)
 
     def _leave(self, name: str, order: int) -> None:
         if not name:
@@ -322,12 +303,12 @@ def _reads_parent(job: Job) -> bool:
 _ORDER: Final = attrgetter("order")
 
 
-def _extend(timelines: dict[str, Timeline], key: str, rows: list[tuple[int, str]]) -> None:
-    timeline = timelines.get(key)
-    if timeline is None:
-        timeline = timelines[key] = Timeline()
-    rows.sort()
-    timeline.extend(rows)
+def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:
+    for key, rows in added.items():
+        if key not in timelines:
+            timelines[key] = Timeline()
+        rows.sort()
+        timelines[key].extend(*zip(*rows, strict=True))
 
 
 def _remove(timelines: dict[str, Timeline], key: str, number: int) -> None:

@@ -345,11 +345,31 @@ def weigh(record: StateRecord) -> int:
 ALPHABET: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 ID_CHARS: Final = 13
 _PAIRS: Final = tuple(high + low for high in ALPHABET for low in ALPHABET)
+_DIGITS: Final = bytes(b"0123456789abcdefghijklmnopqrstuv?"[ALPHABET.find(chr(code))] for code in range(256))
 
 
 def job_id_of(token: int) -> str:
     """The id of the job created under this token (0 <= token < 2**65)."""
     return _head(token >> 15) + ALPHABET[token >> 10 & 31] + _PAIRS[token & 1023]
+
+
+def job_ids_of(tokens: range) -> list[str]:
+    """`job_id_of` for each, in a fifth of the time."""
+    ids: list[str] = []
+    while tokens:
+        first = tokens[0]
+        head, low = _head(first >> 15) + ALPHABET[first >> 10 & 31], first & 1023
+        ids += [head + pair for pair in _PAIRS[low : low + len(tokens)]]
+        tokens = tokens[1024 - low :]
+    return ids
+
+
+def number_of(job_id: str) -> int:
+    """The token of which `job_id_of` makes this id; 0 if there is none."""
+    try:
+        return int(job_id.encode().translate(_DIGITS), 32) if len(job_id) == ID_CHARS else 0
+    except ValueError:
+        return 0
 
 
 def index_of(token: int) -> int:

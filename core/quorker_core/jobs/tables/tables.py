@@ -6,6 +6,7 @@ outcome, and the calling session.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.jobs.commands.journal import Journal
@@ -14,7 +15,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.collections import Collections
 from quorker_core.jobs.tables.index import JobIndex
-from quorker_core.jobs.tables.job_table import JobRow, JobTable
+from quorker_core.jobs.tables.job_table import JobTable
 from quorker_core.jobs.tables.limiters import Limiters
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import (
@@ -33,6 +34,8 @@ from quorker_core.jobs.tables.records import (
     Stretches,
     UniqueKey,
     job_id_of,
+    job_ids_of,
+    number_of,
 )
 
 ORDINALS_MAX: Final = 2**16 - 1
@@ -106,6 +109,7 @@ class Tables:
         self.bytes = 0
         self.outcome = ApplyResult()
         self.failed_attempts: list[tuple[Job, str]] = []  # by this apply, with the type of the error
+        self.made_in: list[str] = []  # the queue of each job that this apply has made
         self.session: Session | None = None  # that sent the command
         self.sequence = 0
         self.first_history: tuple[StateRecord, ...] = ()  # of the last plain job, for one entry
@@ -124,6 +128,7 @@ class Tables:
         """Tokens made from now on belong to the log entry at `index`."""
         self.outcome = outcome
         self.failed_attempts = []
+        self.made_in = []
         self._token = self.epoch << 55 | index << 16
         self._token_end = self._token | ORDINALS_MAX
 
@@ -143,6 +148,11 @@ class Tables:
         self._token += 1
         return self._token
 
+    def next_tokens(self, count: int) -> range:
+        """`next_token` for many. This entry has enough left."""
+        self._token += count
+        return range(self._token - count + 1, self._token + 1)
+
     def has_come_to(self, token: int) -> bool:
         """Whether the log entry that made this token, or would have, has been applied."""
         return token < self.epoch << 55 | (self.applied_index + 1) << 16
@@ -159,13 +169,13 @@ class Tables:
             if job_id not in self.jobs:
                 return job_id
 
-    def new_job_ids(self, count: int) -> list[str]:
-        """`new_job_id` for many, in a third of the time. This entry has enough tokens left."""
-        ids = list(map(job_id_of, range(self._token + 1, self._token + 1 + count)))
-        if not self.jobs.rows.keys().isdisjoint(ids):
-            return [self.new_job_id() for _ in range(count)]
-        self._token += count
-        return ids
+    def new_job_ids(self, count: int) -> tuple[Sequence[int], list[str]]:
+        """`new_job_id` for many, and their tokens. This entry has enough tokens left."""
+        ids = job_ids_of(range(self._token + 1, self._token + 1 + count))
+        if self.jobs.full.keys().isdisjoint(ids):
+            return self.next_tokens(count), ids
+        ids = [self.new_job_id() for _ in range(count)]
+        return [*map(number_of, ids)], ids
 
     @property
     def state_bytes(self) -> int:
@@ -178,12 +188,7 @@ class Tables:
         self.jobs[job.id] = job
         self.bytes += job.size
         self.index.add(job)
-
-    def add_plain(self, ids: list[str], rows: list[JobRow], size: int) -> None:
-        """Many plain jobs, with `size` bytes in all."""
-        self.jobs.rows.update(zip(ids, rows, strict=True))
-        self.bytes += size
-        self.index.list_later(ids)
+        self.made_in.append(job.spec.queue)
 
     def change_job(self, old: Job, new: Job) -> None:
         self.jobs[new.id] = new
@@ -196,7 +201,7 @@ class Tables:
         self.bytes += bytes_more
         self.index.move(job_id, old)
         if expires_lt:
-            self.index.expire(expires_lt, new.created, job_id)
+            self.index.expire([(expires_lt, new.created, job_id)])
 
     def remove_job(self, job: Job) -> None:
         del self.jobs[job.id]
@@ -239,13 +244,16 @@ class Tables:
         del self.queues[name]
         self.bytes -= QUEUE_BYTES
 
-    def append_plain(self, name: str, rows: list[tuple[int, str]]) -> None:
-        """Append many (position, job id) of plain jobs."""
-        queue = self.queue(name)
-        self._level(queue, 0).back.extend(rows)
-        queue.length += len(rows)
-        self.bytes += PLACE_BYTES * len(rows)
+    def append_plain(self, name: str, positions: Sequence[int], ids: Sequence[str]) -> None:
+        """Append plain jobs, whose rows say where they are."""
+        self.fill_lane(self.queue(name), 0, positions, ids)
         self.queues_to_dispatch[name] = None
+
+    def fill_lane(self, queue: Queue, priority: int, positions: Sequence[int], ids: Sequence[str]) -> None:
+        """Append job ids without noting their places."""
+        self._level(queue, priority).back.extend(positions, ids)
+        queue.length += len(ids)
+        self.bytes += PLACE_BYTES * len(ids)
 
     def append_to_queue(self, name: str, priority: int, job_id: str) -> None:
         self._put(name, priority, self.next_order(), job_id)
@@ -276,7 +284,7 @@ class Tables:
         """Insert a job id: positions ascend, but a negative one is always the new head."""
         lane = self._level(queue, priority)
         if position > 0:
-            lane.back.append(position, job_id)
+            lane.back.put(position, job_id)
         else:
             lane.front[position] = job_id
         self._remember(queue, job_id, (queue.name, priority, position, ""))
@@ -292,9 +300,7 @@ class Tables:
     def _remember(self, queue: Queue, job_id: str, place: Place) -> None:
         queue.length += 1
         self.bytes += PLACE_BYTES
-        places = self.jobs.places
-        others = places.get(job_id)
-        places[job_id] = (*others, place) if others else (place,)
+        self.jobs.add_place(job_id, place)
 
     def pop_from_queue(self, queue: Queue) -> str:
         """Take out the most urgent job that may start; there is one."""
@@ -471,7 +477,7 @@ class Tables:
 
     def add_batch(self, batch: JobBatch) -> None:
         self.batches[batch.id] = batch
-        self.batch_order.append(batch.created, batch.id)
+        self.batch_order.put(batch.created, batch.id)
         self.bytes += BATCH_BYTES + len(batch.name)
         _move(self.batch_expiry, batch.id, 0, batch.expires_lt)
 

@@ -1,0 +1,78 @@
+"""Ended jobs in the order in which they expire."""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from itertools import chain, starmap
+from typing import Final, TypeAlias
+
+Expiry: TypeAlias = tuple[int, int, str]
+"""(expires_lt, created, job id)."""
+BUCKET_ROWS_MAX: Final = 512
+
+
+class Retention:
+    """Like `OrderedRows`, with 24 bytes for a row instead of 140: a bucket has three columns."""
+
+    __slots__ = ("_buckets", "_last")
+
+    def __init__(self) -> None:
+        self._buckets: list[tuple[array[int], array[int], list[str]]] = []
+        self._last: list[Expiry] = []  # an upper bound of each bucket
+
+    def __iter__(self) -> Iterator[Expiry]:
+        return chain.from_iterable(starmap(zip, self._buckets))
+
+    def first(self) -> Expiry | None:
+        if not self._buckets:
+            return None
+        instants, created, ids = self._buckets[0]
+        return instants[0], created[0], ids[0]
+
+    def extend(self, rows: list[Expiry]) -> None:
+        """Add rows that are not present. Those behind all others cost next to nothing."""
+        rows.sort()
+        start = bisect_right(rows, self._last[-1]) if self._last else 0
+        for row in rows[:start]:
+            self._insert(row)
+        while start < len(rows):
+            if not self._buckets or len(self._buckets[-1][2]) >= BUCKET_ROWS_MAX:
+                self._buckets.append((array("q"), array("q"), []))
+                self._last.append(rows[start])
+            instants, created, ids = self._buckets[-1]
+            part = rows[start : start + BUCKET_ROWS_MAX - len(ids)]
+            for row in part:
+                instants.append(row[0])
+                created.append(row[1])
+                ids.append(row[2])
+            self._last[-1] = part[-1]
+            start += len(part)
+
+    def remove(self, row: Expiry) -> None:
+        """Delete a row that is present (the caller knows)."""
+        at, place = self._find(row)
+        instants, created, ids = self._buckets[at]
+        assert ids[place] == row[2], "a job must expire to be kept after all"
+        del instants[place], created[place], ids[place]
+        if not ids:
+            del self._buckets[at], self._last[at]
+
+    def _insert(self, row: Expiry) -> None:
+        at, place = self._find(row)
+        instants, created, ids = self._buckets[at]
+        instants.insert(place, row[0])
+        created.insert(place, row[1])
+        ids.insert(place, row[2])
+        if len(ids) > 2 * BUCKET_ROWS_MAX:
+            half = BUCKET_ROWS_MAX
+            self._buckets.insert(at, (instants[:half], created[:half], ids[:half]))
+            self._last.insert(at, (instants[half - 1], created[half - 1], ids[half - 1]))
+            del instants[:half], created[:half], ids[:half]
+
+    def _find(self, row: Expiry) -> tuple[int, int]:
+        """Its bucket, and its place there."""
+        at = bisect_left(self._last, row)
+        instants, created, _ = self._buckets[at]
+        return at, bisect_left(created, row[1], bisect_left(instants, row[0]), bisect_right(instants, row[0]))

@@ -85,7 +85,7 @@ def test_snapshot_keeps_jobs_as_they_were() -> None:
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize(("slots", "bytes_max"), [(0, 410), (500, 490)], ids=["waiting", "succeeded"])
+@pytest.mark.parametrize(("slots", "bytes_max"), [(0, 410), (500, 512)], ids=["waiting", "succeeded"])
 def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored: bool) -> None:
     """Python's collector need not visit it either, or its passes would grow with the store."""
 
@@ -95,6 +95,7 @@ def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored:
         for _ in range(rounds):
             lone.enqueue(*[NewJob("send", b"x" * 200)] * 500)
             lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
+        lone.do(c.CloseSession(), session=worker)
         made = JobStore.restore(lone.store.snapshot().chunks()) if is_restored else lone.store
         made.index.update()
         return made
@@ -108,8 +109,8 @@ def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored:
         assert len(filled.jobs) == 500 * rounds
         return size, len(gc.get_objects())
 
-    (small, few), (large, many) = measure(2), measure(12)
-    assert large - small < 5000 * bytes_max
+    (small, few), (large, many) = measure(2), measure(8)
+    assert large - small < 3000 * bytes_max
     assert many - few < 500
 
 

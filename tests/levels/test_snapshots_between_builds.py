@@ -16,7 +16,7 @@ from quorker.cli.options import ClientOptions
 from quorker_core.errors import EXIT_REFUSED, Rejected
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import Action, MemberChange
-from quorker_core.member.replica import SNAPSHOTS_HELD_BACK
+from quorker_core.member.snapshot_plan import SNAPSHOTS_HELD_BACK
 from quorker_core.wire.recording import InputKind, read_recording
 from quorker_jepsen_like.calls import enqueue
 from quorker_jepsen_like.local_cluster import local_cluster

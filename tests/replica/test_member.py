@@ -192,7 +192,7 @@ def test_returning_client_hears_that_its_session_was_closed(cluster: Any) -> Non
     cluster.submit(1, CloseSession())
     cluster.members[2].attach(0, session)
     (told,) = cluster.members[2].drain()
-    assert (told.said.kind, told.said.session) == ("session_closed", session)
+    assert [notice[:2] for notice in told.said.notices] == [(session, "session_closed")]
 
 
 def test_leader_with_a_full_disk_hands_over_to_a_member_with_room(cluster: Any) -> None:

@@ -69,6 +69,73 @@ def test_member_behind_the_trimmed_log_is_restored_from_a_snapshot(small: Any) -
     assert small.replicas[3].store.digest() == small.replicas[1].store.digest()
 
 
+@pytest.fixture
+def large(small):
+    """Its snapshots are far apart, and 4,000 bytes of log stay in memory: about 25 entries."""
+    for replica in small.replicas.values():
+        replica.config = replace(replica.config, keep_bytes=4_000)
+        replica.space_snapshots(10**9)
+    return small
+
+
+def entries_in_memory(replica):
+    return replica.raft.last_index + 1 - replica.raft.first_index
+
+
+def without_third(cluster, jobs):
+    """It returns after so many jobs."""
+    cluster.cut = {3}
+    for _ in range(jobs):
+        cluster.submit(1, EnqueueJobs((NewJob("t", bytes(50), queue="q"),)))
+    cluster.cut = set()
+
+
+def test_snapshots_are_as_far_apart_as_the_driver_says(small):
+    for replica in small.replicas.values():
+        replica.space_snapshots(5_000)
+    enqueue_many(small, 100)
+    indexes = sorted(meta.index for meta in small.snapshots)
+    assert len(indexes) == 2
+    assert indexes[1] - indexes[0] > 40
+
+
+def test_nearly_full_disk_does_not_wait_for_a_long_log(large):
+    enqueue_many(large, 20)
+    large.replicas[2].disk_space(low=True)
+    large.settle()
+    assert large.replicas[2].raft.snapshot.index > 20
+
+
+def test_log_in_memory_is_trimmed_between_snapshots(large):
+    enqueue_many(large, 300)
+    assert not large.snapshots
+    assert all(25 <= entries_in_memory(replica) <= 50 for replica in large.replicas.values())
+
+
+def test_leader_keeps_the_log_for_a_member_that_is_away_briefly(large):
+    without_third(large, 300)
+    large.advance(3_000)
+    assert not large.snapshots
+    assert large.replicas[3].store.digest() == large.replicas[1].store.digest()
+
+
+@pytest.mark.parametrize("fails_first", [False, True])
+def test_member_that_was_away_for_long_gets_a_new_snapshot(large, fails_first):
+    """The log in memory does not continue the last one."""
+    leader = large.replicas[1]
+    without_third(large, 600)
+    assert entries_in_memory(leader) <= 50
+    large.save_snapshots = not fails_first
+    if fails_first:
+        large.advance(500)
+        assert leader.saving is not None
+        leader.snapshot_failed()
+        large.save_snapshots = True
+    large.advance(3_000)
+    assert len(large.snapshots) == 1
+    assert large.replicas[3].store.digest() == leader.store.digest()
+
+
 def fresh_replica() -> Replica:
     config = ReplicaConfig(RaftConfig(3, election_timeout=1000, heartbeat_interval=100))
     return Replica.start(

@@ -7,6 +7,7 @@ frozen is never freed. `quorker node` accepts that; an application that embeds a
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import sys
 from collections.abc import Generator, Iterable, Iterator
@@ -44,6 +45,13 @@ def freeze_along(chunks: Iterable[bytes]) -> Iterator[bytes]:
         yield chunk
         if _State.calm and number % CHUNKS_BETWEEN_FREEZES == 0:
             gc.freeze()
+
+
+def return_free_memory() -> None:
+    """glibc keeps what was freed below other blocks, such as the log that a start has read."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(0)
 
 
 @contextmanager

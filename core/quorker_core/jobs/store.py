@@ -34,8 +34,8 @@ from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import offer_slots, open_due, settle
-from quorker_core.jobs.rules.enqueue import resolve, would_fit
-from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, make_room, note_age
+from quorker_core.jobs.rules.enqueue import resolve, make_fit
+from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
 from quorker_core.jobs.snapshot import PackedJobs, SnapshotView, load, take
@@ -161,8 +161,10 @@ class JobStore(Tables):
 
     def _round_off(self) -> None:
         """What all commands of an entry have led to together."""
-        resolve(self, self.limits.piece)
-        settle(self)
+        if self.unresolved:
+            resolve(self, self.limits.piece)
+        if self.queues_to_dispatch:
+            settle(self)
         if self.ended_counts or self.left_counts:
             count_ended(self)
         if len(self.queues) > self.limits.max_queues and self.makes_room:
@@ -208,13 +210,12 @@ class JobStore(Tables):
         session, seqs = self.sessions.get(session_id), [*map(_seq_of, run)]
         if session is None or not _are_new(session, seqs):
             return False
-        if jobs and (self.tokens_used + len(jobs) > ORDINALS_FOR_COMMANDS or not would_fit(self, jobs)):
+        if jobs and (self.tokens_used + len(jobs) > ORDINALS_FOR_COMMANDS or not make_fit(self, jobs)):
             return False
         self.session = session
         each: list[Reply]
         try:
             if jobs:
-                make_room(self, len(jobs))
                 each = [(0, (job_id,)) for job_id in plain_jobs.enqueue_all(self, jobs)]
             else:
                 each = plain_jobs.complete_all(self, reports, self._carry_out, offer_slots)
@@ -330,6 +331,8 @@ class JobStore(Tables):
 def _are_new(session: Session, seqs: list[int]) -> bool:
     """Neither repeated nor outside of the window."""
     low, high = session.acked_below, session.acked_below + WINDOW
+    if len(seqs) == 1:
+        return low <= seqs[0] < high and seqs[0] not in session.replies
     if min(seqs) < low or max(seqs) >= high:
         return False
     return len({*seqs}) == len(seqs) and session.replies.keys().isdisjoint(seqs)

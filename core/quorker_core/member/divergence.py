@@ -6,6 +6,7 @@ same order. Each one judges them on its own; the judgement is not replicated.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -56,7 +57,7 @@ class DivergenceDetector:
     """One member's own digests by index, and the claims of all members."""
 
     node_id: NodeId
-    _own: dict[int, bytes] = field(default_factory=dict[int, bytes])
+    _own: OrderedDict[int, bytes] = field(default_factory=OrderedDict[int, bytes])
     _claims: dict[int, dict[NodeId, bytes]] = field(default_factory=dict[int, dict[NodeId, bytes]])
     _alarmed_index: int = 0
 
@@ -65,11 +66,11 @@ class DivergenceDetector:
         own = self._own
         own[index] = digest
         if len(own) > REMEMBERED:
-            del own[next(iter(own))]
+            own.popitem(last=False)  # a dict would step over all that have gone
 
     def begin_anew(self, index: int, digest: bytes) -> None:
         """A snapshot replaced the state."""
-        self._own, self._claims = {index: digest}, {}
+        self._own, self._claims = OrderedDict({index: digest}), {}
 
     def hear(self, claim: DigestClaim, voters: JointVoters) -> ClaimResult:
         claims = self._claims_about(claim.at)

@@ -12,7 +12,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.jobs.levels import Rules
 from quorker_core.raft import membership
-from quorker_core.raft.messages import LEVEL, Entry, EntryKind
+from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 
 _codec: Any = msgpack
 
@@ -39,7 +39,7 @@ class LogClock:
 
 def batch_in(entry: Entry) -> bytes:
     """The commands for the job store in this entry, if any."""
-    if entry.kind is EntryKind.NORMAL:
+    if entry.kind is NORMAL:
         return entry.data
     change = membership.decode(entry)
     return b"" if change is None else change.context

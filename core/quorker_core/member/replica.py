@@ -29,6 +29,7 @@ from quorker_core.member.effects import (
 )
 from quorker_core.member.job_counts import JobCounts
 from quorker_core.member.log_time import LogClock, batch_in, level_in, stamp_of
+from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft import membership
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.config import DurableState, RaftConfig
@@ -58,8 +59,6 @@ from quorker_core.raft.roles import Leader
 from quorker_core.wire.records import session_of
 
 _codec: Any = msgpack
-SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
-FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
 WALL_LOOK_MS: Final = 1_000  # how long a leader relies on its wall clock, which others may set
 SESSIONS_SPARE: Final = 1000  # ended ones that a leader may remember
 OWN_GROUPS: Final = 0  # the session number of commands that the leader itself proposes
@@ -83,7 +82,7 @@ class ReplicaConfig:
     busy_retry_ms: int = 50
     claim_every_entries: int = 64
     full_disk_retry_ms: int = 500
-    keep_bytes: int = 1 << 62  # of `keep_entries`; recordings of 0.1.0 lack it
+    keep_bytes: int = 1 << 62  # of applied entries in memory; recordings of 0.1.0 lack it
 
     @property
     def leader_silent_ms(self) -> int:
@@ -104,6 +103,7 @@ class Replica:
     config: ReplicaConfig
     raft: Raft
     store: JobStore
+    snapshots: SnapshotPlan = field(init=False)
     now_ms: int = 0
     wall_ms: int = 0
     clock: LogClock = field(default_factory=LogClock)
@@ -124,10 +124,6 @@ class Replica:
     _round_index: dict[int, int] = field(default_factory=dict[int, int])  # proposal context -> log index
     _next_context: int = 1
     _postponed: deque[Entry] = field(default_factory=deque[Entry])  # committed, not applied yet
-    _bytes_since_snapshot: int = 0
-    _bytes_before_snapshot: int = 0  # between the last two snapshots
-    _snapshot_index: int = 0
-    _saved: deque[int] = field(default_factory=lambda: deque[int](maxlen=SNAPSHOTS_HELD_BACK))
     _maintenance_context: int = 0
     _maintenance_at_ms: int = 0
     _agreement: DivergenceDetector = field(default_factory=lambda: DivergenceDetector(NOBODY))
@@ -141,8 +137,9 @@ class Replica:
         """`store`: the contents of the snapshot of `durable`, empty if there is none."""
         raft = Raft(config.raft, durable, now_ms)
         replica = cls(config, raft, store, now_ms, wall_ms)
+        replica.snapshots = SnapshotPlan(replica)
         replica.level = max([store.level, *map(level_in, durable.entries)])
-        replica._snapshot_index = replica._claimed_index = durable.snapshot.index
+        replica._claimed_index = durable.snapshot.index
         replica._agreement = DivergenceDetector(config.raft.node_id)
         replica._agreement.begin_anew(store.applied_index, store.chain)
         return replica
@@ -154,7 +151,7 @@ class Replica:
 
     def submit(self, group: bytes, origin: NodeId) -> None:
         """Take a group of commands, from this node's sessions or forwarded by member `origin`."""
-        if self.raft.role is Role.LEADER:
+        if self.is_leader:
             self._hear_session(session_of(group), origin)
             self._queue(PendingGroup(group, origin))
         elif origin == self.node_id and self._hears_leader():
@@ -266,28 +263,17 @@ class Replica:
         Returns the first index that the disk must keep.
         """
         self.saving = None
-        self._saved.append(meta.index)
-        keep_entries = self.config.keep_entries if self.has_space else 0
-        tail = self.raft.log.newest_within(meta.index, keep_entries, self.config.keep_bytes)
-        keep_from = min(tail, self._first_needed())
-        keep_from = max(self.raft.first_index, keep_from, self._saved[0] + 1 - keep_entries)
+        keep_from = self.snapshots.on_saved(meta.index)
         self.raft.snapshot_made(meta, keep_from)
         return keep_from
 
-    def _first_needed(self) -> int:
-        """The first entry that an active follower lacks, or will lack after its current snapshot.
-
-        Otherwise a follower under load would need the next snapshot right after this one.
-        """
-        needed = [
-            max(known.match_index, known.pending_snapshot) + 1
-            for peer, known in self.raft.progress.items()
-            if self.is_leader and peer != self.node_id and (known.recent_active or known.pending_snapshot)
-        ]
-        return min(needed, default=self.raft.last_index + 1)
-
     def snapshot_failed(self) -> None:
         self.saving = None
+        self.snapshots.on_failed()
+
+    def space_snapshots(self, log_bytes: int) -> None:
+        """Let at least so much log pass between two snapshots, as these are large."""
+        self.snapshots.log_bytes_min = log_bytes
 
     def snapshot_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:
         """The store of snapshot `meta` is ready. Ignored if a newer one was installed meanwhile."""
@@ -295,7 +281,7 @@ class Replica:
             return
         self.store, self.loading = store, None
         self._agreement.begin_anew(store.applied_index, store.chain)
-        self._snapshot_index, self._bytes_since_snapshot = meta.index, 0
+        self.snapshots.on_loaded(meta.index)
         self.raft.applied(meta.index)
 
     # ------------------------------------------------------------------ output
@@ -306,7 +292,7 @@ class Replica:
 
     @property
     def is_leader(self) -> bool:
-        return self.raft.acting_as.role is Role.LEADER
+        return type(self.raft.acting_as) is Leader
 
     def drain(self) -> list[ReplicaEffect]:
         """Propose what waits, and return everything the driver must do now, in order.
@@ -315,9 +301,10 @@ class Replica:
         for that. Call again until it returns no effects.
         """
         self._go_on()
-        while not self._effects and self._apply_postponed():
+        while not self._effects and self._postponed and self._apply_postponed():
             self._go_on()
-        self._take_snapshot()
+        if self.saving is None and self.snapshots.is_due():
+            self.request_snapshot()
         effects, self._effects = self._effects, []
         return effects
 
@@ -435,13 +422,14 @@ class Replica:
     def _settle(self) -> None:
         """Process Raft's effects. This gives Raft nothing new to decide, so once is enough."""
         for effect in self.raft.drain():
-            self._take(effect)
+            if type(effect) is Send:  # the most frequent one: a `match` is slow
+                self._effects.append(effect)
+            else:
+                self._take(effect)
 
     def _take(self, effect: Effect) -> None:
         match effect:
-            case Send():  # the frequent ones take nothing apart, which is slow
-                self._effects.append(effect)
-            case Persist():
+            case Persist():  # the frequent ones take nothing apart, which is slow
                 for entry in effect.entries:
                     if entry.kind is LEVEL:
                         self._need_level(level_in(entry))
@@ -452,7 +440,7 @@ class Replica:
                 self._round_index[effect.context] = effect.index
             case ReadReady() | ReadFailed() | ConfigChanged() | Fatal():
                 self._effects.append(effect)
-            case DiskWentBack() | RejoinChanged():
+            case Send() | DiskWentBack() | RejoinChanged():
                 self._effects.append(effect)
             case Dropped(context, reason, _):
                 self._on_dropped(context, reason)
@@ -511,9 +499,11 @@ class Replica:
         if not self.waits_to_apply:
             return False
         entries, self._postponed = self._postponed, deque()
+        size = 0
         for entry in entries:
             batch = batch_in(entry)
             if batch:
+                size += len(batch)
                 self._apply_batch(entry, batch)
             elif entry.kind is LEVEL:
                 self.store.raise_level(entry.index, level_in(entry))
@@ -526,10 +516,10 @@ class Replica:
             if context == self._maintenance_context:
                 self._maintenance_context = 0
         self.raft.applied(last)
+        self.snapshots.on_applied(len(entries), size)
         return True
 
     def _apply_batch(self, entry: Entry, batch: bytes) -> None:
-        self._bytes_since_snapshot += len(batch)
         index = entry.index
         outcome = self.store.apply(index, batch)
         if entry.term == self._led_term:
@@ -544,8 +534,8 @@ class Replica:
     def _claim(self) -> list[PendingGroup]:
         """The leader's own digest, added to some batches. It never causes a batch."""
         index = self.store.applied_index
-        alone = self.raft.configuration.voters.is_single
-        if alone or index - self._claimed_index < self.config.claim_every_entries:
+        is_early = index - self._claimed_index < self.config.claim_every_entries
+        if is_early or self.raft.configuration.voters.is_single:
             return []
         self._claimed_index = index
         return [self._group_of(DigestClaim(index, self.node_id, self.store.chain))]
@@ -569,32 +559,18 @@ class Replica:
         elif self.raft.leader != NOBODY:
             self._effects.append(Forward(self.raft.leader, group.bytes))
 
-    def _take_snapshot(self) -> None:
-        if self.saving is not None or self.loading is not None:
-            return
-        index = self.raft.applied_index
-        size, share = self._bytes_since_snapshot, 1
-        if not self.has_space:  # the next snapshot also frees the log since the one before the last
-            size, share = size + self._bytes_before_snapshot, FULL_DISK_SHARE
-        due = (
-            size * share >= self.config.snapshot_after_bytes
-            or (index - self._snapshot_index) * share >= self.config.snapshot_after_entries
-        )
-        if due:
-            self.request_snapshot()
-
     def request_snapshot(self) -> None:
         """Start a snapshot of the applied state, unless one is under way or nothing is new.
 
         Also not if the log begins later: then a newer snapshot from the leader is being installed.
         """
         index = self.raft.applied_index
-        if self.saving is not None or self.loading is not None or index <= self._snapshot_index:
+        if self.saving is not None or self.loading is not None or index <= self.snapshots.index:
             return
         term = self.raft.log.term_at(index)
         if term is None:
             return
         meta = SnapshotMeta(index, term, self.raft.conf_state)
-        self.saving, self._snapshot_index = meta, index
-        self._bytes_before_snapshot, self._bytes_since_snapshot = self._bytes_since_snapshot, 0
+        self.saving = meta
+        self.snapshots.on_begun(index)
         self._effects.append(SaveSnapshot(meta, self.store.snapshot()))

@@ -24,7 +24,7 @@ from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Dropped, DropReason, Effect, ReadFailed
-from quorker_core.raft.log import entry_bytes
+from quorker_core.raft.log import entries_bytes
 from quorker_core.raft.messages import NOBODY, NORMAL, EntryKind, Message, NodeId, SnapshotMeta
 from quorker_core.raft.roles import Follower, Leader
 from quorker_core.raft.state import RaftState
@@ -78,11 +78,11 @@ class Raft(RaftState):
 
     def observe_time(self, now: int) -> None:
         """Set the time, without firing timers: messages that arrived come first."""
-        self.now = max(self.now, now)
+        self.now = now if now > self.now else self.now
 
     def tick(self, now: int) -> None:
         """Set the time, and fire the timers that are due. Any amount of time may have passed."""
-        self.now = max(self.now, now)
+        self.now = now if now > self.now else self.now
         if not self.is_silent:
             election.tick(self)
 
@@ -177,13 +177,20 @@ class Raft(RaftState):
     def _release_apply_room(self, index: int) -> None:
         if limit := self.config.max_committed_bytes_per_apply:
             done = self.log.entries(self.applied_index + 1, index + 1)
-            self.applying_bytes = max(0, self.applying_bytes - sum([entry_bytes(entry) for entry in done]))
+            self.applying_bytes = max(0, self.applying_bytes - entries_bytes(done))
             self.applying_paused = self.applying_bytes >= limit
 
     def snapshot_made(self, meta: SnapshotMeta, keep_from: int) -> None:
         """A snapshot is durable: drop log entries before `keep_from` that it covers."""
         if not self.is_silent:
             snapshots.made(self, meta, keep_from)
+
+    def trim(self, keep_from: int) -> None:
+        """Drop applied entries before `keep_from` from memory, although no snapshot covers them.
+        `wants_snapshot` says when a follower needs one that does."""
+        if not self.is_silent and self.first_index < keep_from <= self.applied_index + 1:
+            self.log.compact(keep_from)
+            self.trimmed_index = keep_from - 1
 
     @property
     def applied_meta(self) -> SnapshotMeta | None:
@@ -207,6 +214,13 @@ class Raft(RaftState):
         snapshots.on_status(self, peer, ok)
 
     # What is to be done
+
+    @property
+    def has_news(self) -> bool:
+        """False for a leader that a response has left with nothing to send or to apply."""
+        leader = self.acting_as
+        is_settled = type(leader) is Leader and not leader.appends_due and not leader.reads.is_due
+        return not is_settled or bool(self.effects) or self.commit_index > self.applying_index
 
     def drain(self) -> tuple[Effect, ...]:
         """The effects of all inputs since the last call, in the order in which to perform them."""

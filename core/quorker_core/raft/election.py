@@ -47,7 +47,7 @@ def tick(raft: RaftState) -> None:
     leader = raft.acting_as
     if isinstance(leader, Leader):
         _tick_leader(raft, leader)
-    elif _is_promotable(raft) and raft.now - raft.timer_base >= raft.randomized_election_timeout:
+    elif raft.now - raft.timer_base >= raft.randomized_election_timeout and _is_promotable(raft):
         raft.timer_base = raft.now
         start(raft)
 

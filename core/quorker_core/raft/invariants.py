@@ -63,7 +63,7 @@ def _indexes(raft: RaftState) -> Iterator[str]:
         yield f"stable {raft.stable_index} is not within the log, which ends at {raft.last_index}"
     if raft.first_index > raft.applied_index + 1 and raft.installing is None:
         yield f"entries before {raft.first_index} are gone, and only {raft.applied_index} are applied"
-    if raft.snapshot.index < raft.first_index - 1:
+    if max(raft.snapshot.index, raft.trimmed_index) < raft.first_index - 1:
         yield f"a gap: snapshot to {raft.snapshot.index}, log from {raft.first_index}"
     if raft.applying_index > raft.stable_index and not raft.config.apply_unstable and raft.installing is None:
         yield f"offered {raft.applying_index} for applying, durable only to {raft.stable_index}"

@@ -23,6 +23,10 @@ def payload_bytes(entries: Sequence[Entry]) -> int:
     return sum([len(entry.data) for entry in entries])
 
 
+def entries_bytes(entries: Sequence[Entry]) -> int:
+    return payload_bytes(entries) + len(entries) * ENTRY_OVERHEAD_BYTES
+
+
 class RaftLog:
     """Entries `first_index..last_index`, after a base at `first_index - 1` whose term is known."""
 
@@ -56,7 +60,7 @@ class RaftLog:
         stop = high - first
         if stop <= start:
             return ()
-        if max_bytes is not None:  # no more can fit: a long log is not copied to send its beginning
+        if max_bytes is not None and stop > start + 1:  # a long log is not copied to send its beginning
             fitting = start + (max_bytes // ENTRY_OVERHEAD_BYTES if max_bytes > ENTRY_OVERHEAD_BYTES else 1)
             stop = min(stop, fitting)
         found = self._entries[start:stop]

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from quorker_core.raft import progress, reads, rejoin, snapshots
 from quorker_core.raft.effects import Apply
-from quorker_core.raft.log import are_consecutive, entry_bytes, payload_bytes
+from quorker_core.raft.log import are_consecutive, entries_bytes, payload_bytes
 from quorker_core.raft.messages import (
     AppendEntries,
     AppendResponse,
@@ -61,7 +61,8 @@ def request_all(raft: RaftState, leader: Leader, send_if_empty: bool = True) -> 
 def request_rest(raft: RaftState, leader: Leader, peer: NodeId) -> None:
     """Send `peer` as much as its in-flight window allows."""
     if raft.config.join_appends:
-        leader.appends_due.setdefault(peer, False)
+        if raft.progress[peer].next_index <= raft.log.last_index:
+            leader.appends_due.setdefault(peer, False)
         return
     while send_append(raft, peer, send_if_empty=False):
         pass
@@ -104,7 +105,7 @@ def send_append(raft: RaftState, peer: NodeId, send_if_empty: bool = True) -> bo
     commit = raft.commit_index
     me, term, session, flight = raft.node_id, raft.term, known.session, known.flight
     raft.send(AppendEntries(me, peer, term, previous_index, previous_term, entries, commit, session, flight))
-    known.sent_entries(len(entries), payload_bytes(entries))
+    known.sent_entries(len(entries), payload_bytes(entries) if entries else 0)
     known.sent_commit = commit
     return True
 
@@ -318,5 +319,5 @@ def flush_applies(raft: RaftState) -> None:
     raft.effects.append(Apply(entries))
     raft.applying_index = entries[-1].index
     if limit:
-        raft.applying_bytes += sum([entry_bytes(entry) for entry in entries])
+        raft.applying_bytes += entries_bytes(entries)
         raft.applying_paused = raft.applying_bytes >= limit or raft.applying_index < high

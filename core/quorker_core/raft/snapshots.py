@@ -20,6 +20,9 @@ def send(raft: RaftState, peer: NodeId, known: Progress) -> bool:
     """Offer our newest snapshot, as `peer` needs compacted entries, unless it seems to be down."""
     if not known.recent_active:
         return False
+    raft.wants_snapshot = raft.snapshot.index < raft.log.first_index - 1  # the log would not continue it
+    if raft.wants_snapshot:
+        return False
     known.become_snapshot(raft.snapshot.index)
     raft.send(InstallSnapshot(raft.node_id, peer, raft.term, raft.snapshot, known.session))
     return True
@@ -79,6 +82,7 @@ def _restore(raft: RaftState, snapshot: SnapshotMeta) -> bool:
     raft.log.restart_after(snapshot)
     raft.commit_index = raft.applying_index = raft.config_index = snapshot.index
     raft.snapshot = raft.installing = snapshot
+    raft.wants_snapshot = False
     raft.use_members(members, snapshot.index)
     return True
 
@@ -96,5 +100,5 @@ def made(raft: RaftState, snapshot: SnapshotMeta, keep_from: int) -> None:
     """The driver has a durable snapshot: drop the entries before `keep_from` that it covers."""
     if not raft.snapshot.index <= snapshot.index <= raft.applied_index or raft.installing is not None:
         return
-    raft.snapshot = snapshot
+    raft.snapshot, raft.wants_snapshot = snapshot, False
     raft.log.compact(min(keep_from, snapshot.index + 1))

@@ -69,7 +69,7 @@ class RaftState:
         "conf_state", "config", "config_index", "configuration", "disk_failure", "disk_stalled", "effects", "installing",
         "is_silent", "lane", "leader_contact", "log", "node_id", "now", "peers", "progress",
         "randomized_election_timeout", "reads_forwarded", "rejoining", "sessions", "silent_until", "snapshot", "term",
-        "timeout_draws", "timeout_seed", "timer_base", "voted_for",
+        "timeout_draws", "timeout_seed", "timer_base", "trimmed_index", "voted_for", "wants_snapshot",
     )  # fmt: skip
 
     def __init__(self, config: RaftConfig, durable: DurableState, now: int) -> None:
@@ -84,6 +84,8 @@ class RaftState:
         self.voted_for = hard_state.voted_for
         self.log = RaftLog(snapshot.index, snapshot.term, durable.entries)
         self.snapshot = snapshot
+        self.trimmed_index = 0  # see `Raft.trim`
+        self.wants_snapshot = False
         self.applied_index = max(durable.applied_index, snapshot.index)
         # The stored commit index is a hint: after a torn tail it may name entries that are gone.
         hint = min(hard_state.commit_index, self.log.last_index)

@@ -83,7 +83,7 @@ class FrameWriter:
 
     def join(self, frames: Iterable[Outgoing]) -> bytes:
         """All frames as one piece. Raises `InvalidInput`, and tags none, if one is too large."""
-        frames = list(frames)
+        frames = [*frames]
         for kind, payload in frames:
             if len(payload) > self.limit:
                 raise InvalidInput(
@@ -130,7 +130,13 @@ class FrameReader:
     def feed(self, data: bytes) -> list[Frame]:
         """Add data; return all complete frames."""
         self.push(data)
-        return list(iter(self.pull, None))
+        frames: list[Frame] = []
+        while self._at < len(self._source) or self._partial:
+            frame = self.pull()
+            if frame is None:
+                break
+            frames.append(frame)
+        return frames
 
     def push(self, data: bytes) -> None:
         rest = len(self._source) - self._at

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
-from operator import attrgetter
+from operator import attrgetter, is_
 from typing import Any, Final, TypeAlias
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.errors import ProtocolError
 from quorker_core.raft.messages import (
@@ -34,10 +36,12 @@ from quorker_core.raft.messages import (
     TimeoutNow,
     VoteResponse,
 )
-from quorker_core.wire.records import INT_MAX, list_of, pack, unpack, unpack_flat
+from quorker_core.wire.records import INT_MAX, REFUSALS, list_of, pack, unpack, unpack_flat
 
 Data: TypeAlias = bytes | memoryview
 
+_codec: Any = msgpack
+_pack_flat: Final[Callable[[object], bytes]] = _codec.Packer().pack  # threads may share it for scalars
 ENTRIES_MAX: Final = 1 << 17  # in one message; its bytes are bounded by the frame
 MEMBERS_MAX: Final = 1 << 10
 _ENTRY_FIELDS: Final = 4
@@ -91,7 +95,10 @@ class RaftEncoder:
 
     def encode(self, message: Message) -> bytes:
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
-            return _joined(_APPEND, pack(_APPEND_FIELDS(message)), self._pack_entries(message.entries))
+            return _joined(_APPEND, _pack_flat(_APPEND_FIELDS(message)), self._pack_entries(message.entries))
+        cls = type(message)
+        if cls in _PLAIN_KINDS:
+            return _joined(_PLAIN_KINDS[cls], _pack_flat(_PLAIN_FIELDS[cls](message)), b"")
         match message:
             case ForwardProposal(sender, to, term, entries):
                 return _joined(_PROPOSAL, pack((sender, to, term)), _pack_entries(entries))
@@ -99,13 +106,13 @@ class RaftEncoder:
                 head = pack((sender, to, term, snapshot.index, snapshot.term, session))
                 return _joined(_SNAPSHOT, head, pack_conf_state(snapshot.conf_state))
             case _:
-                cls = type(message)
-                return _joined(_PLAIN_KINDS[cls], pack(_PLAIN_FIELDS[cls](message)), b"")
+                raise AssertionError(f"{cls.__name__} is no message of Raft")
 
     def _pack_entries(self, entries: tuple[Entry, ...]) -> bytes:
         if not entries:
             return _NO_ENTRIES
-        if entries != self._entries:  # cheap for the same records: tuples compare identity first
+        known = self._entries
+        if len(entries) != len(known) or not all(map(is_, entries, known)):
             self._entries, self._packed = entries, _pack_entries(entries)
         return self._packed
 
@@ -118,7 +125,7 @@ def _pack_entries(entries: tuple[Entry, ...]) -> bytes:
     flat: list[object] = []
     for entry in entries:
         flat += (entry.term, entry.index, entry.kind, entry.data)
-    return pack(flat)
+    return _pack_flat(flat)
 
 
 def decode(payload: Data) -> Message:
@@ -126,7 +133,7 @@ def decode(payload: Data) -> Message:
     if len(payload) < 2 or len(payload) < 2 + payload[1]:
         raise ProtocolError(f"raft message of {len(payload)} bytes is too short")
     kind, end = payload[0], 2 + payload[1]
-    head, rest = unpack_flat(payload[2:end]), payload[end:]
+    head, rest = _unpack_head(payload[2:end]), payload[end:]
     if kind == _APPEND:
         return _append(head, rest)
     if kind == _PROPOSAL:
@@ -137,6 +144,17 @@ def decode(payload: Data) -> Message:
         snapshot = SnapshotMeta(index, snapshot_term, unpack_conf_state(rest))
         return InstallSnapshot(sender, to, term, snapshot, session)
     return _plain(kind, head, rest)
+
+
+def _unpack_head(data: Data) -> list[Any]:
+    """So few bytes cannot keep the library busy. The caller checks each element's type."""
+    try:
+        head: list[Any] = _codec.unpackb(data)
+    except REFUSALS as error:
+        raise ProtocolError(f"not a valid flat record: {str(error) or type(error).__name__}") from None
+    if head.__class__ is not list:
+        raise ProtocolError("not a valid flat record: not an array")
+    return head
 
 
 def _append(head: list[Any], rest: Data) -> AppendEntries:
@@ -174,6 +192,8 @@ def _ints(values: list[Any], count: int) -> list[int]:
 
 def _unpack_entries(data: Data) -> tuple[Entry, ...]:
     flat = unpack_flat(data, _ENTRY_FIELDS * ENTRIES_MAX)
+    if len(flat) == _ENTRY_FIELDS:
+        return (_entry(*flat),)
     if len(flat) % _ENTRY_FIELDS:
         raise ProtocolError("the entries of a raft message are cut off")
     return tuple(map(_entry, flat[::4], flat[1::4], flat[2::4], flat[3::4]))

@@ -121,6 +121,7 @@ class InputKind(IntEnum):
     CHANGE_MEMBERS = 19
     RAISE_LEVEL = 20
     NEED_LEVEL = 21
+    SPACE_SNAPSHOTS = 22
 
 
 @dataclass(frozen=True, slots=True)

@@ -311,6 +311,7 @@ class MachineKnobs:
     keep_entries: int = within(0, 0, MANY)  # behind a snapshot
     apply_ns: int = within(0, 0, SECOND)
     chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such pieces
+    keep_bytes: int = within(0, 0, MANY)  # of the log of a job store in memory; 0: all since the snapshot
 
 
 @dataclass(frozen=True, slots=True)

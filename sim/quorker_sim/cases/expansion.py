@@ -287,6 +287,7 @@ def _machine(draw: Stream) -> MachineKnobs:
         snapshot_every=draw.log_uniform(3, 40) if snapshots else 0,
         keep_entries=draw.choice((0, 0, 3, 20)),
         apply_ns=draw.choice((0, 0, 0, draw.log_uniform(100 * US, 20 * MS))),
+        keep_bytes=draw.choice((0, 0, 0, draw.log_uniform(1, 3_000))),
     )
 
 

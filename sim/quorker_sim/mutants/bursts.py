@@ -72,7 +72,7 @@ BURSTS: Final = (
     bug("one-lock-too-many", "A store takes one lock more than its limit allows.",
         around(HANDLERS, c.AcquireLock.OP, _one_lock_more), oracles=MODEL, budget=80, case=bursting),
     bug("enqueues-in-a-row-share-a-refusal", "A nearly full store refuses all enqueues of a group, not the last.",
-        instead(job_store, "would_fit", always(True)), oracles=MODEL, budget=150, case=bursting),
+        instead(job_store, "make_fit", always(True)), oracles=MODEL, budget=150, case=bursting),
     bug("queues-are-counted-in-a-byte", "A store that is restored from a snapshot has at most 256 queues.",
         around(JobStore, "restore", _restore_256_queues), oracles=(*DIFFERENT, "store invariant"), budget=250, case=bursting),
     bug("chunks-overlap", "The last byte of each chunk of a snapshot is read again with the next one.",

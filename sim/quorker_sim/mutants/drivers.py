@@ -172,7 +172,7 @@ REPLICA: Final = (
     bug("bytes-leave-the-queue-uncounted", "Refused commands stay counted, until there is no room any more.",
         keeping(Replica, "_propose", "_groups_bytes"), oracles=TOO_MUCH, budget=40, case=cases.overloaded),
     bug("logs-are-kept-for-the-slowest", "The log is kept for a lagging follower, however long it lags.",
-        before(Replica, "snapshot_saved", lambda replica, _: (replica._saved.clear(), replica._saved.append(0))),
+        before(Replica, "snapshot_saved", lambda replica, _: replica.snapshots._saved.extendleft([0] * 5)),
         oracles=TOO_MUCH, budget=150, case=cases.lagging,
         known="Hangfire.Raft; etcd before its bound on catch-up entries"),
 )  # fmt: skip

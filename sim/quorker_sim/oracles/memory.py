@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from quorker_core.jobs.store import WINDOW
 from quorker_core.member.divergence import DISPUTES_MAX, REMEMBERED
-from quorker_core.member.replica import SNAPSHOTS_HELD_BACK, Replica
+from quorker_core.member.replica import Replica
+from quorker_core.member.snapshot_plan import SNAPSHOTS_HELD_BACK
 from quorker_core.raft.messages import Entry
 from quorker_core.raft.roles import Follower, Leader
 from quorker_core.session import ClientSession

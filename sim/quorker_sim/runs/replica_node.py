@@ -163,6 +163,7 @@ class ReplicaNode(Host):
             rounds_in_flight_max=self.knobs.rounds,
             snapshot_after_entries=machine.snapshot_every or NEVER,
             keep_entries=machine.keep_entries,
+            keep_bytes=machine.keep_bytes or NEVER,
             maintenance_interval_ms=MAINTENANCE_MS,
             claim_every_entries=CLAIM_EVERY,
             **self._room(),

@@ -98,6 +98,7 @@ class SessionDriver:
         self.worker: JobReceiver | None = None
         self.default_timeout = default_timeout
         self.sent = SendCounts()
+        self.on_alone: Callable[[], None] | None = None  # a caller's command is the only one
         self._wake = wake
         self._out_of_reach = out_of_reach
         self._opened = trio.Event()
@@ -130,6 +131,9 @@ class SessionDriver:
 
         limit = self.default_timeout if timeout is None else timeout
         seq = self._submit(command, monotonic_ms(), int(limit * 1000), resolve)
+
+        if self.on_alone is not None and self.session.unanswered == 1:
+            self.on_alone()
 
         def abort(_: Any) -> trio.lowlevel.Abort:
             self.session.abandon(seq)

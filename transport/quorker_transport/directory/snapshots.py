@@ -25,7 +25,7 @@ from quorker_core.wire.disk.snapshot_files import SnapshotWriter
 from quorker_core.wire.disk.storage import LogStorage
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
 from quorker_transport.clock import monotonic_ms
-from quorker_transport.memory_pauses import freeze_along, freeze_store, short_turns
+from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
 from quorker_transport.news import telling_if_slow
 from quorker_transport.threads import in_thread
 
@@ -33,6 +33,8 @@ SLICE_MS: Final = 2  # of work before other tasks run
 WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
 TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
 PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
+STOP_SECONDS: Final = 10.0
+POLL_SECONDS: Final = 0.02
 CONFIRM_BYTES: Final = 512 << 10
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
 
@@ -87,8 +89,11 @@ class SnapshotMover:
         wake: Callable[[], None],
         on_state_replaced: Callable[[], None],
         on_saved: Callable[[SnapshotMeta, int, int], None],
+        *,
+        follows_size: bool = False,
     ) -> None:
-        """`on_saved` gets its size in bytes, and the ms that it took."""
+        """`on_saved` gets its size in bytes, and the ms that it took. `follows_size`: see
+        `space_out`."""
         self.save_seconds = Histogram(SLOW)
         self._replica = replica
         self._disk = disk
@@ -101,8 +106,29 @@ class SnapshotMover:
         self._outgoing: dict[int, _Outgoing] = {}
         self._sending_to: set[NodeId] = set()
         self._incoming: dict[NodeId, _Incoming] = {}
+        self._follows_size = follows_size
+        self.space_out()
 
     # ------------------------------------------------------------------ own state machine
+
+    def space_out(self) -> None:
+        """Let as much log pass as the last snapshot has bytes, so that snapshots at most double
+        what is written. Less if the disk could not hold two such stretches and the next snapshot."""
+        if self._follows_size and self._disk.snapshots:
+            size = self._disk.snapshots[-1].size
+            self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))
+
+    async def save_before_stop(self) -> None:
+        """Spare the next start a long log."""
+        replica = self._replica
+        if replica.snapshots.log_bytes_min > replica.config.snapshot_after_bytes:
+            self._follows_size = False
+            replica.space_snapshots(0)
+            self._wake()
+            with trio.move_on_after(STOP_SECONDS):
+                await trio.sleep(POLL_SECONDS)
+                while replica.saving is not None:
+                    await trio.sleep(POLL_SECONDS)
 
     def save(self, effect: SaveSnapshot) -> None:
         self._start(lambda: self._save(effect))
@@ -120,6 +146,7 @@ class SnapshotMover:
             self._on_saved(effect.meta, size, took_ms)
             keep_from = self._replica.snapshot_saved(effect.meta)
             self._disk.compact(keep_from)
+            self.space_out()
             freeze_store()
         else:
             self._replica.snapshot_failed()
@@ -150,9 +177,11 @@ class SnapshotMover:
                 raise
             return  # another call loads a newer snapshot
         self._replica.snapshot_loaded(meta, store)
+        self.space_out()
         freeze_store()
         self._on_state_replaced()
         self._wake()
+        await in_thread(return_free_memory)
 
     def _rebuild(self, meta: SnapshotMeta) -> JobStore:
         if meta.index <= BOOTSTRAP_INDEX:

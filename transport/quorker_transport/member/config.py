@@ -49,6 +49,8 @@ ELECTIONS_PER_SESSION: Final = 5
 HEARTBEAT_MS_MIN: Final = 60
 SNAPSHOT_MIB: Final = (4, 256)
 ENTRIES_PER_MIB: Final = 1_250
+SNAPSHOT_BYTES: Final = 16 << 20
+SNAPSHOT_ENTRIES: Final = 20_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,8 +93,8 @@ class NodeConfig:
     shared: bool = False
     default_timeout: float = 30.0
     segment_bytes: int = 16 << 20
-    snapshot_after_bytes: int = 16 << 20
-    snapshot_after_entries: int = 20_000
+    snapshot_after_bytes: int = SNAPSHOT_BYTES
+    snapshot_after_entries: int = SNAPSHOT_ENTRIES
     keep_entries: int = 2_000
     reserve_bytes: int = 32 << 20
     low_bytes: int = 128 << 20
@@ -121,6 +123,11 @@ class NodeConfig:
         if self.snapshot_mib is None:
             return self.snapshot_after_bytes, self.snapshot_after_entries
         return self.snapshot_mib << 20, self.snapshot_mib * ENTRIES_PER_MIB
+
+    @property
+    def snapshots_follow_size(self) -> bool:
+        """Whether large snapshots come less often: unless the limits were chosen."""
+        return self.snapshot_mib is None and self.snapshot_limits == (SNAPSHOT_BYTES, SNAPSHOT_ENTRIES)
 
     @property
     def shared_settings(self) -> dict[str, str]:

@@ -18,7 +18,7 @@ from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
-from quorker_core.member.member import HANDLED, Member, RefuseForwarded, Said, Tell, WaitOver
+from quorker_core.member.member import HANDLED, Member, RefuseForwarded, Replies, Said, Tell, WaitOver
 from quorker_core.member.reads import Wait
 from quorker_core.raft.effects import (
     ConfigChanged,
@@ -46,7 +46,7 @@ FULL_DISK_RETRY_MS: Final = 100
 SPACE_LOOK_MS: Final = 500
 TICK_MS_MAX: Final = 25
 PUMP_ROUNDS_MAX: Final = 8  # then other tasks run
-DEFERRED_MAX: Final = 16  # entries
+DEFERRED_BYTES: Final = 6_000  # more would delay the next append
 PAUSE_MS: Final = 5
 _SESSION: Final = attrgetter("session")
 
@@ -180,6 +180,7 @@ class Driver:
         self._segment = 0
         self._is_low = False
         self._sealed = True
+        self._told_one = False
         self._perform: dict[type[Any], Callable[[Any], object]] = {
             Send: self._send,
             Persist: self._lane.append,
@@ -250,7 +251,7 @@ class Driver:
     def _hurry_notices(self, effect: Applied) -> None:
         """Followers tell their clients of grants when they learn of the commit."""
         heard_through = self.replica.heard_through
-        if heard_through:
+        if heard_through and effect.outcome.notices:
             for session_id in set(map(_SESSION, effect.outcome.notices)):
                 self.links.hurry(heard_through.get(session_id, NOBODY))
 
@@ -291,6 +292,18 @@ class Driver:
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self._failure = error
             self.wake()
+
+    @trio.lowlevel.enable_ki_protection
+    def send_now(self) -> None:
+        """In the task of a caller: pass its command on, a round of the event loop sooner. Not if
+        others were just answered, whose next commands can share the entry."""
+        now_ms = monotonic_ms()
+        if self._failure is None and (self._told_one or now_ms > self._told_ms + PAUSE_MS):
+            try:
+                self.replica.tick(now_ms, wall_ms())
+                self._perform_effects()
+            except Exception as error:  # noqa: BLE001  # raised again by `run`
+                self._failure = error
 
     async def run(self) -> None:
         """Pump when woken, until cancelled or until an error ends this node."""
@@ -372,27 +385,33 @@ class Driver:
         """
         self.replica.tick(monotonic_ms(), wall_ms())
         raft = self.replica.raft
-        for _ in range(PUMP_ROUNDS_MAX):
-            self.owner.flush()
-            effects = self.member.drain()
-            if self._timed_index:
-                self._time_commit()
-            for effect in effects:
-                self._perform[type(effect)](effect)
-            if effects:
-                self.links.flush()
-                if self._told:
-                    self._tell_clients()
+        for _ in range(2 if raft.applying_paused else PUMP_ROUNDS_MAX):  # a long log, piece by piece
+            has_effects = self._perform_effects()
+            if self._told:
+                self._tell_clients()
             has_tried = bool(self._lane) and self._write_lane()
-            if has_tried and may_defer and raft.commit_index - raft.applied_index < DEFERRED_MAX:
+            if has_tried and may_defer and raft.applying_bytes < DEFERRED_BYTES:
                 return False
-            if not effects and not has_tried:
+            if not has_effects and not has_tried:
                 answered = self.owner.take_answered()
                 if not answered:
                     self.links.flush_late()
                 return answered
         self.wake()
         return False
+
+    def _perform_effects(self) -> bool:
+        """False if there are none. Writes, and what clients are told, are only noted."""
+        self.owner.flush()
+        effects = self.member.drain()
+        if self._timed_index:
+            self._time_commit()
+        if not effects:
+            return False
+        for effect in effects:
+            self._perform[type(effect)](effect)
+        self.links.flush()
+        return True
 
     def _tell_clients(self) -> None:
         """Runs after messages to other members, which are more urgent. Notices come last in an
@@ -401,6 +420,8 @@ class Driver:
         self._hurried_until_ms = self._told_ms + HURRY_MS
         if self._told[0].client is not last and self._told_ms > before_ms + PAUSE_MS:
             self._told.sort(key=lambda effect: effect.client is not last)
+        said = self._told[0].said
+        self._told_one = len(self._told) == 1 and type(said) is Replies and len(said.replies) == 1
         for effect in self._told:
             effect.client.hear(effect.said)
         self._told.clear()

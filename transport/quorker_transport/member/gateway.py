@@ -95,9 +95,10 @@ class Gateway:
         replica = self._node.replica
         replica.observe_time(monotonic_ms())
         for message in messages:
+            if type(message) is AppendEntries or type(message) is AppendResponse:  # nearly all
+                replica.receive(message)
+                continue
             match message:
-                case AppendEntries() | AppendResponse():  # nearly all, so before the others
-                    replica.receive(message)
                 case Propose():
                     self._node.links.hurry(peer)
                     self._node.submit_kept()
@@ -121,7 +122,8 @@ class Gateway:
                 case _:
                     replica.receive(message)
         last = messages[-1]
-        self._node.driver.pump_now(has_entries=type(last) is AppendEntries and bool(last.entries))
+        if type(last) is not AppendResponse or len(messages) > 1 or replica.raft.has_news:
+            self._node.driver.pump_now(has_entries=type(last) is AppendEntries and bool(last.entries))
 
     # ------------------------------------------------------------------ clients
 

@@ -273,7 +273,7 @@ class Node:
 
     def flush(self) -> None:
         session = self.own.session
-        while group := session.take_group():
+        while session.has_unsent and (group := session.take_group()):
             self.member.submit(self, group)
 
     def take_answered(self) -> bool:

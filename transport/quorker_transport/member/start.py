@@ -13,7 +13,7 @@ from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -48,6 +48,7 @@ from quorker_transport.member.joining import Joining
 from quorker_transport.member.membership import Membership
 from quorker_transport.member.node import Node
 from quorker_transport.member.sharing_terms import naming_clusters, write_terms
+from quorker_transport.memory_pauses import return_free_memory
 from quorker_transport.network.address_book import AddressBook
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import (
@@ -69,9 +70,12 @@ log = logging.getLogger("quorker.transport.node")
 
 ANNOUNCE_SECONDS: Final = 3600.0
 ANSWER_SECONDS: Final = 5.0
-KEEP_BYTES: Final = 4 << 20  # of the log before a snapshot, for followers that lag
+KEEP_BYTES: Final = 4 << 20  # of the applied log in memory, for followers that lag
+APPLY_BYTES: Final = 128 << 10  # of a long log, before other tasks run
 GOODBYE_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
+Found: TypeAlias = list[tuple[DurableState, JobStore]]
+"""One item, which is taken out: no variable may keep the log and the store of the start alive."""
 
 
 @asynccontextmanager
@@ -100,8 +104,8 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
     addresses = [parse_endpoint(text, what="address to join") for text in config.join]
     _raise_limit()
     book = AddressBook(config.data_dir, config.members)
-    async with _observed_disk(config, book) as (disk, durable, store, tell):
-        prepared = _Prepared(config, endpoint, addresses, book, disk, durable, store)
+    async with _observed_disk(config, book) as (disk, found, tell):
+        prepared = _Prepared(config, endpoint, addresses, book, disk, *found.pop())
         tell(prepared.node)
         try:
             async with _running(prepared) as node:
@@ -113,15 +117,14 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
 @asynccontextmanager
 async def _observed_disk(
     config: NodeConfig, book: AddressBook
-) -> AsyncGenerator[tuple[Disk, DurableState, JobStore, Callable[[Node], object]]]:
-    """The disk and what `_recover` found there. `config.observe` is open while its lock is held."""
+) -> AsyncGenerator[tuple[Disk, Found, Callable[[Node], object]]]:
+    """The disk and what was found there. `config.observe` is open while its lock is held."""
     files = lock_directory(os.fspath(config.data_dir), write_terms(config))
     disk: Disk | None = None
     try:
         async with nullcontext(_ignore) if config.observe is None else config.observe() as tell:
-            found = await in_thread(_read, config, files, book)
-            disk = found[0]
-            yield *found, tell
+            disk, found = await in_thread(_read, config, files, book)
+            yield disk, found, tell
     finally:
         if disk is None:
             files.leave_as_found()
@@ -132,9 +135,7 @@ async def _observed_disk(
 def _ignore(_: Node) -> None: ...
 
 
-def _read(
-    config: NodeConfig, files: RealFileSystem, book: AddressBook
-) -> tuple[Disk, DurableState, JobStore]:
+def _read(config: NodeConfig, files: RealFileSystem, book: AddressBook) -> tuple[Disk, Found]:
     """Read the data of the locked directory, which may take seconds: in a thread."""
     sizes = config.segment_bytes, config.reserve_bytes, config.low_bytes
     settings = StorageSettings(*sizes, FIRST_LEVEL, config.supports)
@@ -143,7 +144,7 @@ def _read(
         disk = Disk.read(files, _identity_of(config), settings, trust=trust)
     try:
         _tell(config, disk)
-        return disk, *_recover(config, disk)
+        return disk, [_recover(config, disk)]
     except BaseException:
         disk.close()
         raise
@@ -191,6 +192,7 @@ def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
         log.warning("node %s is not among the members %s of its own log", config.node_id, members.voters)
     store = JobStore()
     if durable.snapshot.index > BOOTSTRAP_INDEX:
+        return_free_memory()
         store = JobStore.restore(disk.open_snapshot(durable.snapshot))
     store.epoch = max(store.epoch, disk.identity.restore_epoch)
     _check_members(config, durable, store)
@@ -222,6 +224,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         heartbeat_interval=timing.heartbeat_ms,
         seed=int.from_bytes(INSTANCE, "big"),
         incarnation=incarnation,
+        max_committed_bytes_per_apply=APPLY_BYTES,
     )
     after_bytes, after_entries = config.snapshot_limits
     return ReplicaConfig(
@@ -296,8 +299,10 @@ class _Prepared:
             node.wake,
             self.on_state_replaced,
             node.on_snapshot_saved,
+            follows_size=config.snapshots_follow_size,
         )
         node.driver = Driver(node.member, self.disk, self.links, self.gateway.mover, node)
+        node.own.on_alone = node.driver.send_now
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed
         self.listener = node.listener = Listener(
@@ -472,6 +477,7 @@ async def _announce(prepared: _Prepared) -> None:
             log.info("node %s could not announce its directory yet: %s", node.node_id, error)
     seed_roster(prepared.roster, node.replica.store)
     node.membership.tell_contradictions()
+    await in_thread(return_free_memory)
 
 
 async def _stop(node: Node) -> None:
@@ -480,3 +486,5 @@ async def _stop(node: Node) -> None:
     while not node.faulted and not goodbye.is_over(node.driver.connected, monotonic_ms()):
         node.wake()
         await trio.sleep(GOODBYE_POLL_SECONDS)
+    if not node.faulted:
+        await node.snapshots.save_before_stop()

@@ -118,12 +118,13 @@ class _Link:
         self.groups_bytes = 0
 
     def flush(self, encoder: Encoder) -> None:
-        self.pack_groups(encoder)
+        if self.groups:
+            self.pack_groups(encoder)
         stream, frames, beats = self.stream, self.messages, self.beats
         self.messages, self.beats = [], {}
-        if stream is None:
+        if stream is None or not (frames or beats):
             return
-        if not stream.is_blocked:
+        if not beats or not stream.is_blocked:
             stream.send([*beats.values(), *frames])
             return
         for slot, frame in beats.items():
@@ -162,6 +163,7 @@ class PeerLinks:
         self._links: dict[NodeId, _Link] = {}
         self._unflushed: dict[NodeId, _Link] = {}
         self._late: dict[NodeId, _Link] = {}
+        self._is_hurried, self._hurried_until_ms = False, 0  # for any link
         self._nursery: trio.Nursery | None = None
         self.introduce: Callable[[], tuple[str, int]] = lambda: ("", 0)  # address and member_since of `Hello`
 
@@ -278,7 +280,8 @@ class PeerLinks:
         """Callers at this member wait for what is committed next."""
         link = self._links.get(peer)
         if link is not None:
-            link.hurried_until_ms = monotonic_ms() + HURRY_MS
+            link.hurried_until_ms = self._hurried_until_ms = monotonic_ms() + HURRY_MS
+            self._is_hurried = True
 
     def forward(self, to: NodeId, group: bytes) -> None:
         """Send a group of commands to the leader at the next `flush`, joined with others."""
@@ -318,8 +321,9 @@ class PeerLinks:
 
     def flush_late(self, *, to_all: bool = False) -> None:
         """Like `flush`, with what is delayed for members in a hurry."""
-        if self._late:
+        if self._late and (to_all or self._is_hurried):
             now_ms = monotonic_ms()
+            self._is_hurried = now_ms < self._hurried_until_ms
             for link in [each for each in self._late.values() if to_all or now_ms < each.hurried_until_ms]:
                 del self._late[link.peer]
                 if link.late is not None:

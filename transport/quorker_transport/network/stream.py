@@ -28,7 +28,7 @@ WRITE_BYTES: Final = 256 << 10
 BEHIND_BYTES: Final = 1 << 20  # in the queue, which every later frame waits for
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
 _OF_PINGS: Final = frozenset({requests.PING, _PONG})
-_KIND, _PAYLOAD = itemgetter(0), itemgetter(1)
+_KIND: Final = itemgetter(0)
 
 
 class ConnectionLost(Exception):
@@ -175,9 +175,10 @@ class FrameStream:
 
     def send(self, frames: Sequence[Outgoing]) -> bool:
         """Send all frames, or return False: queue full, frame too large, or closed."""
-        if self._closed or max(map(len, map(_PAYLOAD, frames)), default=0) > self._config.send_limit:
-            self.dropped += len(frames)
-            return False
+        for _, payload in frames:
+            if self._closed or len(payload) > self._config.send_limit:
+                self.dropped += len(frames)
+                return False
         if self._blocked:
             return self._enqueue(frames)
         self._write_now(self._writer.join(frames))
@@ -300,7 +301,7 @@ class FrameStream:
         others.cancel()
 
     async def _read(self, on_frames: Callable[[list[Frame]], None]) -> None:
-        data = b""
+        data, now = b"", trio.lowlevel.current_clock().current_time
         while True:
             frames = self._reader.feed(data)
             if frames and (frames := self._without_pings(frames)):
@@ -308,7 +309,7 @@ class FrameStream:
             data = await self._pipe.receive()
             if not data:
                 return
-            self._heard_at = trio.current_time()
+            self._heard_at = now()
 
     async def _watch(self) -> None:
         """End a silent connection. A deadline moved by each packet would cost too much."""

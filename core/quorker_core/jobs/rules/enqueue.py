@@ -57,15 +57,22 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     return (0, make_jobs(tables, jobs))
 
 
-def would_fit(tables: Tables, jobs: list[PlainJob]) -> bool:
-    """Whether each of these plain jobs could be enqueued alone, one after the other."""
+def make_fit(tables: Tables, jobs: list[PlainJob]) -> bool:
+    """Whether each of these plain jobs could be enqueued alone, one after the other. If so, ended
+    jobs have made room for them."""
     limits, queues = tables.limits, tables.queues
     size = plain_jobs.PLAIN_BYTES * len(jobs)
     for _, args, queue in jobs:
         size += len(args)
         if queue not in queues:
             return False
-    return no_room(tables, len(jobs)) is None and tables.state_bytes + size <= limits.max_state_bytes
+    if tables.state_bytes + size > limits.max_state_bytes:
+        return False
+    if len(tables.jobs) + len(jobs) > limits.max_jobs:
+        if no_room(tables, len(jobs)) is not None:
+            return False
+        make_room(tables, len(jobs))
+    return True
 
 
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:

@@ -26,6 +26,11 @@ PLAIN_BYTES: Final = JOB_BYTES + STATE_BYTES + PLACE_BYTES  # without the argume
 
 def enqueue_all(tables: Tables, jobs: list[PlainJob]) -> list[str]:
     """Their ids. Each takes a running number for itself, and one for its place in the queue."""
+    if len(jobs) == 1:
+        return [_enqueue_one(tables, jobs[0])]
+    _, args, queues = zip(*jobs, strict=True)
+    if queues.count(queues[0]) < len(jobs):
+        return [_enqueue_one(tables, job) for job in jobs]
     count, first, changed = len(jobs), tables.order + 1, tables.index.changed
     numbers, ids = tables.new_job_ids(count)
     tables.order += 2 * count
@@ -33,15 +38,21 @@ def enqueue_all(tables: Tables, jobs: list[PlainJob]) -> list[str]:
     tables.jobs.plain.update(zip(ids, zip(numbers, jobs, created, repeat(tables.wt)), strict=True))
     for job_id in ids:
         changed.setdefault(job_id)
-    _, args, queues = zip(*jobs, strict=True)
     tables.bytes += (JOB_BYTES + STATE_BYTES) * count + sum(map(len, args))
     tables.made_in += queues
-    if queues.count(queues[0]) == count:
-        tables.append_plain(queues[0], positions, ids)
-    else:
-        for name, position, job_id in zip(queues, positions, ids, strict=True):
-            tables.append_plain(name, (position,), (job_id,))
+    tables.append_plain(queues[0], positions, ids)
     return ids
+
+
+def _enqueue_one(tables: Tables, job: PlainJob) -> str:
+    (number,), (job_id,) = tables.new_job_ids(1)
+    tables.order = position = tables.order + 2
+    tables.jobs.plain[job_id] = number, job, position - 1, tables.wt
+    tables.index.changed.setdefault(job_id)
+    tables.bytes += JOB_BYTES + STATE_BYTES + len(job[1])
+    tables.made_in.append(job[2])
+    tables.append_plain(job[2], (position,), (job_id,))
+    return job_id
 
 
 def grant_some(tables: Tables, session: Session, queue: Queue, most: int) -> int:

@@ -139,7 +139,7 @@ class Tables:
     @property
     def tokens_used(self) -> int:
         """By this entry."""
-        return ORDINALS_MAX - self.tokens_left
+        return self._token & ORDINALS_MAX
 
     def next_token(self) -> int:
         """Strictly larger than every token before; 0 when this entry can make no more."""

@@ -1,0 +1,96 @@
+"""When a replica saves a snapshot, and how much of its log it keeps in memory (decision 14)."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
+from quorker_core.raft.roles import Leader
+
+if TYPE_CHECKING:
+    from quorker_core.member.replica import Replica
+
+SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
+FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
+MARKS_KEPT: Final = 4  # in `keep_bytes` of log
+MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is away
+
+
+class SnapshotPlan:
+    """`index`: of the last snapshot that was begun. `log_bytes_min`: see `Replica.space_snapshots`."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.index = replica.raft.snapshot.index
+        self.log_bytes_min = 0
+        self._replica = replica
+        self._raft = replica.raft
+        self._bytes = 0  # of the log since `index`
+        self._bytes_before = 0  # between the last two snapshots
+        self._saved: deque[int] = deque(maxlen=SNAPSHOTS_HELD_BACK)
+        self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)  # indexes, equally many bytes apart
+        self._unmarked_bytes = 0
+        self._retry_at_ms = 0
+
+    def on_applied(self, entries: int, size: int) -> None:
+        """So many entries with batches of `size` bytes, up to Raft's applied index."""
+        self._bytes += size
+        self._unmarked_bytes += size + entries * ENTRY_OVERHEAD_BYTES
+        if self._unmarked_bytes * MARKS_KEPT >= self._replica.config.keep_bytes:
+            self._unmarked_bytes = 0
+            self._marks.append(self._raft.applied_index)
+            self._raft.trim(self._first_kept())
+
+    def _first_kept(self) -> int:
+        """Between two snapshots. A follower whose next entry is gone will get the last snapshot."""
+        raft, kept = self._raft, self._after_mark(MARKS_KEPT)
+        for needed in self._needed(of_all=True):
+            after_snapshot = needed if needed >= raft.first_index else self.index + 1
+            if after_snapshot >= raft.first_index:
+                kept = min(kept, max(after_snapshot, self._after_mark(MARKS_HELD_BACK)))
+        return kept
+
+    def _after_mark(self, back: int) -> int:
+        return self._marks[-back - 1] + 1 if len(self._marks) > back else 0
+
+    def _needed(self, *, of_all: bool) -> list[int]:
+        """The first entry that each follower lacks, or will lack after its current snapshot."""
+        raft = self._raft
+        return [
+            max(known.match_index, known.pending_snapshot) + 1
+            for peer, known in (raft.progress.items() if isinstance(raft.acting_as, Leader) else ())
+            if peer != raft.node_id and (of_all or known.recent_active or known.pending_snapshot)
+        ]
+
+    def is_due(self) -> bool:
+        raft, config, size = self._raft, self._replica.config, self._bytes
+        entries = raft.applied_index - self.index
+        if raft.wants_snapshot and raft.now >= self._retry_at_ms:
+            self.index = raft.snapshot.index  # also if the last one failed
+            return True
+        if not self._replica.has_space:  # the next snapshot also frees the log since the one before the last
+            size, entries = (size + self._bytes_before) * FULL_DISK_SHARE, entries * FULL_DISK_SHARE
+        elif size + entries * ENTRY_OVERHEAD_BYTES < self.log_bytes_min:
+            return False
+        return size >= config.snapshot_after_bytes or entries >= config.snapshot_after_entries
+
+    def on_begun(self, index: int) -> None:
+        self.index = index
+        self._bytes_before, self._bytes = self._bytes, 0
+
+    def on_loaded(self, index: int) -> None:
+        self.index, self._bytes = index, 0
+
+    def on_failed(self) -> None:
+        self.log_bytes_min = 0
+        self._retry_at_ms = self._raft.now + self._replica.config.full_disk_retry_ms
+
+    def on_saved(self, index: int) -> int:
+        """The first entry to keep: a tail stays, and what active followers lack. Otherwise one
+        under load would need the next snapshot right after this one."""
+        raft = self._raft
+        self._saved.append(index)
+        keep_entries = self._replica.config.keep_entries if self._replica.has_space else 0
+        tail = raft.log.newest_within(index, keep_entries, self._replica.config.keep_bytes)
+        keep_from = min([tail, *self._needed(of_all=False)])
+        return min(index + 1, max(raft.first_index, keep_from, self._saved[0] + 1 - keep_entries))

@@ -14,7 +14,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
@@ -55,11 +55,12 @@ logger = logging.getLogger("quorker.worker")
 
 REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0
-TOGETHER_SECONDS: Final = 0.001  # then other tasks of the event loop run
+TOGETHER_SECONDS: Final = 0.002  # then other tasks of the event loop run
 PUT_OFF_MS: Final = 1_000
 PUT_OFF_MS_MAX: Final = 30_000
 PUT_OFFS_MAX: Final = 24 * 3600 * 1000 // PUT_OFF_MS_MAX
 """Of a job whose task is unknown here: a day. If all servers tell their tasks, the store counts."""
+ShortWay: TypeAlias = Callable[[bytes, Callable[[], JobContext]], Coroutine[Any, Any, bytes]]
 
 
 class WorkerApp(Registry, Protocol):
@@ -197,7 +198,6 @@ class WorkerServer:
         self._is_alone = is_alone
         self._running: dict[int, RunningJob] = {}
         self._ready: deque[RunningJob] = deque()
-        self._will_take = False  # a task that has just been started
         self._torn: list[JobGrant] = []
         self._changed = trio.Event()
         self._shutdown = threading.Event()  # jobs in threads read it
@@ -218,8 +218,9 @@ class WorkerServer:
             job.stop(reason or "no longer ours")
 
     async def receive(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
-        """Start every job that arrives, until the handle is stopped."""
-        while True:
+        """Wait for jobs and run them. The next task of this kind takes those behind a job that
+        waits, or later ones; so many jobs that do not wait share one task."""
+        while not self._ready:
             try:
                 grants = await handle.receive()
             except trio.EndOfChannel:
@@ -231,46 +232,34 @@ class WorkerServer:
             for grant in grants:
                 job = self._running[grant.token] = RunningJob(grant, self._shutdown)
                 self._ready.append(job)
-            nursery.start_soon(self._take_jobs, handle, nursery)
-
-    async def _take_jobs(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
-        """Run the jobs that are ready. Another task takes those behind a job that waits, so many
-        that do not wait share one task."""
-        self._will_take = False
+        nursery.start_soon(self.receive, handle, nursery)
         until = perf_counter() + TOGETHER_SECONDS
         while self._ready:
-            if self._short_way(self._ready[0].grant.task) and _is_simple(self._ready[0]):
-                await self._succeed_together(handle, nursery, until)
+            run = self._short_way(self._ready[0].grant.task) if _is_simple(self._ready[0]) else None
+            if run is None:
+                await in_own_context(self._run(self._ready.popleft(), handle))
             else:
-                await in_own_context(self._run(self._take_next(handle, nursery), handle))
+                await self._succeed_together(run, handle, until)
             if perf_counter() > until:
                 return
 
-    def _take_next(self, handle: WorkerHandle, nursery: trio.Nursery) -> RunningJob:
-        job = self._ready.popleft()
-        if self._ready and not self._will_take:
-            self._will_take = True
-            nursery.start_soon(self._take_jobs, handle, nursery)
-        return job
-
-    def _short_way(self, name: str) -> Callable[..., Coroutine[Any, Any, bytes]] | None:
+    def _short_way(self, name: str) -> ShortWay | None:
         """What runs this task, if that is done on this event loop and no filter sees a success."""
         task = self._app.tasks.get(name)
         if task is None or task.runs_in != "trio" or not isinstance(self._executor, Executor):
             return None
         return partial(self._executor.run_on_trio, task) if self._app.filters_for(name).ignores_success else None
 
-    async def _succeed_together(self, handle: WorkerHandle, nursery: trio.Nursery, until: float) -> None:
+    async def _succeed_together(self, run: ShortWay, handle: WorkerHandle, until: float) -> None:
         """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They
         share a cancel scope, and get their context when they ask for it."""
         ready, running, counts = self._ready, self._running, self.counts
         job, began, error = ready[0], perf_counter(), None
         name = job.grant.task
-        run: Any = self._short_way(name)
         try:
             with trio.CancelScope() as scope:
                 while True:
-                    job = self._take_next(handle, nursery)
+                    job = ready.popleft()
                     job.scope, grant = scope, job.grant
                     counts.started += 1
                     result = await in_own_context(run(grant.args, partial(self._context_of, job)), name)

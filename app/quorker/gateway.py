@@ -251,7 +251,8 @@ class LoopGateway:
         if not self.is_loop_of_caller():
             return self._cross(ask)
         if type(ask) is Submit:  # each coroutine in between would cost as much as the encoding of the command
-            return self.connection.submit(ask.command, timeout=self._timeout_of(ask))
+            timeout = ask.timeout if self._enqueue_seconds is None else self._timeout_of(ask)
+            return self.connection.submit(ask.command, timeout=timeout)
         return perform(self.connection, ask)
 
     def _timeout_of(self, ask: Submit) -> float | None:

@@ -189,7 +189,7 @@ class Task(Generic[P, R]):
             packed = encode_call(args, kwargs, bytes_max=self.host.payload_bytes_max)
         else:
             packed = self._encoded(args, kwargs)
-        job: NewJob = new_tuple(NewJob, (self.name, packed, *self._fields))
+        job: NewJob = new_tuple(NewJob, (self.name, packed) + self._fields)  # noqa: RUF005  # in half the time
         if self._keyed is not None:
             job = job._replace(start=self._keyed.rules_of(args, kwargs))
         if self._unique is not None:

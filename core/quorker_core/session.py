@@ -175,19 +175,19 @@ class ClientSession:
             return self._take_opening()
         if self.state is not SessionState.OPEN or not self._unsent:
             return None
-        bodies: list[bytes] = []
+        taken: list[Pending] = []
         unsent, outstanding = self._unsent, self._outstanding
         size, ceiling = 0, self._answered_below + WINDOW
-        while unsent and len(bodies) < GROUP_COMMANDS_MAX:
+        while unsent and len(taken) < GROUP_COMMANDS_MAX:
             pending = unsent[0]
             more = size + len(pending.body)
-            if pending.seq >= ceiling or (bodies and more > GROUP_BYTES_MAX):
+            if pending.seq >= ceiling or (more > GROUP_BYTES_MAX and taken):
                 break
             unsent.popleft()
             if pending.seq in outstanding:
                 size = more
-                bodies.append(self._sent(pending))
-        return self._pack_group(bodies) if bodies else None
+                taken.append(pending)
+        return self._send(taken)
 
     def _take_overtaking(self) -> bytes | None:
         if self.state is not SessionState.OPEN or self.now_ms < self._overtaking_retry_at_ms:
@@ -201,18 +201,22 @@ class ClientSession:
             return None
         self._unsent = deque(pending for pending in self._unsent if pending.seq not in chosen)
         known = [pending for seq, pending in chosen.items() if seq in self._outstanding]
-        return self._pack_group([self._sent(pending) for pending in known]) if known else None
+        return self._send(known)
 
     def _outranks(self, pending: Pending) -> bool:
         """Whether it may be sent while new jobs are refused for the last reason."""
         return may_overtake(pending.op) or (needs_no_space(pending.op) and self._refused == DISK_FULL)
 
-    def _sent(self, pending: Pending) -> bytes:
-        pending.last_sent_ms = self.now_ms
-        pending.unsure += 1
-        if pending.first_sent_ms < 0:
-            pending.first_sent_ms = self.now_ms
-        return pending.body
+    def _send(self, commands: list[Pending]) -> bytes | None:
+        now_ms = self.now_ms
+        bodies: list[bytes] = []
+        for pending in commands:
+            pending.last_sent_ms = now_ms
+            pending.unsure += 1
+            if pending.first_sent_ms < 0:
+                pending.first_sent_ms = now_ms
+            bodies.append(pending.body)
+        return self._pack_group(bodies) if bodies else None
 
     def _pack_group(self, bodies: list[bytes]) -> bytes:
         pack, array = self._packer.pack, self._packer.pack_array_header

@@ -7,7 +7,7 @@ passes (guarantee T3). `quorker.worker` runs the jobs, `quorker_core.session` re
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -23,7 +23,8 @@ class Worker:
 
     running: dict[int, JobGrant] = field(default_factory=dict[int, JobGrant])
     stopped: bool = False
-    _seen: OrderedDict[int, None] = field(default_factory=OrderedDict[int, None])  # the newest, as they came
+    _seen: set[int] = field(default_factory=set[int])
+    _arrivals: deque[int] = field(default_factory=deque[int])  # the same, as they came
     _seen_to: int = 0  # all tokens up to this one count as seen
 
     def on_granted(self, grants: Iterable[JobGrant]) -> list[JobGrant]:
@@ -33,18 +34,19 @@ class Worker:
         after newer ones.
         """
         started: list[JobGrant] = []
+        seen, arrivals = self._seen, self._arrivals
         for grant in grants:
-            if grant.token > self._seen_to and grant.token not in self._seen:
-                self.running[grant.token] = grant
-                self._remember(grant.token)
+            token = grant.token
+            if token > self._seen_to and token not in seen:
+                self.running[token] = grant
                 started.append(grant)
+                seen.add(token)
+                arrivals.append(token)
+        if len(arrivals) > SEEN_MAX:
+            oldest = [arrivals.popleft() for _ in range(len(arrivals) - SEEN_MAX)]
+            seen.difference_update(oldest)
+            self._seen_to = max(self._seen_to, *oldest)
         return started
-
-    def _remember(self, token: int) -> None:
-        self._seen[token] = None
-        if len(self._seen) > SEEN_MAX:
-            oldest, _ = self._seen.popitem(last=False)  # a dict would step over all that have gone
-            self._seen_to = max(self._seen_to, oldest)
 
     def on_finished(self, token: int) -> bool:
         """Forget a finished job. Returns whether this process still has to report it."""

@@ -329,6 +329,9 @@ class Reader:
         token, job_id, queue, session, kind, *times = fields
         lease = Lease(token, job_id, queue, session, LeaseKind(kind), *times)
         self._tables.enter_lease(lease)
+        jobs = self._tables.jobs
+        if lease.kind == LeaseKind.PULLED and job_id in jobs.plain:  # one that runs as plain has a slot
+            jobs[job_id] = jobs[job_id]
         if lease.kind == LeaseKind.DISPATCHED:
             holder = self._tables.sessions[session]
             holder.busy += 1

@@ -9,6 +9,7 @@ other commands. A command is refused before it changes anything, or carried out 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from hashlib import blake2b
 from itertools import repeat
 from operator import itemgetter
@@ -218,7 +219,7 @@ class JobStore(Tables):
             if jobs:
                 each = [(0, (job_id,)) for job_id in plain_jobs.enqueue_all(self, jobs)]
             else:
-                each = plain_jobs.complete_all(self, reports, self._carry_out, offer_slots)
+                each = plain_jobs.complete_all(self, reports, partial(self._perform, 0), offer_slots)
         except Exception as error:  # noqa: BLE001  any bug at all
             self._report_bug("EnqueueJobs" if jobs else "CompleteJob", error)
             each = [rejected("internal_error", type(error).__name__)] * len(run)
@@ -340,7 +341,7 @@ def _are_new(session: Session, seqs: list[int]) -> bool:
 
 def _forget_replies(session: Session, acked_below: int) -> None:
     """They are not needed again."""
-    if acked_below - session.acked_below > len(session.replies):
+    if 2 * (acked_below - session.acked_below) > len(session.replies):
         session.replies = {seq: reply for seq, reply in session.replies.items() if seq >= acked_below}
     else:
         for seq in range(session.acked_below, acked_below):

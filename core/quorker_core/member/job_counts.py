@@ -7,6 +7,7 @@ restarted member reads from its log again is not counted again.
 from __future__ import annotations
 
 from collections import Counter
+from itertools import groupby
 from typing import Final
 
 from quorker_core.counts import SLOW, Histograms, Labels
@@ -36,13 +37,17 @@ class JobCounts:
     def on_applied(self, store: JobStore) -> None:
         """One entry was applied. Few calls for each job, as `bench/metrics_cost.py` counts them."""
         jobs, queues, tasks = store.jobs, self._queues, self._tasks
-        for queue in store.made_in:
-            self.enqueued[queues[queue]] += 1
-        for job_id in store.outcome.finished:
-            row = jobs.plain.get(job_id) or jobs.row_of(job_id)
-            if row is not None:
-                state = _end_of(row) if type(row) is Job else SUCCEEDED
-                self.ended[queues[row[1][QUEUE]], tasks[row[1][TASK]], state] += 1
+        for queue, made in groupby(store.made_in):
+            self.enqueued[queues[queue]] += len([*made])
+        if store.outcome.finished:
+            rows = [jobs.plain.get(job_id) or jobs.row_of(job_id) for job_id in store.outcome.finished]
+            ends = [
+                (row[1][QUEUE], row[1][TASK], _end_of(row) if type(row) is Job else SUCCEEDED)
+                for row in rows
+                if row is not None
+            ]
+            for (queue, task, state), alike in groupby(ends):
+                self.ended[queues[queue], tasks[task], state] += len([*alike])
         for job, error_type in store.failed_attempts:
             reason = REASONS.get(error_type, "error")
             self.failed[queues[job.spec.queue], tasks[job.spec.task], reason] += 1

@@ -48,6 +48,7 @@ log = logging.getLogger("quorker.transport.session")
 OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept until the session ends
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
+_CLOSED: Final = SessionState.CLOSED  # members of an enum are slow to look up
 
 OnCancel = Callable[[int, str], None]
 
@@ -99,14 +100,14 @@ class SessionDriver:
         self.default_timeout = default_timeout
         self.sent = SendCounts()
         self.on_alone: Callable[[], None] | None = None  # a caller's command is the only one
-        self._wake = wake
+        self.wake = wake
         self._out_of_reach = out_of_reach
         self._opened = trio.Event()
         self._closing = False
 
     def open(self) -> None:
         self.session.open(monotonic_ms(), randbits(NONCE_BITS))
-        self._wake()
+        self.wake()
 
     async def wait_open(self) -> None:
         while self.session.state is not SessionState.OPEN:
@@ -116,7 +117,7 @@ class SessionDriver:
         """Close the session, and open no other."""
         self._closing = True
         self.session.close(monotonic_ms())
-        self._wake()
+        self.wake()
 
     async def submit(self, command: Command, timeout: float | None = None) -> Any:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
@@ -130,7 +131,7 @@ class SessionDriver:
             trio.lowlevel.reschedule(task, outcome.Value(value) if error is None else outcome.Error(error))
 
         limit = self.default_timeout if timeout is None else timeout
-        seq = self._submit(command, monotonic_ms(), int(limit * 1000), resolve)
+        seq = self.submit_nowait(command, resolve, int(limit * 1000))
 
         if self.on_alone is not None and self.session.unanswered == 1:
             self.on_alone()
@@ -152,13 +153,12 @@ class SessionDriver:
             return Rejected(error.reason, f"{error.detail}; {LEVEL_HINT}")
         return error
 
-    def submit_nowait(self, command: Command, resolve: Resolve) -> None:
-        self._submit(command, monotonic_ms(), OUTCOME_DEADLINE_MS, resolve)
-
-    def _submit(self, command: Command, now: int, timeout_ms: int, resolve: Resolve) -> int:
-        self._wake()  # first, so that the owner sees whether anything waited before
-        if self.session.state is SessionState.CLOSED and not self._closing:
+    def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = OUTCOME_DEADLINE_MS) -> int:
+        """Returns its sequence number."""
+        self.wake()  # first, so that the owner sees whether anything waited before
+        if self.session.state is _CLOSED and not self._closing:
             self.open()
+        now = monotonic_ms()
         return self.session.submit(command, now, now + timeout_ms, resolve)
 
     @property

@@ -170,7 +170,7 @@ def is_plain(job: NewJob) -> bool:
 
 def plain_to_wire(job: NewJob) -> Wire | None:
     """`to_wire` for a plain job, in a third of the time; None for others."""
-    if not is_plain(job) or not job.args:
+    if job[3:] != NOTHING_ELSE or not job.args:
         return None
     return [job.task, job.args] if job.queue == DEFAULT_QUEUE else [job.task, job.args, job.queue]
 

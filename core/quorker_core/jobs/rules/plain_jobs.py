@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import repeat
+from operator import itemgetter
 from typing import Any, Final
 
 from quorker_core.frozen import new_tuple
-from quorker_core.jobs.commands.catalogue import CompleteJob, JobGrant, PlainJob
+from quorker_core.jobs.commands.catalogue import JobGrant, PlainJob
 from quorker_core.jobs.commands.outcome import OK, Notice, Reply
 from quorker_core.jobs.tables.job_table import IS_RUNNING, IS_WAITING, STATES_OF_PLAIN, TASK, TOKEN, JobRow
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
@@ -21,6 +22,7 @@ from quorker_core.jobs.tables.retention import Expiry
 from quorker_core.jobs.tables.tables import PLACE_BYTES, Tables
 
 _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every lease
+_JOB_ID: Final = itemgetter(2)
 PLAIN_BYTES: Final = JOB_BYTES + STATE_BYTES + PLACE_BYTES  # without the arguments
 
 
@@ -31,13 +33,12 @@ def enqueue_all(tables: Tables, jobs: list[PlainJob]) -> list[str]:
     _, args, queues = zip(*jobs, strict=True)
     if queues.count(queues[0]) < len(jobs):
         return [_enqueue_one(tables, job) for job in jobs]
-    count, first, changed = len(jobs), tables.order + 1, tables.index.changed
+    count, first = len(jobs), tables.order + 1
     numbers, ids = tables.new_job_ids(count)
     tables.order += 2 * count
     created, positions = range(first, first + 2 * count, 2), range(first + 1, first + 2 * count, 2)
     tables.jobs.plain.update(zip(ids, zip(numbers, jobs, created, repeat(tables.wt)), strict=True))
-    for job_id in ids:
-        changed.setdefault(job_id)
+    tables.index.list_later(ids)
     tables.bytes += (JOB_BYTES + STATE_BYTES) * count + sum(map(len, args))
     tables.made_in += queues
     tables.append_plain(queues[0], positions, ids)
@@ -87,7 +88,8 @@ def _lease_all(tables: Tables, session: Session, queue: Queue, found: list[tuple
         number, job, created, created_wt = row
         order += 2
         plain[job_id] = number, job, created, created_wt, order, token, worker, wt
-        changed.setdefault(job_id, row)
+        if job_id not in changed:
+            changed[job_id] = row
         leases[token] = new_tuple(Lease, (token, job_id, name, holder, _DISPATCHED, lt, wt, 0, "", 0, False))
         of_queue[token] = job_id
         of_session[token] = None
@@ -100,47 +102,57 @@ def _lease_all(tables: Tables, session: Session, queue: Queue, found: list[tuple
 def complete_all(
     tables: Tables,
     reports: list[Any],
-    complete_other: Callable[[CompleteJob], Reply],
+    complete_other: Callable[[Any], Reply],
     offer_slots: Callable[[Tables, Session], None],
 ) -> list[Reply]:
     """The replies to completions in wire form."""
-    jobs, leases, index, wt, log_index = tables.jobs, tables.leases, tables.index, tables.wt, tables.applied_index
-    finished, expires_lt = tables.outcome.finished, tables.lt + tables.limits.succeeded_ttl_ms or 1
-    has_room = tables.limits.history_max >= STATES_OF_PLAIN
     replies: list[Reply] = []
-    ended: list[Expiry] = []
-    for _, named, token, result in reports:
-        row = jobs.plain.get(named, ())
-        if len(row) != IS_RUNNING or row[TOKEN] != token or leases[token].kind is not _DISPATCHED or not has_room:
-            _note_ends(tables, ended)
-            replies.append(complete_other(CompleteJob(named, token, result)))
+    while len(replies) < len(reports):
+        _, job_id, token, _ = report = reports[len(replies)]
+        row = tables.jobs.plain.get(job_id, ())
+        if len(row) != IS_RUNNING or row[TOKEN] != token or tables.limits.history_max < STATES_OF_PLAIN:
+            replies.append(complete_other(report))
             continue
-        _, job_id, queue, holder, _, _, _, _, _, _, _ = leases.pop(token)  # all tables share this id
-        session = tables.sessions[holder]
-        del tables.queues[queue].fetched[token], session.leases[token]
+        lease = tables.leases[token]
+        session = tables.sessions[lease.session]
         session.busy -= 1
         if session.shares is not None:
-            session.shares.count(queue, -1)
-        if not session.turn or session.shares is not None:
-            offer_slots(tables, session)
-        tables.order = order = tables.order + 1
-        tables.bytes += STATE_BYTES + len(result)
-        number, job, created, at_wt, _, _, worker, since_wt = row
-        jobs.plain[job_id] = (
-            number, job, created, at_wt, order, token, worker, since_wt, wt, log_index, expires_lt, result,
-        )  # fmt: skip
-        index.changed.setdefault(job_id, row)
-        ended.append((expires_lt, created, job_id))
-        finished.append(job_id)
-        if job_id in index.children:
-            tables.unresolved[job_id] = None
-        replies.append(OK)
-    _note_ends(tables, ended)
+            session.shares.count(lease.queue, -1)
+        offer_slots(tables, session)
+        most = len(reports) if session.turn and session.shares is None else len(replies) + 1
+        count = _succeed(tables, session, tables.queues[lease.queue], reports, range(len(replies), most))
+        session.busy -= count - 1
+        replies += [OK] * count
     return replies
 
 
-def _note_ends(tables: Tables, ended: list[Expiry]) -> None:
-    if ended:
-        tables.index.expire(ended)
-        tables.ended_counts[SUCCEEDED] = tables.ended_counts.get(SUCCEEDED, 0) + len(ended)
-        ended.clear()
+def _succeed(tables: Tables, session: Session, queue: Queue, reports: list[Any], places: range) -> int:
+    """The reports in these places, while they are for jobs that run in this session and come from
+    this queue. Returns how many."""
+    plain, index, leases, of_queue, of_session = tables.jobs.plain, tables.index, tables.leases, queue.fetched, session.leases
+    order, wt, log_index, size = tables.order, tables.wt, tables.applied_index, 0
+    expires_lt, changed = tables.lt + tables.limits.succeeded_ttl_ms or 1, index.changed
+    ended: list[Expiry] = []
+    for place in places:
+        _, named, token, result = reports[place]
+        row = plain.get(named, ())
+        if len(row) != IS_RUNNING or row[TOKEN] != token or token not in of_queue or token not in of_session:
+            break
+        job_id = of_queue.pop(token)  # all tables share this text
+        del leases[token], of_session[token]
+        order += 1
+        size += len(result)
+        number, job, created, at_wt, _, _, worker, since_wt = row
+        plain[job_id] = number, job, created, at_wt, order, token, worker, since_wt, wt, log_index, expires_lt, result
+        if job_id not in changed:
+            changed[job_id] = row
+        ended.append((expires_lt, created, job_id))
+    ids = [*map(_JOB_ID, ended)]
+    tables.order = order
+    tables.bytes += STATE_BYTES * len(ids) + size
+    index.expire(ended)
+    tables.ended_counts[SUCCEEDED] = tables.ended_counts.get(SUCCEEDED, 0) + len(ids)
+    tables.outcome.finished += ids
+    if index.children:
+        tables.unresolved.update({job_id: None for job_id in ids if job_id in index.children})
+    return len(ids)

@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
-from quorker_core.jobs.tables.job_table import EXPIRES, HAS_SUCCEEDED, TASK, JobRow, JobTable, state_and_order
-from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, TAKEABLE
+from quorker_core.jobs.tables.job_table import EXPIRES, HAS_SUCCEEDED, IS_WAITING, TASK, JobRow, JobTable, state_and_order
+from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, SUCCEEDED, TAKEABLE
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.retention import Expiry, Retention
 
@@ -135,6 +135,12 @@ class JobIndex:
             if self.keeps_parents and _reads_parent(job):
                 self.pin(job.spec.parent_id, self.read_later)
 
+    def list_later(self, ids: list[str]) -> None:
+        """Plain jobs that have just been made. An id may be that of a job that was just removed."""
+        removed = {job_id: self.changed[job_id] for job_id in self.changed.keys() & ids}
+        self.changed |= dict.fromkeys(ids)
+        self.changed |= removed
+
     def change(self, old: Job, new: Job) -> None:
         if new.order != old.order:
             self.move(new.id, old)
@@ -240,8 +246,13 @@ class JobIndex:
         plain, full = self._jobs.plain, self._jobs.full
         entered: defaultdict[str, Listed] = defaultdict(list)
         tasks: defaultdict[str, Listed] = defaultdict(list)
+        succeeded = entered[SUCCEEDED]
         for job_id, old in unlisted.items():
             new = plain.get(job_id) or full.get(job_id)
+            if old is None and new is not None and len(new) == HAS_SUCCEEDED:  # nearly all
+                succeeded.append((new[IS_WAITING], job_id))
+                tasks[new[1][TASK]].append((new[2], job_id))
+                continue
             if old is not None:
                 self._leave(*state_and_order(old))
                 if new is None or new[2] != old[2]:
@@ -254,8 +265,7 @@ class JobIndex:
                 tasks[new[1][TASK]].append((new[2], job_id))
                 if type(new) is Job:
                     self._list_groups(new)
-        entered.pop("", None)
-        _extend(self._states, entered)
+        _extend(self._states, {name: rows for name, rows in entered.items() if name and rows})
         _extend(self._tasks, tasks)
         self._jobs.pack()
 

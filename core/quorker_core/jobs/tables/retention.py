@@ -6,6 +6,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import chain, starmap
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 Expiry: TypeAlias = tuple[int, int, str]
@@ -43,10 +44,9 @@ class Retention:
                 self._last.append(rows[start])
             instants, created, ids = self._buckets[-1]
             part = rows[start : start + BUCKET_ROWS_MAX - len(ids)]
-            for row in part:
-                instants.append(row[0])
-                created.append(row[1])
-                ids.append(row[2])
+            instants.fromlist([*map(itemgetter(0), part)])
+            created.fromlist([*map(itemgetter(1), part)])
+            ids += map(itemgetter(2), part)
             self._last[-1] = part[-1]
             start += len(part)
 

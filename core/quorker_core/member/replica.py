@@ -183,6 +183,9 @@ class Replica:
         """Stand for election now."""
         self.raft.campaign()
 
+    def announce_commit(self, peer: NodeId) -> None:
+        self.raft.announce_commit(peer)
+
     def transfer(self, to: NodeId) -> None:
         """Transfer leadership to this member once it is up to date."""
         self.raft.transfer(to)

@@ -26,7 +26,8 @@ class RaftConfig:
     message per peer. `persist_commit`: write the commit index whenever it moves, not only along
     with other changes. `apply_unstable`, `early_vote_requests`: apply committed entries before they
     are durable here; ask for votes before our own is durable. Both are unsafe with our drivers, and
-    exist only to run the transcripts of etcd, which does so.
+    exist only to run the transcripts of etcd, which does so. `lazy_commit`: a new commit index
+    travels with the next entries or heartbeat, or when the driver calls `announce_commit`.
     """
 
     node_id: NodeId
@@ -50,6 +51,7 @@ class RaftConfig:
     persist_commit: bool = False
     apply_unstable: bool = False
     early_vote_requests: bool = False
+    lazy_commit: bool = False
 
     def validate(self) -> None:
         """Raise ConfigurationError, naming the setting, if this cannot work."""

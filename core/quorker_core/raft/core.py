@@ -113,6 +113,11 @@ class Raft(RaftState):
         else:
             reads.request(self, context)
 
+    def announce_commit(self, peer: NodeId) -> None:
+        """See `RaftConfig.lazy_commit`."""
+        if isinstance(self.acting_as, Leader) and peer != self.node_id:
+            replication.announce_commit(self, self.acting_as, peer)
+
     def transfer(self, to: NodeId) -> None:
         """Make `to` the leader. Proposals are dropped until it is, or for one election timeout."""
         if not self.is_silent:

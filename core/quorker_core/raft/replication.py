@@ -8,6 +8,7 @@ from quorker_core.raft import progress, reads, rejoin, snapshots
 from quorker_core.raft.effects import Apply
 from quorker_core.raft.log import are_consecutive, entries_bytes, payload_bytes
 from quorker_core.raft.messages import (
+    NOBODY,
     AppendEntries,
     AppendResponse,
     Entry,
@@ -140,7 +141,21 @@ def maybe_commit(raft: RaftState) -> bool:
 
 def on_commit(raft: RaftState, leader: Leader) -> None:
     reads.release_queued(raft, leader)
-    request_all(raft, leader)
+    if _announces_at_once(raft, leader):
+        request_all(raft, leader)
+
+
+def _announces_at_once(raft: RaftState, leader: Leader) -> bool:
+    """Always if this leader or a follower may be about to go."""
+    is_changing = leader.pending_config_index > raft.applied_index or leader.transfer_to != NOBODY
+    return is_changing or not raft.config.lazy_commit
+
+
+def announce_commit(raft: RaftState, leader: Leader, peer: NodeId) -> None:
+    """Tell `peer` the commit index, if that may be news to it."""
+    known = raft.progress.get(peer)
+    if known is not None and known.can_bump_commit(raft.commit_index):
+        request_append(raft, leader, peer, send_if_empty=True)
 
 
 def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) -> None:
@@ -194,8 +209,8 @@ def _on_accepted(raft: RaftState, leader: Leader, known: Progress, message: Appe
     _advance_state(raft, known, message.index)
     if message.index > raft.commit_index and maybe_commit(raft):
         on_commit(raft, leader)
-    elif known.can_bump_commit(raft.commit_index):
-        request_append(raft, leader, message.sender, send_if_empty=True)
+    elif _announces_at_once(raft, leader):
+        announce_commit(raft, leader, message.sender)
     request_rest(raft, leader, message.sender)
     if message.sender == leader.transfer_to and known.match_index == raft.log.last_index:
         raft.send(TimeoutNow(raft.node_id, message.sender, raft.term))

@@ -76,7 +76,7 @@ def _other_than_none(wanted: Any) -> Any:
     return only
 
 
-_LATER_FIELDS: Final = frozenset({"keep_bytes"})  # 0.1.0 lacks them; their defaults say what it did
+_LATER_FIELDS: Final = frozenset({"keep_bytes", "lazy_commit"})  # their defaults say what 0.1.0 did
 
 
 def _record(wanted: Any, plain: Any) -> Any:
@@ -122,6 +122,7 @@ class InputKind(IntEnum):
     RAISE_LEVEL = 20
     NEED_LEVEL = 21
     SPACE_SNAPSHOTS = 22
+    ANNOUNCE_COMMIT = 23
 
 
 @dataclass(frozen=True, slots=True)

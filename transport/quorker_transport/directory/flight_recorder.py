@@ -158,7 +158,7 @@ class RecordedReplica(Replica):
 _INPUTS: Final = (
     *("submit", "read", "observe_time", "tick", "persisted", "campaign", "transfer", "change_members"),
     *("snapshot_saved", "snapshot_failed", "snapshot_status", "peer_unreachable", "disk_latency"),
-    *("disk_space", "raise_level", "need_level", "space_snapshots"),
+    *("disk_space", "raise_level", "need_level", "space_snapshots", "announce_commit"),
 )
 """Methods of the replica, each named like its `InputKind`."""
 

@@ -35,7 +35,6 @@ from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.member.history import SLOW_SECONDS, History
-from quorker_transport.network.peers import HURRY_MS
 from quorker_transport.threads import in_thread
 
 log = logging.getLogger("quorker.transport.driver")
@@ -48,6 +47,7 @@ TICK_MS_MAX: Final = 25
 PUMP_ROUNDS_MAX: Final = 8  # then other tasks run
 DEFERRED_BYTES: Final = 6_000  # more would delay the next append
 PAUSE_MS: Final = 5
+HURRY_MS: Final = 250  # whoever waits longer than this hardly notices a tick
 _SESSION: Final = attrgetter("session")
 
 
@@ -73,14 +73,12 @@ class Links(Protocol):
     def say(self, to: NodeId, record: PeerMessage) -> bool: ...
 
     def flush(self) -> None:
-        """Send all messages since the last flush, except for delayed commit indexes."""
+        """Send all messages since the last flush, except for answers that say nothing new."""
         ...
 
-    def flush_late(self, *, to_all: bool = False) -> None:
-        """Like `flush`, with the delayed commit indexes for members in a hurry."""
+    def flush_late(self) -> None:
+        """Like `flush`, with those answers."""
         ...
-
-    def hurry(self, peer: NodeId) -> None: ...
 
 
 class Snapshots(Protocol):
@@ -181,6 +179,7 @@ class Driver:
         self._is_low = False
         self._sealed = True
         self._told_one = False
+        self._hurried: dict[NodeId, int] = {}  # followers where somebody waits, and until when
         self._perform: dict[type[Any], Callable[[Any], object]] = {
             Send: self._send,
             Persist: self._lane.append,
@@ -240,6 +239,19 @@ class Driver:
         self.member.on_state_replaced()
         self._change(None)
 
+    def hurry(self, peer: NodeId) -> None:
+        """Callers at this member wait for what is committed next (decision 13)."""
+        if peer not in (NOBODY, self.replica.node_id):
+            self._hurried[peer] = self.replica.now_ms + HURRY_MS
+
+    def _announce_commit(self) -> None:
+        """To the followers in a hurry. The others learn it at the next tick at the latest."""
+        if self._hurried:
+            for peer in self._hurried:
+                self.replica.announce_commit(peer)
+            if self.replica.raft.has_news and self._perform_effects() and (self._lane or self._told):
+                self.wake()
+
     def _forward(self, effect: Forward) -> None:
         self._hurried_until_ms = self.replica.now_ms + HURRY_MS
         self.links.forward(effect.to, effect.group)
@@ -253,10 +265,10 @@ class Driver:
         heard_through = self.replica.heard_through
         if heard_through and effect.outcome.notices:
             for session_id in set(map(_SESSION, effect.outcome.notices)):
-                self.links.hurry(heard_through.get(session_id, NOBODY))
+                self.hurry(heard_through.get(session_id, NOBODY))
 
     def _change(self, effect: object) -> None:
-        self.links.flush_late(to_all=True)  # before a removed member loses its connection
+        self.links.flush_late()  # before a removed member loses its connection
         match effect:
             case RoleChanged():
                 self.history.on_role(effect)
@@ -288,7 +300,7 @@ class Driver:
         may_defer = has_entries and not self.waiting and self.replica.now_ms >= self._hurried_until_ms
         try:
             if self.pump(may_defer=may_defer):
-                self.links.flush_late()
+                self._announce_commit()
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self._failure = error
             self.wake()
@@ -329,7 +341,7 @@ class Driver:
         if not self._woken:
             await trio.lowlevel.checkpoint()
         if not self._woken:
-            self.links.flush_late()
+            self._announce_commit()
 
     def _unpark(self, _: object) -> trio.lowlevel.Abort:
         self._parked = None
@@ -346,7 +358,10 @@ class Driver:
             self.loop_late_ms_max = max(self.loop_late_ms_max, late)
             self.history.look(after, late, self.fsync_seconds)
             self.owner.tick(after)
-            self.links.flush_late(to_all=True)
+            self._hurried = {peer: until for peer, until in self._hurried.items() if until > after}
+            for peer in self.replica.raft.peers if self.replica.is_leader else ():
+                self.replica.announce_commit(peer)
+            self.links.flush_late()
             if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS:
                 self._sealed = True
                 self.disk.seal()
@@ -395,7 +410,7 @@ class Driver:
             if not has_effects and not has_tried:
                 answered = self.owner.take_answered()
                 if not answered:
-                    self.links.flush_late()
+                    self._announce_commit()
                 return answered
         self.wake()
         return False

@@ -100,7 +100,7 @@ class Gateway:
                 continue
             match message:
                 case Propose():
-                    self._node.links.hurry(peer)
+                    self._node.driver.hurry(peer)
                     self._node.submit_kept()
                     for group in message.groups:
                         replica.submit(group, peer)
@@ -115,7 +115,7 @@ class Gateway:
                 case SnapshotResult():
                     self.mover.on_result(message)
                 case ForwardRead():
-                    self._node.links.hurry(peer)
+                    self._node.driver.hurry(peer)
                     replica.receive(message)
                 case Heard():
                     self._broadcasts.deliver(message)

@@ -225,6 +225,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         seed=int.from_bytes(INSTANCE, "big"),
         incarnation=incarnation,
         max_committed_bytes_per_apply=APPLY_BYTES,
+        lazy_commit=True,
     )
     after_bytes, after_entries = config.snapshot_limits
     return ReplicaConfig(

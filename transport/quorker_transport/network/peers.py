@@ -17,7 +17,6 @@ import trio
 
 from quorker_core.errors import ProtocolError
 from quorker_core.raft.messages import (
-    AppendEntries,
     AppendResponse,
     Heartbeat,
     HeartbeatResponse,
@@ -28,7 +27,6 @@ from quorker_core.wire.frames import Frame, Outgoing
 from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
 from quorker_core.wire.requests import Encoder, PeerMessage, Propose, Role
 from quorker_core.wire.roster import Roster
-from quorker_transport.clock import monotonic_ms
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.greeting import ConnectionRefused, Credentials, greet_dialled
 from quorker_transport.network.reachability import reason_of
@@ -40,7 +38,6 @@ log = logging.getLogger("quorker.transport.peers")
 PAUSE_MIN: Final = 0.05  # seconds
 PAUSE_MAX: Final = 1.0
 DIAL_SECONDS_MAX: Final = 5.0
-HURRY_MS: Final = 250  # whoever waits longer than this hardly notices a tick
 PROPOSE_BYTES: Final = 1 << 20  # groups of commands are joined up to here
 
 Dial = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
@@ -104,9 +101,8 @@ class _Link:
         self.last_error = ""
         self.messages: list[Outgoing] = []
         self.beats: dict[int, Outgoing] = {}  # the newest heartbeat and heartbeat response
-        self.late: AppendEntries | AppendResponse | None = None  # only a commit index, or its answer
+        self.late: AppendResponse | None = None  # it repeats the last one
         self.answered: tuple[int, int] | None = None  # term and index of the last answer to an append
-        self.hurried_until_ms = 0
         self.groups: list[bytes] = []
         self.groups_bytes = 0
 
@@ -162,8 +158,6 @@ class PeerLinks:
         self._encoder = Encoder()
         self._links: dict[NodeId, _Link] = {}
         self._unflushed: dict[NodeId, _Link] = {}
-        self._late: dict[NodeId, _Link] = {}
-        self._is_hurried, self._hurried_until_ms = False, 0  # for any link
         self._nursery: trio.Nursery | None = None
         self.introduce: Callable[[], tuple[str, int]] = lambda: ("", 0)  # address and member_since of `Hello`
 
@@ -180,7 +174,6 @@ class PeerLinks:
                 link.scope.cancel()
                 del self._links[peer]
                 self._unflushed.pop(peer, None)
-                self._late.pop(peer, None)
         for peer, endpoint in sorted(peers.items()):
             if peer != self._party.node_id:
                 self._set_peer(peer, endpoint)
@@ -249,39 +242,19 @@ class PeerLinks:
         link = self._links.get(to)
         if link is None or link.stream is None:
             return
-        if type(message) is AppendEntries:
-            self._send_in_time(link, message, is_news=bool(message.entries))
-            return
         if type(message) is AppendResponse:
             before, link.answered = link.answered, None if message.rejected else (message.term, message.index)
-            self._send_in_time(link, message, is_news=message.rejected or link.answered != before)
-            return
+            link.late = message if link.answered == before and not message.rejected else None
+            if link.late is not None:
+                return
         frame = self._encoder.encode(message)
-        if isinstance(message, Heartbeat):
+        if type(message) is Heartbeat:
             link.beats[0] = frame
-        elif isinstance(message, HeartbeatResponse):
+        elif type(message) is HeartbeatResponse:
             link.beats[1] = frame
         else:
             link.messages.append(frame)
         self._unflushed[to] = link
-
-    def _send_in_time(self, link: _Link, message: AppendEntries | AppendResponse, *, is_news: bool) -> None:
-        """Delay a commit index without entries, and an answer that repeats the last one: the next
-        message usually replaces them, and each would wake the other member (decision 13)."""
-        if is_news:
-            link.late = None
-            link.messages.append(self._encoder.encode(message))
-            self._unflushed[link.peer] = link
-        else:
-            link.late = message
-            self._late[link.peer] = link
-
-    def hurry(self, peer: NodeId) -> None:
-        """Callers at this member wait for what is committed next."""
-        link = self._links.get(peer)
-        if link is not None:
-            link.hurried_until_ms = self._hurried_until_ms = monotonic_ms() + HURRY_MS
-            self._is_hurried = True
 
     def forward(self, to: NodeId, group: bytes) -> None:
         """Send a group of commands to the leader at the next `flush`, joined with others."""
@@ -319,17 +292,14 @@ class PeerLinks:
             return False
         return await link.stream.wait_room()
 
-    def flush_late(self, *, to_all: bool = False) -> None:
-        """Like `flush`, with what is delayed for members in a hurry."""
-        if self._late and (to_all or self._is_hurried):
-            now_ms = monotonic_ms()
-            self._is_hurried = now_ms < self._hurried_until_ms
-            for link in [each for each in self._late.values() if to_all or now_ms < each.hurried_until_ms]:
-                del self._late[link.peer]
-                if link.late is not None:
-                    link.messages.append(self._encoder.encode(link.late))
-                    link.late = None
-                    self._unflushed[link.peer] = link
+    def flush_late(self) -> None:
+        """Like `flush`, with the answers that repeat the last one. The next answer usually replaces
+        them, and each would wake the leader (decision 13)."""
+        for link in self._links.values():
+            if link.late is not None:
+                link.messages.append(self._encoder.encode(link.late))
+                link.late = None
+                self._unflushed[link.peer] = link
         self.flush()
 
     def flush(self) -> None:

@@ -219,9 +219,9 @@ def told_when_blocking(
             step, value = attempt.throw, error
 
 
-def in_own_context(work: Coroutine[Any, Any, T], task: str = "") -> Awaitable[T]:
+def in_own_context(work: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """Await `work`, whose context variables are its own, as if it were another task."""
-    return told_when_blocking(task, work, copy_context().run)
+    return told_when_blocking("", work, copy_context().run)
 
 
 def _tell(task: str, seconds: float) -> None:

@@ -11,6 +11,7 @@ import threading
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter
@@ -39,7 +40,7 @@ from quorker.worker.attempts import (
 )
 from quorker.worker.child_protocol import answer_ask
 from quorker.worker.children import Done, open_child_pool
-from quorker.worker.loops import CLEAN_UP_SECONDS, in_own_context, open_asyncio_loop, open_loose_nursery
+from quorker.worker.loops import CLEAN_UP_SECONDS, in_own_context, open_asyncio_loop, open_loose_nursery, told_when_blocking
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.counts import SLOW, Histograms
@@ -262,17 +263,21 @@ class WorkerServer:
                     job = ready.popleft()
                     job.scope, grant = scope, job.grant
                     counts.started += 1
-                    result = await in_own_context(run(grant.args, partial(self._context_of, job)), name)
+                    attempt = run(grant.args, partial(self._context_of, job))
+                    result = await told_when_blocking(name, attempt, copy_context().run)
                     began, before = perf_counter(), began
                     counts.seconds[grant.queue].add(began - before)
                     counts.succeeded += 1
                     del running[grant.token]
-                    self._journals.close(grant)
+                    if job.context is not None:
+                        self._journals.close(grant)
                     completion = CompleteJob(grant.job_id, grant.token, result)
                     handle.report_nowait(grant, completion, partial(self._on_completed, grant, result))
-                    goes_on = ready and ready[0].grant.task == name and _is_simple(ready[0])
-                    if not goes_on or job.stop_reason or began > until:
+                    if not ready or job.stop_reason or began > until:
                         return self._tell_if_idle()
+                    job = ready[0]
+                    if job.grant.task != name or job.grant.timeout_ms or job.stop_reason:
+                        return None
         except BaseException as raised:  # noqa: BLE001  # judged like that of any attempt
             error = raised
         return await in_own_context(self._run(job, handle, EndedAttempt(began, error)))

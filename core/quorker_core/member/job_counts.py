@@ -51,11 +51,18 @@ class JobCounts:
         for job, error_type in store.failed_attempts:
             reason = REASONS.get(error_type, "error")
             self.failed[queues[job.spec.queue], tasks[job.spec.task], reason] += 1
-        for _, _, grant in store.outcome.notices:
-            if type(grant) is JobGrant:
-                job = jobs.full.get(grant.job_id)
-                since_wt = grant.created_wt if job is None else could_start_wt(job, STARTED)
-                self.waits[grant.queue].add((store.wt - since_wt) / 1000)
+        if store.outcome.notices:
+            self._count_waits(store)
+
+    def _count_waits(self, store: JobStore) -> None:
+        full = store.jobs.full
+        could_start = [
+            (grant.queue, could_start_wt(full[grant.job_id], STARTED) if grant.job_id in full else grant.created_wt)
+            for _, _, grant in store.outcome.notices
+            if type(grant) is JobGrant
+        ]
+        for (queue, since_wt), alike in groupby(could_start):
+            self.waits[queue].add((store.wt - since_wt) / 1000, len([*alike]))
 
 
 def _end_of(job: Job) -> str:

@@ -512,8 +512,9 @@ class Replica:
                 self.store.raise_level(entry.index, level_in(entry))
                 self._agreement.remember(entry.index, self.store.chain)
         last = entries[-1].index
-        finished = [context for context, index in self._round_index.items() if index <= last]
-        for context in finished:
+        for context, index in [*self._round_index.items()]:
+            if index > last:
+                break
             self._rounds.pop(context, None)
             del self._round_index[context]
             if context == self._maintenance_context:

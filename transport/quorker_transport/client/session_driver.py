@@ -357,16 +357,20 @@ class JobReceiver:
         return arrived
 
     def complete_nowait(self, grant: JobGrant, result: bytes) -> None:
-        self._report(grant, CompleteJob(grant.job_id, grant.token, result))
+        self.report_nowait(grant, CompleteJob(grant.job_id, grant.token, result))
 
     def fail_nowait(self, grant: JobGrant, error_type: str, message: str, trace: str) -> None:
-        self._report(grant, FailJob(grant.job_id, grant.token, error_type, message, trace))
+        self.report_nowait(grant, FailJob(grant.job_id, grant.token, error_type, message, trace))
 
     def release_nowait(self, grant: JobGrant) -> None:
-        self._report(grant, ReleaseJob(grant.job_id, grant.token))
+        self.report_nowait(grant, ReleaseJob(grant.job_id, grant.token))
 
-    def report_nowait(self, grant: JobGrant, command: Command, resolve: Resolve) -> None:
-        if not self._report(grant, command, resolve):
+    def report_nowait(self, grant: JobGrant, command: Command, resolve: Resolve | None = None) -> None:
+        self._cancelled.discard(grant.token)
+        if self._worker.on_finished(grant.token):
+            self._unreported += 1
+            self._driver.submit_nowait(command, partial(self._on_answer, resolve))
+        elif resolve is not None:
             resolve(None, Rejected("lease_lost", f"job {grant.job_id} was reported before"))
 
     async def stop(self) -> None:
@@ -379,14 +383,6 @@ class JobReceiver:
             await self._changed.wait()
 
     # inside
-
-    def _report(self, grant: JobGrant, command: Command, resolve: Resolve | None = None) -> bool:
-        self._cancelled.discard(grant.token)
-        if not self._worker.on_finished(grant.token):
-            return False
-        self._unreported += 1
-        self._driver.submit_nowait(command, partial(self._on_answer, resolve))
-        return True
 
     def _on_answer(self, resolve: Resolve | None, value: Any, error: QuorkerError | None) -> None:
         self._unreported -= 1

@@ -34,7 +34,7 @@ PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
 _NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
 """Errors of a parent directory that this user may not read, or that cannot be synced."""
-_ZEROS: Final = bytes(1 << 16)  # Linux caches a file in pieces as written, and fsync visits a whole piece
+_ZEROS: Final = bytes(1 << 18)  # Linux caches a file in pieces as written, and fsync visits a whole piece
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
 T = TypeVar("T")

@@ -125,6 +125,10 @@ class Owner(Protocol):
         """Pass the callers' commands to the member."""
         ...
 
+    def read_peers(self) -> None:
+        """Pass on the messages of other members that have arrived, until one needs a pump."""
+        ...
+
     def take_answered(self) -> bool:
         """Whether callers were answered since the last call: they may submit more."""
         ...
@@ -178,7 +182,7 @@ class Driver:
         self._segment = 0
         self._is_low = False
         self._sealed = True
-        self._told_one = False
+        self._told_one = self._is_reading = False
         self._hurried: dict[NodeId, int] = {}  # followers where somebody waits, and until when
         self._perform: dict[type[Any], Callable[[Any], object]] = {
             Send: self._send,
@@ -294,6 +298,8 @@ class Driver:
 
         `has_entries`: it was an append. If nobody here waits for what is committed, see `pump`.
         """
+        if self._is_reading:
+            return
         if self._parked is None:
             self.wake()
             return
@@ -398,7 +404,8 @@ class Driver:
         index. `may_defer`: nobody here waits for what is committed, so stop after a write. A few
         entries are applied together in half the time, at the next tick at the latest.
         """
-        self.replica.tick(monotonic_ms(), wall_ms())
+        if not may_defer:  # else the leader has just been heard
+            self.replica.tick(monotonic_ms(), wall_ms())
         raft = self.replica.raft
         for _ in range(2 if raft.applying_paused else PUMP_ROUNDS_MAX):  # a long log, piece by piece
             has_effects = self._perform_effects()
@@ -457,10 +464,15 @@ class Driver:
             self._on_disk_full()
             return True  # the replica may have new effects
         took = perf_counter() - began
+        for persist in lane:
+            for send in persist.then:
+                self._send(send)
+        self.links.flush()
         self.fsync_seconds.add(took)
         if took >= SLOW_SECONDS:
             self.history.on_slow_write(took)
-        if self.replica.is_leader and not self._timed_index:
+        is_leader = self.replica.is_leader
+        if is_leader and not self._timed_index:
             self._timed_index, self._timed_at = self.replica.raft.last_index, began
         self._lane.clear()
         self._full_since_ms = 0
@@ -468,11 +480,11 @@ class Driver:
             self._segment = self.disk.segment
             self._look_at_space(self.replica.now_ms)
         self._sealed, self._written_ms = False, self.replica.now_ms
-        for persist in lane:
-            for send in persist.then:
-                self._send(send)
-        self.links.flush()
         self.replica.persisted(lane[-1].seq)
+        if is_leader:  # followers may have answered during the fsync
+            self._is_reading = True
+            self.owner.read_peers()
+            self._is_reading = False
         return True
 
     def _time_commit(self) -> None:

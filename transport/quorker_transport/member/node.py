@@ -276,6 +276,12 @@ class Node:
         while session.has_unsent and (group := session.take_group()):
             self.member.submit(self, group)
 
+    def read_peers(self) -> None:
+        for stream in self.listener.peer_streams:
+            stream.read_now()
+            if self.replica.raft.has_news:
+                return
+
     def take_answered(self) -> bool:
         answered, self._answered = self._answered, False
         return answered

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, Protocol
@@ -17,7 +17,7 @@ import trio
 
 from quorker_core.errors import ProtocolError, StorageFailed
 from quorker_core.raft.messages import NodeId
-from quorker_core.wire import requests
+from quorker_core.wire import raft_codec, requests
 from quorker_core.wire.frames import Frame, Outgoing, WireLimits
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
 from quorker_core.wire.requests import (
@@ -253,6 +253,10 @@ class Listener:
             if not stream.established.remote.can_share_log(self._party):
                 stream.close()
 
+    @property
+    def peer_streams(self) -> Iterable[FrameStream]:
+        return self._peer_streams.values()
+
     async def serve(
         self,
         listeners: Sequence[trio.abc.Listener[Any]],
@@ -342,22 +346,17 @@ class Listener:
     def _on_peer_frames(self, framed: FrameStream, peer: NodeId, frames: list[Frame]) -> None:
         messages: list[Any] = []
         for kind, payload in frames:
-            record = _understand(framed, Role.PEER, kind, payload)
-            if record is None:
-                continue
-            self._check_sender(peer, kind, record)
-            messages.append(record)
+            if kind == RAFT:  # nearly all
+                record = message = raft_codec.decode(payload)
+            else:
+                record = _understand(framed, Role.PEER, kind, payload)
+                message = record.message if isinstance(record, SnapshotBegin) else None
+            if message is not None and (message.sender != peer or message.to != self._party.node_id):
+                raise ProtocolError(f"node {peer} sent a message from {message.sender} to {message.to}")
+            if record is not None:
+                messages.append(record)
         if messages:
             self._handler.on_peer_messages(peer, messages)
-
-    def _check_sender(self, peer: NodeId, kind: int, record: Any) -> None:
-        """A message must come from this member and be for this node."""
-        if isinstance(record, SnapshotBegin):
-            record = record.message
-        elif kind != RAFT:
-            return
-        if record.sender != peer or record.to != self._party.node_id:
-            raise ProtocolError(f"node {peer} sent a message from {record.sender} to {record.to}")
 
     # ------------------------------------------------------------------ clients
 

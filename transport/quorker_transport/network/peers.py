@@ -121,7 +121,7 @@ class _Link:
         if stream is None or not (frames or beats):
             return
         if not beats or not stream.is_blocked:
-            stream.send([*beats.values(), *frames])
+            stream.send([*beats.values(), *frames] if beats else frames)
             return
         for slot, frame in beats.items():
             stream.send_latest(slot, frame)

@@ -42,6 +42,10 @@ class Pipe(Protocol):
         """Some bytes, none at the end. Raises `ConnectionLost`."""
         ...
 
+    def read_some(self) -> bytes:
+        """Read without waiting. The end and errors are left to `receive`."""
+        ...
+
     def write_some(self, data: bytes) -> int:
         """Write without waiting; returns the number of bytes written. Raises `ConnectionLost`."""
         ...
@@ -71,6 +75,12 @@ class SocketPipe:
                     continue  # a spurious wake
         except (OSError, ValueError, trio.ClosedResourceError) as error:  # ValueError: closed descriptor
             raise ConnectionLost(str(error)) from error
+
+    def read_some(self) -> bytes:
+        try:
+            return os.read(self._socket.fileno(), READ_BYTES)
+        except OSError:
+            return b""
 
     def write_some(self, data: bytes) -> int:
         if self._raw is None:
@@ -108,6 +118,9 @@ class StreamPipe:
             return bytes(await self._stream.receive_some(READ_BYTES))
         except (trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError, OSError) as error:
             raise ConnectionLost(innermost(error)) from error
+
+    def read_some(self) -> bytes:
+        return b""
 
     def write_some(self, data: bytes) -> int:
         return 0
@@ -164,6 +177,8 @@ class FrameStream:
         self._queue: deque[Outgoing] = deque()
         self._queued_bytes = 0
         self._heard_at = 0.0
+        self._now = trio.current_time
+        self._on_frames: Callable[[list[Frame]], None] | None = None
         self._latest: dict[int, Outgoing] = {}
         self._wake = trio.Event()
         self._room = trio.Event()
@@ -268,7 +283,8 @@ class FrameStream:
 
     async def _run_tasks(self, on_frames: Callable[[list[Frame]], None]) -> None:
         async with trio.open_nursery() as nursery:
-            self._heard_at = trio.current_time()
+            self._now = trio.lowlevel.current_clock().current_time  # in a third of the time
+            self._heard_at = self._now()
             nursery.start_soon(self._watch)
             nursery.start_soon(self._write)
             if self._config.pings:
@@ -301,15 +317,30 @@ class FrameStream:
         others.cancel()
 
     async def _read(self, on_frames: Callable[[list[Frame]], None]) -> None:
-        data, now = b"", trio.lowlevel.current_clock().current_time
+        data, self._on_frames = b"", on_frames
         while True:
-            frames = self._reader.feed(data)
-            if frames and (frames := self._without_pings(frames)):
-                on_frames(frames)
+            self._deliver(on_frames, data)
             data = await self._pipe.receive()
             if not data:
                 return
-            self._heard_at = now()
+            self._heard_at = self._now()
+
+    def read_now(self) -> None:
+        """Deliver what has arrived, a round of the event loop sooner."""
+        if self._on_frames is None or self._closed or not (data := self._pipe.read_some()):
+            return
+        self._heard_at = self._now()
+        try:
+            self._deliver(self._on_frames, data)
+        except Exception as error:  # noqa: BLE001  # raised again by `run`
+            self._fail(error)
+
+    def _deliver(self, on_frames: Callable[[list[Frame]], None], data: bytes) -> None:
+        frames = self._reader.feed(data)
+        if not _OF_PINGS.isdisjoint(map(_KIND, frames)):
+            frames = self._without_pings(frames)
+        if frames:
+            on_frames(frames)
 
     async def _watch(self) -> None:
         """End a silent connection. A deadline moved by each packet would cost too much."""
@@ -365,8 +396,6 @@ class FrameStream:
             self.send_latest(requests.PING, requests.encode(Ping(number, monotonic_ms())))
 
     def _without_pings(self, frames: list[Frame]) -> list[Frame]:
-        if _OF_PINGS.isdisjoint(map(_KIND, frames)):
-            return frames
         for kind, payload in frames:
             if kind in _OF_PINGS:
                 self._on_ping(requests.decode(kind, payload))

@@ -17,7 +17,7 @@ from quorker_core.jobs.commands.catalogue import JobGrant, PlainJob
 from quorker_core.jobs.commands.outcome import OK, Notice, Reply
 from quorker_core.jobs.tables.job_table import IS_RUNNING, IS_WAITING, STATES_OF_PLAIN, TASK, TOKEN, JobRow
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
-from quorker_core.jobs.tables.records import JOB_BYTES, STATE_BYTES, Lease, LeaseKind, Queue, Session
+from quorker_core.jobs.tables.records import JOB_BYTES, STATE_BYTES, Lease, LeaseKind, Queue, Session, job_id_of
 from quorker_core.jobs.tables.retention import Expiry
 from quorker_core.jobs.tables.tables import PLACE_BYTES, Tables
 
@@ -46,7 +46,10 @@ def enqueue_all(tables: Tables, jobs: list[PlainJob]) -> list[str]:
 
 
 def _enqueue_one(tables: Tables, job: PlainJob) -> str:
-    (number,), (job_id,) = tables.new_job_ids(1)
+    number = tables.next_token()
+    job_id = job_id_of(number)
+    if job_id in tables.jobs.full:
+        (number,), (job_id,) = tables.new_job_ids(1)
     tables.order = position = tables.order + 2
     tables.jobs.plain[job_id] = number, job, position - 1, tables.wt
     tables.index.changed.setdefault(job_id)

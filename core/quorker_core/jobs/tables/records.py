@@ -355,8 +355,6 @@ def job_id_of(token: int) -> str:
 
 def job_ids_of(tokens: range) -> list[str]:
     """`job_id_of` for each, in a fifth of the time."""
-    if len(tokens) == 1:
-        return [job_id_of(tokens[0])]
     ids: list[str] = []
     while tokens:
         first = tokens[0]

@@ -1,15 +1,18 @@
-"""Compares this version with 0.1.0: speed, memory and start.
+"""Compares this version with 0.1.0: speed, memory, start and snapshots. Exit code 1: a goal is
+missed.
 
-    python bench/against_release.py [--rounds 8] [--stored 100000] [--folder DIR]
+    python bench/against_release.py [--rounds 8] [--stored 1000000] [--rate 1000] [--folder DIR]
 
 A cluster of each version runs at the same time, and they take turns in both orders. Each ratio is
-the median of the rounds' ratios, so a machine that changes its speed does little harm. Memory and
-restart are measured once, on new clusters with `--stored` waiting jobs.
+the median of the rounds' ratios, so a machine that changes its speed does little harm. Memory,
+restart and snapshots are measured once, on new clusters with a tenth of `--stored` waiting jobs and
+with all. Snapshots take the longest: jobs run at `--rate` a second from one to the next.
 """
 
 from __future__ import annotations
 
 import resource
+import shutil
 import statistics
 import subprocess
 import sys
@@ -18,7 +21,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from member_protocol import FOLDER, Member
 from rounds import in_turns, parser_of
@@ -34,6 +37,39 @@ TURNS: Final = 6  # in each round of speed: short turns see the same machine
 UNTUNED_JOBS: Final = 150_000
 Pair = list[Figures]
 """The figures of 0.1.0, and those of this version."""
+FINISHED: Final = "bytes of a finished job that is kept"
+SNAPSHOT_SHARE: Final = "bytes of snapshots for a byte of log"
+
+
+class Goal(NamedTuple):
+    """The most; for a ratio above 1, the least."""
+
+    figure: float
+    is_ratio: bool = True
+
+    def holds(self, own: float, ratio: float) -> bool:
+        if not self.is_ratio:
+            return own <= self.figure
+        return round(ratio, 2) >= self.figure if self.figure > 1 else round(ratio, 2) <= self.figure
+
+    def __str__(self) -> str:
+        return f"{self.figure:g}{' x' * self.is_ratio}"
+
+
+GOALS: Final = {
+    "whole jobs a second, 64 callers": Goal(2.1),
+    "CPU ms of all members for a whole job": Goal(0.45),
+    "sequential enqueue, p50 ms": Goal(0.75),
+    "enqueue to start when idle, p50 ms": Goal(0.75),
+    "p99 ms, 256 callers, nothing tuned": Goal(0.3),
+    "CPU s of the import": Goal(0.4),
+    FINISHED: Goal(500, is_ratio=False),
+    "MiB of a member with 100,000 jobs": Goal(95, is_ratio=False),
+    "MiB of a member with 1,000,000 jobs": Goal(450, is_ratio=False),
+    "MiB after a restart with 1,000,000": Goal(450, is_ratio=False),
+    "CPU s of a restart with 1,000,000": Goal(0.4),
+    SNAPSHOT_SHARE: Goal(1, is_ratio=False),
+}
 
 
 def measure_speed(members: list[Member]) -> Figures:
@@ -67,25 +103,36 @@ def measure_import(python: str) -> Figures:
     return {"CPU s of the import": used() - before}
 
 
-def measure_store(python: str, folder: Path, stored: int) -> Figures:
-    """Those of the member in the middle."""
+def settled(members: list[Member], what: str, figure: str) -> float:
+    """That of the member in the middle, once all have caught up."""
+    for member in members:
+        member.ask("caught_up")
+    return statistics.median(member.ask(what)[figure] for member in members)
+
+
+def measure_store(python: str, folder: Path, stored: int, rate: float) -> Figures:
+    """`rate`: 0 to leave out snapshots."""
     addresses = free_addresses(3)
-
-    def settled(members: list[Member], what: str, figure: str) -> float:
-        for member in members:
-            member.ask("caught_up")
-        return statistics.median(member.ask(what)[figure] for member in members)
-
     with quorker_cluster(folder, python, addresses) as members:
         find_leader(members, PATIENCE_SECONDS)[0].ask("fill", count=stored)
-        filled_mib = settled(members, "memory", "rss_mib")
+        found = {f"MiB of a member with {stored:,} jobs": settled(members, "memory", "rss_mib")}
     with quorker_cluster(folder, python, addresses) as members:
         find_leader(members, PATIENCE_SECONDS)
-        return {
-            f"MiB of a member with {stored:,} jobs": filled_mib,
-            "the same after a restart": settled(members, "memory", "rss_mib"),
-            "CPU s of the restart": settled(members, "cpu", "cpu"),
-        }
+        found[f"MiB after a restart with {stored:,}"] = settled(members, "memory", "rss_mib")
+        found[f"CPU s of a restart with {stored:,}"] = settled(members, "cpu", "cpu")
+        if rate:
+            leader, _ = find_leader(members, PATIENCE_SECONDS)
+            found[SNAPSHOT_SHARE] = leader.ask("snapshot_share", per_second=rate)["share"]
+    return found
+
+
+def measure_finished(python: str, folder: Path, jobs: int) -> Figures:
+    with quorker_cluster(folder, python) as members:
+        leader, _ = find_leader(members, PATIENCE_SECONDS)
+        leader.ask("whole", concurrency=64, count=jobs // 3)  # buffers and the log fill up
+        before_mib = settled(members, "memory", "rss_mib")
+        leader.ask("whole", concurrency=64, count=jobs)
+        return {FINISHED: (settled(members, "memory", "rss_mib") - before_mib) * 2**20 / jobs}
 
 
 def on_clusters(
@@ -102,28 +149,46 @@ def on_clusters(
         return in_turns([partial(measure, members) for members in clusters], rounds)
 
 
-def show(pairs: list[Pair]) -> None:
+def show(pairs: list[Pair]) -> bool:
+    """Whether all goals are met."""
+    is_met = True
     for name in pairs[0][0]:
         released, own = (statistics.median(pair[side][name] for pair in pairs) for side in (0, 1))
         ratios = sorted(new[name] / old[name] for old, new in pairs)
-        spread = f"{statistics.median(ratios):.2f} ({ratios[0]:.2f} .. {ratios[-1]:.2f})"
-        print(f"{name:42}{released:12,.2f}{own:14,.2f}   {spread}", flush=True)
+        ratio, goal = statistics.median(ratios), GOALS.get(name)
+        spread = f"{ratio:.2f}" + f" ({ratios[0]:.2f} .. {ratios[-1]:.2f})" * (len(ratios) > 1)
+        misses = goal is not None and not goal.holds(own, ratio)
+        is_met &= not misses
+        print(f"{name:42}{released:12,.2f}{own:14,.2f}   {spread:22}{goal or ''}{' MISSED' * misses}", flush=True)
+    return is_met
 
 
-def main() -> None:
+def main() -> int:
     parser = parser_of(__doc__)
     parser.add_argument("--rounds", type=int, default=8)
-    parser.add_argument("--stored", type=int, default=100_000)
+    parser.add_argument("--stored", type=int, default=1_000_000)
+    parser.add_argument("--rate", type=float, default=1000, help="0: leave out snapshots")
     given = parser.parse_args()
     pythons = [str(python_with(WHEEL)), sys.executable]
-    print(f"{'':42}{'0.1.0':>12}{'this version':>14}   ratio")
+    print(f"{'':42}{'0.1.0':>12}{'this version':>14}   {'ratio':22}goal")
     with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as name:
         folder = Path(name)
-        show(on_clusters(pythons, folder / "speed", measure_speed, TURNS * given.rounds))
-        show(on_clusters(pythons, folder / "pauses", measure_pauses, given.rounds, UNTUNED_JOBS))
-        show(in_turns([partial(measure_import, python) for python in pythons], given.rounds))
-        show([[measure_store(each, folder / str(place), given.stored) for place, each in enumerate(pythons)]])
+
+        def once(measure: Callable[..., Figures], *arguments: float) -> list[Pair]:
+            pair = [measure(each, folder / "once" / str(place), *arguments) for place, each in enumerate(pythons)]
+            shutil.rmtree(folder / "once")
+            return [pair]
+
+        are_met = [
+            show(on_clusters(pythons, folder / "speed", measure_speed, TURNS * given.rounds)),
+            show(on_clusters(pythons, folder / "pauses", measure_pauses, given.rounds, UNTUNED_JOBS)),
+            show(in_turns([partial(measure_import, python) for python in pythons], TURNS * given.rounds)),
+            show(once(measure_finished, given.stored // 5)),
+            show(once(measure_store, given.stored // 10, 0)),
+            show(once(measure_store, given.stored, given.rate)),
+        ]
+    return int(not all(are_met))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

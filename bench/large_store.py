@@ -1,14 +1,14 @@
 """Measures a large store: event loops during snapshots, and how long restarts take.
 
-    python bench/large_store.py [--jobs 300000] [--rounds 3] [--json FILE] [--folder DIR]
+    python bench/large_store.py [--jobs 1000000] [--rounds 3] [--json FILE] [--folder DIR]
 
 Each round starts two of three members, and stores the jobs. While callers enqueue 1,000 more a
 second, it takes snapshots, backs up the leader, restarts the follower, and starts the third member,
 which gets a snapshot.
 
-Exit code 1: in the median, an event loop was late by 100 ms or more during a snapshot or backup. Or
+Exit code 1: in the median, an event loop was late by 50 ms or more during a snapshot or backup. Or
 a backup took more memory than its bound: 64 MiB in the command, and in the leader 8 MiB and 100
-bytes a job. The leader copies a reference to each job, but no arguments or results.
+bytes a job.
 Measure on a quiet machine with Linux and glibc.
 """
 
@@ -32,7 +32,7 @@ from quorker_jepsen_like.commands import COMMAND
 LOAD_SECONDS = 5.0
 POLL_SECONDS = 0.05
 PATIENCE_SECONDS = 300.0
-LATE_MS_GOAL = 100.0
+LATE_MS_GOAL = 50.0
 COMMAND_MIB_MAX = 64.0
 LEADER_MIB_MAX = 8.0  # pieces under way, and the load
 LEADER_BYTES_PER_JOB_MAX = 100
@@ -184,7 +184,7 @@ def missed_memory(rounds: list[dict[str, Figures]], jobs: int) -> list[str]:
 
 def main() -> int:
     parser = parser_of(__doc__, rounds=3)
-    parser.add_argument("--jobs", type=int, default=300_000)
+    parser.add_argument("--jobs", type=int, default=1_000_000)
     given = parser.parse_args()
 
     def measure(_: int, folder: Path) -> Round:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +19,15 @@ from member_protocol import commands
 from sampling import Sampler
 
 from quorker.app import App
-from quorker.core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker.core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
 from quorker.transport.connection import Connection
 from quorker.transport.memory_pauses import calm_collector
 
 PAYLOAD = b"x" * 200
 WORKER_SLOTS = 128
 BULK = 250
+SEGMENT_BYTES = 16 << 20
+CALLERS_MAX = 256
 
 app = App("bench")
 sampler = Sampler()
@@ -104,6 +107,30 @@ async def fill(connection: Connection, count: int) -> dict[str, float]:
     return {"per_second": count / (time.perf_counter() - start)}
 
 
+async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
+    """Bytes of a snapshot for each byte of log since the one before. Whole jobs come steadily, and
+    are kept for a second."""
+    replica, disk, own_noop = node.replica, node.driver.disk, noop.using(queue=own_queue)
+    limits = replace(replica.store.limits, max_jobs=2_000_000, max_state_bytes=2**32, succeeded_ttl_ms=1000)
+    await node.submit(SetLimits(limits.values()))
+    while replica.saving is not None:
+        await trio.sleep(0.1)
+    replica.request_snapshot()
+    begun: dict[object, int] = {}  # where the log was
+    sent, start = 0, time.perf_counter()
+    async with trio.open_nursery() as nursery:
+        while len(begun) < 2 or disk.snapshots[-1].meta != [*begun][1]:
+            if replica.saving is not None:
+                begun.setdefault(replica.saving, disk.segment * SEGMENT_BYTES + disk.log_bytes % SEGMENT_BYTES)
+            due = int((time.perf_counter() - start) * per_second)
+            for _ in range(min(due - sent, CALLERS_MAX - len(nursery.child_tasks))):
+                nursery.start_soon(own_noop.aenqueue, -1, PAYLOAD)
+            sent = due
+            await trio.sleep(0.001)
+    first, second, *_ = begun.values()
+    return {"share": disk.snapshots[-1].size / (second - first)}
+
+
 async def until_written(connection: Connection) -> dict[str, float]:
     """The time of the next successful write, on the clock that all processes share."""
     await connection.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),)), timeout=30)
@@ -149,6 +176,8 @@ async def perform(command: dict[str, Any], connection: Connection) -> dict[str, 
             return await idle_latency(command["count"])
         case "fill":
             return await fill(connection, command["count"])
+        case "snapshot_share":
+            return await snapshot_share(connection, command["per_second"])
         case "until_written":
             return await until_written(connection)
         case "caught_up":

@@ -10,7 +10,7 @@ import ctypes
 import json
 import sys
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -19,7 +19,7 @@ import trio
 from member_protocol import commands
 
 from quorker import App
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.node import Node
 from quorker_transport.memory_pauses import tune_gc
@@ -114,6 +114,8 @@ class Bench:
         }
 
     async def _fill(self, count: int) -> dict[str, float]:
+        limits = replace(self.node.replica.store.limits, max_jobs=2 * count, max_state_bytes=2**32)
+        await self.node.submit(SetLimits(limits.values()))
         left = count // BULK
         start = time.perf_counter()
 

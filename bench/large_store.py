@@ -2,7 +2,7 @@
 
     python bench/large_store.py [--jobs 1000000] [--rounds 3] [--json FILE] [--folder DIR]
 
-Each round starts two of three members, and stores the jobs. While callers enqueue 1,000 more a
+Each round stores the jobs on two of three members. While callers enqueue 1,000 more a
 second, it takes snapshots, backs up the leader, restarts the follower, and starts the third member,
 which gets a snapshot.
 
@@ -27,6 +27,7 @@ from member_protocol import Member
 from rounds import Round, measure_rounds, parser_of, table
 
 from quorker.members.loopback_addresses import free_addresses
+from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.commands import COMMAND
 
 LOAD_SECONDS = 5.0
@@ -40,7 +41,7 @@ Figures = dict[str, float]
 
 
 class Cluster:
-    """Three members. The third starts last."""
+    """Three members. The third is away from the first job on."""
 
     def __init__(self, folder: Path) -> None:
         self.addresses = dict(enumerate(free_addresses(3), 1))
@@ -82,8 +83,12 @@ class Cluster:
 def open_cluster(folder: Path) -> Generator[Cluster]:
     cluster = Cluster(folder)
     try:
-        for node in (1, 2):
+        for node in cluster.addresses:
             cluster.start(node)
+        for node in cluster.addresses:
+            while cluster.ask(node, "status")["level"] < NEWEST:
+                time.sleep(POLL_SECONDS)
+        cluster.kill(3)
         yield cluster
     finally:
         for node in list(cluster.members):
@@ -96,6 +101,8 @@ def measure_round(folder: Path, jobs: int) -> dict[str, Figures]:
         leader, follower = cluster.leader_and_follower()
         found["fill, leader"] = cluster.ask(leader, "fill", count=jobs) | cluster.ask(leader, "lateness")
         found["fill, follower"] = cluster.ask(follower, "lateness")
+        for node in (leader, follower):
+            cluster.ask(node, "saved")
         cluster.ask(leader, "load")
         cluster.ask(follower, "lateness")
         time.sleep(LOAD_SECONDS)

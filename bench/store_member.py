@@ -29,6 +29,7 @@ BULK = 250
 FILLERS = 4
 SAMPLE_SECONDS = 0.005
 PATIENCE_SECONDS = 300.0
+COMPACT_SECONDS = 1.0  # after a snapshot, old files are removed
 LOAD_CALLERS = 20
 LOAD_EVERY_SECONDS = 0.02  # together 1,000 jobs a second
 
@@ -90,6 +91,9 @@ class Bench:
                 return self.sampler.take()
             case "snapshot":
                 return await self._snapshot()
+            case "saved":
+                await self._wait_saved()
+                return {}
             case "lateness":
                 return self.sampler.take()
             case "reset_peak":
@@ -106,6 +110,7 @@ class Bench:
         return {
             "node": self.node.node_id,
             "leader": replica.raft.leader,
+            "level": replica.store.level,
             "jobs": len(replica.store.jobs),
             "lag": replica.raft.last_index - replica.store_index,
             "snapshot_index": snapshots[-1].meta.index,
@@ -138,15 +143,19 @@ class Bench:
             due += LOAD_EVERY_SECONDS
             await trio.sleep_until(due)
 
+    async def _wait_saved(self) -> None:
+        await wait_until(lambda: self.node.replica.saving is None, "no snapshot is under way", PATIENCE_SECONDS)
+
     async def _snapshot(self) -> dict[str, float]:
         replica = self.node.replica
-        await wait_until(lambda: replica.saving is None, "no snapshot is under way", PATIENCE_SECONDS)
+        await self._wait_saved()
         self.sampler.take()
         start = time.perf_counter()
         replica.request_snapshot()
         self.node.driver.wake()
-        await wait_until(lambda: replica.saving is None, "the snapshot is on disk", PATIENCE_SECONDS)
+        await self._wait_saved()
         seconds = time.perf_counter() - start
+        await trio.sleep(COMPACT_SECONDS)
         return {"seconds": seconds, "mib": self._status()["snapshot_mib"], **self.sampler.take()}
 
 

@@ -28,11 +28,11 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
 @pytest.mark.parametrize(
     ("late_ms", "code", "line"),
     [
-        ([20.0, 99.0, 500.0], 0, ""),
+        ([20.0, 49.0, 500.0], 0, ""),
         (
             [20.0, 120.0, 500.0],
             1,
-            "missed: the loop of the follower was 120 ms late during a snapshot; the goal is less than 100 ms",
+            "missed: the loop of the follower was 120 ms late during a snapshot; the goal is less than 50 ms",
         ),
     ],
 )

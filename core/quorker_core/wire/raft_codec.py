@@ -44,6 +44,7 @@ _codec: Any = msgpack
 _pack_flat: Final[Callable[[object], bytes]] = _codec.Packer().pack  # threads may share it for scalars
 ENTRIES_MAX: Final = 1 << 17  # in one message; its bytes are bounded by the frame
 MEMBERS_MAX: Final = 1 << 10
+_INT: Final = {int}
 _ENTRY_FIELDS: Final = 4
 _ENTRY_KINDS: Final = tuple(EntryKind)
 _NO_ENTRIES: Final = pack(())
@@ -184,9 +185,8 @@ def _plain(kind: int, head: list[Any], rest: Data) -> Message:
 def _ints(values: list[Any], count: int) -> list[int]:
     if len(values) != count:
         raise ProtocolError(f"raft message has {len(values)} fields, expected {count}")
-    for value in values:
-        if type(value) is not int or not 0 <= value <= INT_MAX:
-            raise ProtocolError("raft message has a field that is not a number in range")
+    if {*map(type, values)} != _INT or min(values) < 0 or max(values) > INT_MAX:
+        raise ProtocolError("raft message has a field that is not a number in range")
     return values
 
 

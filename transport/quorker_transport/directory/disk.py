@@ -14,8 +14,11 @@ import weakref
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
+
+import trio
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import SnapshotMeta
@@ -34,6 +37,7 @@ PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
 _NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
 """Errors of a parent directory that this user may not read, or that cannot be synced."""
+LARGE_BYTES: Final = 32 << 20
 _ZEROS: Final = bytes(1 << 18)  # Linux caches a file in pieces as written, and fsync visits a whole piece
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
@@ -207,7 +211,16 @@ class RealFileSystem:
         os.rename(self._path(source), self._path(target))
 
     def unlink(self, path: str) -> None:
-        os.unlink(self._path(path))
+        """A large file is freed by a thread, as that takes long. Not if its space may be needed."""
+        name, held = self._path(path), -1
+        if LARGE_BYTES <= os.stat(name).st_size <= self.free_bytes() // 4:
+            with suppress(OSError):  # no descriptor is left
+                held = os.open(name, os.O_RDONLY)
+        try:
+            os.unlink(name)
+        finally:
+            if held >= 0:
+                trio.lowlevel.start_thread_soon(partial(os.close, held), lambda _: None, "quorker-free")
 
     def fsync_dir(self, directory: str) -> None:
         path = self._path(directory)

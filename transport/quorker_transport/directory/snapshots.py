@@ -34,6 +34,7 @@ WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
 TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
 PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
 STOP_SECONDS: Final = 10.0
+COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
 CONFIRM_BYTES: Final = 512 << 10
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
@@ -145,12 +146,19 @@ class SnapshotMover:
             self.save_seconds.add(took_ms / 1000)
             self._on_saved(effect.meta, size, took_ms)
             keep_from = self._replica.snapshot_saved(effect.meta)
-            self._disk.compact(keep_from)
             self.space_out()
             freeze_store()
+            await self._compact(keep_from)
         else:
             self._replica.snapshot_failed()
         self._wake()
+
+    async def _compact(self, keep_from: int) -> None:
+        """One file at a time: removing a large one takes milliseconds."""
+        for start in self._disk.segment_starts:
+            await trio.sleep(COMPACT_PAUSE_SECONDS)
+            self._disk.compact(min(start, keep_from))
+        self.space_out()
 
     async def _write_out(self, effect: SaveSnapshot) -> int:
         """Its bytes; 0 if there is a newer one."""

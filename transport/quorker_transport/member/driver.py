@@ -407,7 +407,9 @@ class Driver:
         if not may_defer:  # else the leader has just been heard
             self.replica.tick(monotonic_ms(), wall_ms())
         raft = self.replica.raft
-        for _ in range(2 if raft.applying_paused else PUMP_ROUNDS_MAX):  # a long log, piece by piece
+        for number in range(PUMP_ROUNDS_MAX):
+            if number > 1 and raft.applying_paused:  # a long log, piece by piece
+                break
             has_effects = self._perform_effects()
             if self._told:
                 self._tell_clients()

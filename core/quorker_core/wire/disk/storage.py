@@ -174,6 +174,11 @@ class LogStorage:
         return self._segments.segment
 
     @property
+    def segment_starts(self) -> list[int]:
+        """The first index of each file of the log, oldest first."""
+        return [header.next_index for header in self._segments.headers]
+
+    @property
     def free_bytes(self) -> int:
         return self._fs.free_bytes()
 

@@ -159,7 +159,10 @@ def show(pairs: list[Pair]) -> bool:
         spread = f"{ratio:.2f}" + f" ({ratios[0]:.2f} .. {ratios[-1]:.2f})" * (len(ratios) > 1)
         misses = goal is not None and not goal.holds(own, ratio)
         is_met &= not misses
-        print(f"{name:42}{released:12,.2f}{own:14,.2f}   {spread:22}{goal or ''}{' MISSED' * misses}", flush=True)
+        print(
+            f"{name:42}{released:12,.2f}{own:14,.2f}   {spread:22}{goal or ''}{' MISSED' * misses}",
+            flush=True,
+        )
     return is_met
 
 
@@ -175,7 +178,9 @@ def main() -> int:
         folder = Path(name)
 
         def once(measure: Callable[..., Figures], *arguments: float) -> list[Pair]:
-            pair = [measure(each, folder / "once" / str(place), *arguments) for place, each in enumerate(pythons)]
+            pair = [
+                measure(each, folder / "once" / str(place), *arguments) for place, each in enumerate(pythons)
+            ]
             shutil.rmtree(folder / "once")
             return [pair]
 

@@ -121,7 +121,9 @@ async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
     async with trio.open_nursery() as nursery:
         while len(begun) < 2 or disk.snapshots[-1].meta != [*begun][1]:
             if replica.saving is not None:
-                begun.setdefault(replica.saving, disk.segment * SEGMENT_BYTES + disk.log_bytes % SEGMENT_BYTES)
+                begun.setdefault(
+                    replica.saving, disk.segment * SEGMENT_BYTES + disk.log_bytes % SEGMENT_BYTES
+                )
             due = int((time.perf_counter() - start) * per_second)
             for _ in range(min(due - sent, CALLERS_MAX - len(nursery.child_tasks))):
                 nursery.start_soon(own_noop.aenqueue, -1, PAYLOAD)

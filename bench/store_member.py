@@ -144,7 +144,9 @@ class Bench:
             await trio.sleep_until(due)
 
     async def _wait_saved(self) -> None:
-        await wait_until(lambda: self.node.replica.saving is None, "no snapshot is under way", PATIENCE_SECONDS)
+        await wait_until(
+            lambda: self.node.replica.saving is None, "no snapshot is under way", PATIENCE_SECONDS
+        )
 
     async def _snapshot(self) -> dict[str, float]:
         replica = self.node.replica

@@ -66,7 +66,9 @@ def decode_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
     call: Any = _unpack(data, "the arguments of this job")
     args, kwargs = call if call.__class__ is list and len(call) == 2 else (None, None)
     if args.__class__ is not list or kwargs.__class__ is not dict or (kwargs and _has_other_keys(kwargs)):
-        raise BadPayload("the arguments of this job are not [positional, keyword]: another program wrote them")
+        raise BadPayload(
+            "the arguments of this job are not [positional, keyword]: another program wrote them"
+        )
     return cast("tuple[list[Any], dict[str, Any]]", (args, kwargs))
 
 

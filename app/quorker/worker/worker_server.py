@@ -40,7 +40,13 @@ from quorker.worker.attempts import (
 )
 from quorker.worker.child_protocol import answer_ask
 from quorker.worker.children import Done, open_child_pool
-from quorker.worker.loops import CLEAN_UP_SECONDS, in_own_context, open_asyncio_loop, open_loose_nursery, told_when_blocking
+from quorker.worker.loops import (
+    CLEAN_UP_SECONDS,
+    in_own_context,
+    open_asyncio_loop,
+    open_loose_nursery,
+    told_when_blocking,
+)
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.counts import SLOW, Histograms
@@ -249,7 +255,9 @@ class WorkerServer:
         task = self._app.tasks.get(name)
         if task is None or task.runs_in != "trio" or not isinstance(self._executor, Executor):
             return None
-        return partial(self._executor.run_on_trio, task) if self._app.filters_for(name).ignores_success else None
+        return (
+            partial(self._executor.run_on_trio, task) if self._app.filters_for(name).ignores_success else None
+        )
 
     async def _succeed_together(self, run: ShortWay, handle: WorkerHandle, until: float) -> None:
         """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They

@@ -239,7 +239,9 @@ class Reader:
         for position, job_id in returned:
             self._tables.place(self._tables.queues[name], priority, position, job_id)
         if len(returned) < len(entries):
-            self._tables.fill_lane(self._tables.queues[name], priority, *zip(*entries[len(returned) :], strict=True))
+            self._tables.fill_lane(
+                self._tables.queues[name], priority, *zip(*entries[len(returned) :], strict=True)
+            )
 
     def _note_places(self, queue: Queue) -> None:
         """All but the usual places of plain jobs."""

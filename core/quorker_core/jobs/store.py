@@ -35,7 +35,7 @@ from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import offer_slots, open_due, settle
-from quorker_core.jobs.rules.enqueue import resolve, make_fit
+from quorker_core.jobs.rules.enqueue import make_fit, resolve
 from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended

@@ -57,7 +57,10 @@ class JobCounts:
     def _count_waits(self, store: JobStore) -> None:
         full = store.jobs.full
         could_start = [
-            (grant.queue, could_start_wt(full[grant.job_id], STARTED) if grant.job_id in full else grant.created_wt)
+            (
+                grant.queue,
+                could_start_wt(full[grant.job_id], STARTED) if grant.job_id in full else grant.created_wt,
+            )
             for _, _, grant in store.outcome.notices
             if type(grant) is JobGrant
         ]

@@ -78,11 +78,11 @@ class Raft(RaftState):
 
     def observe_time(self, now: int) -> None:
         """Set the time, without firing timers: messages that arrived come first."""
-        self.now = now if now > self.now else self.now
+        self.now = max(self.now, now)
 
     def tick(self, now: int) -> None:
         """Set the time, and fire the timers that are due. Any amount of time may have passed."""
-        self.now = now if now > self.now else self.now
+        self.now = max(self.now, now)
         if not self.is_silent:
             election.tick(self)
 

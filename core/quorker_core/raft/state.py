@@ -208,7 +208,7 @@ class RaftState:
 
     def commit_to(self, index: int) -> None:
         """Entries up to `index` are committed. Never lowers the commit index."""
-        self.commit_index = index if index > self.commit_index else self.commit_index
+        self.commit_index = max(self.commit_index, index)
 
     @property
     def has_own_term_commit(self) -> bool:

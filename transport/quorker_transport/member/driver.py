@@ -16,9 +16,19 @@ import trio
 
 from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
+from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
-from quorker_core.member.member import HANDLED, Member, RefuseForwarded, Replies, Said, Tell, WaitOver
+from quorker_core.member.member import (
+    HANDLED,
+    Member,
+    Notices,
+    RefuseForwarded,
+    Replies,
+    Said,
+    Tell,
+    WaitOver,
+)
 from quorker_core.member.reads import Wait
 from quorker_core.raft.effects import (
     ConfigChanged,
@@ -257,7 +267,8 @@ class Driver:
                 self.wake()
 
     def _forward(self, effect: Forward) -> None:
-        self._hurried_until_ms = self.replica.now_ms + HURRY_MS
+        if not is_renewal(effect.group):
+            self._hurried_until_ms = self.replica.now_ms + HURRY_MS
         self.links.forward(effect.to, effect.group)
 
     def _need_level(self, effect: LevelNeeded) -> None:
@@ -365,8 +376,9 @@ class Driver:
             self.history.look(after, late, self.fsync_seconds)
             self.owner.tick(after)
             self._hurried = {peer: until for peer, until in self._hurried.items() if until > after}
-            for peer in self.replica.raft.peers if self.replica.is_leader else ():
-                self.replica.announce_commit(peer)
+            if self.replica.is_leader and after > self._written_ms + PAUSE_MS:  # else entries follow
+                for peer in self.replica.raft.peers:
+                    self.replica.announce_commit(peer)
             self.links.flush_late()
             if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS:
                 self._sealed = True
@@ -441,7 +453,8 @@ class Driver:
         """Runs after messages to other members, which are more urgent. Notices come last in an
         entry. After a pause they go first: then no caller waits to send its next command."""
         last, before_ms, self._told_ms = self._told[-1].client, self._told_ms, self.replica.now_ms
-        self._hurried_until_ms = self._told_ms + HURRY_MS
+        if type(self._told[-1].said) is Notices:
+            self._hurried_until_ms = self._told_ms + HURRY_MS
         if self._told[0].client is not last and self._told_ms > before_ms + PAUSE_MS:
             self._told.sort(key=lambda effect: effect.client is not last)
         said = self._told[0].said

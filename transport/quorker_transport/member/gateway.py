@@ -14,6 +14,7 @@ import trio
 from quorker_core.errors import InvalidInput, NotApplied, OperationError, Rejected
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.backup import PIECE_BYTES
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import Notices, Replies, RouteChanged, Said
@@ -100,7 +101,8 @@ class Gateway:
                 continue
             match message:
                 case Propose():
-                    self._node.driver.hurry(peer)
+                    if not all(map(is_renewal, message.groups)):
+                        self._node.driver.hurry(peer)
                     self._node.submit_kept()
                     for group in message.groups:
                         replica.submit(group, peer)
@@ -287,7 +289,9 @@ class ConnectedClient:
                 self._link.send(requests.Reply(index, requests.pack_replies(said.replies)))
             case Notices():
                 for notice in said.notices:
-                    (self._keep_notice if self._notices or self._link.is_behind else self._send_notice)(notice)
+                    (self._keep_notice if self._notices or self._link.is_behind else self._send_notice)(
+                        notice
+                    )
             case ProposeRefused():
                 self._link.send(said)
             case RouteChanged():

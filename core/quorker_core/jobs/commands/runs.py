@@ -33,7 +33,11 @@ def plain_enqueues(numbered: list[Any], start: int) -> list[PlainJob]:
                 break
             task, args, queue = job if len(job) == 3 else (*job, DEFAULT_QUEUE)
             if task != known_task or queue != known_queue:
-                if _type(task) is not str or _type(queue) is not str or not (is_task(task) and is_queue(queue)):
+                if (
+                    _type(task) is not str
+                    or _type(queue) is not str
+                    or not (is_task(task) and is_queue(queue))
+                ):
                     break
                 known_task, known_queue = task, queue
             if _type(args) is not bytes or len(args) > ARGS_BYTES_MAX:

@@ -27,6 +27,8 @@ NEEDING_NO_SPACE: Final = (
 
 _SESSIONS: Final = (c.OpenSession, c.ReplaceSessions, c.CloseSession, c.SuspendSessions)
 _OVERTAKING_OPS: Final = frozenset(each.OP for each in OVERTAKING)
+_RENEWAL_OPS: Final = frozenset({c.KeepAlive.OP})
+_RENEWAL_BYTES_MAX: Final = 32
 _SMALL_OPS: Final = frozenset(each.OP for each in NEEDING_NO_SPACE)
 _URGENT_OPS: Final = frozenset(each.OP for each in (*OVERTAKING, *_SESSIONS))
 _NEEDING_NO_SPACE_OPS: Final = frozenset(each.OP for each in (*NEEDING_NO_SPACE, *_SESSIONS))
@@ -45,6 +47,11 @@ def needs_no_space(op: int) -> bool:
 def is_urgent(group: bytes) -> bool:
     """Whether every command of the group outranks new work."""
     return _has_only(_URGENT_OPS, group)
+
+
+def is_renewal(group: bytes) -> bool:
+    """Whether it only renews its session, so that no caller waits for it."""
+    return len(group) <= _RENEWAL_BYTES_MAX and _has_only(_RENEWAL_OPS, group)
 
 
 def fits_full_disk(group: bytes) -> bool:

@@ -90,7 +90,11 @@ def _can_give(queue: Queue) -> bool:
 def _drain(tables: Tables, queue: Queue) -> None:
     """Only this queue has something for a ready session, so none of them prefers another."""
     sessions, ready = tables.sessions, queue.ready
-    while ready and queue.has_next and _give(tables, sessions[next(iter(ready))], queue, may_prefer_another=False):
+    while (
+        ready
+        and queue.has_next
+        and _give(tables, sessions[next(iter(ready))], queue, may_prefer_another=False)
+    ):
         pass
 
 

@@ -17,7 +17,15 @@ from quorker_core.jobs.commands.catalogue import JobGrant, PlainJob
 from quorker_core.jobs.commands.outcome import OK, Notice, Reply
 from quorker_core.jobs.tables.job_table import IS_RUNNING, IS_WAITING, STATES_OF_PLAIN, TASK, TOKEN, JobRow
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
-from quorker_core.jobs.tables.records import JOB_BYTES, STATE_BYTES, Lease, LeaseKind, Queue, Session, job_id_of
+from quorker_core.jobs.tables.records import (
+    JOB_BYTES,
+    STATE_BYTES,
+    Lease,
+    LeaseKind,
+    Queue,
+    Session,
+    job_id_of,
+)
 from quorker_core.jobs.tables.retention import Expiry
 from quorker_core.jobs.tables.tables import PLACE_BYTES, Tables
 
@@ -132,7 +140,13 @@ def complete_all(
 def _succeed(tables: Tables, session: Session, queue: Queue, reports: list[Any], places: range) -> int:
     """The reports in these places, while they are for jobs that run in this session and come from
     this queue. Returns how many."""
-    plain, index, leases, of_queue, of_session = tables.jobs.plain, tables.index, tables.leases, queue.fetched, session.leases
+    plain, index, leases, of_queue, of_session = (
+        tables.jobs.plain,
+        tables.index,
+        tables.leases,
+        queue.fetched,
+        session.leases,
+    )
     order, wt, log_index, size = tables.order, tables.wt, tables.applied_index, 0
     expires_lt, changed = tables.lt + tables.limits.succeeded_ttl_ms or 1, index.changed
     ended: list[Expiry] = []
@@ -146,7 +160,20 @@ def _succeed(tables: Tables, session: Session, queue: Queue, reports: list[Any],
         order += 1
         size += len(result)
         number, job, created, at_wt, _, _, worker, since_wt = row
-        plain[job_id] = number, job, created, at_wt, order, token, worker, since_wt, wt, log_index, expires_lt, result
+        plain[job_id] = (
+            number,
+            job,
+            created,
+            at_wt,
+            order,
+            token,
+            worker,
+            since_wt,
+            wt,
+            log_index,
+            expires_lt,
+            result,
+        )
         if job_id not in changed:
             changed[job_id] = row
         ended.append((expires_lt, created, job_id))

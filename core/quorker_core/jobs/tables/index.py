@@ -13,7 +13,15 @@ from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
-from quorker_core.jobs.tables.job_table import EXPIRES, HAS_SUCCEEDED, IS_WAITING, TASK, JobRow, JobTable, state_and_order
+from quorker_core.jobs.tables.job_table import (
+    EXPIRES,
+    HAS_SUCCEEDED,
+    IS_WAITING,
+    TASK,
+    JobRow,
+    JobTable,
+    state_and_order,
+)
 from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, SUCCEEDED, TAKEABLE
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.retention import Expiry, Retention

@@ -113,7 +113,7 @@ async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
     replica, disk, own_noop = node.replica, node.driver.disk, noop.using(queue=own_queue)
     limits = replace(replica.store.limits, max_jobs=2_000_000, max_state_bytes=2**32, succeeded_ttl_ms=1000)
     await node.submit(SetLimits(limits.values()))
-    while replica.saving is not None:
+    while replica.saving is not None:  # noqa: ASYNC110  # no event tells its end
         await trio.sleep(0.1)
     replica.request_snapshot()
     begun: dict[object, int] = {}  # where the log was

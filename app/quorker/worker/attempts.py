@@ -230,7 +230,7 @@ class Executor:
         return Done(packed_result(task.function, result, self._result_bytes_max))
 
     async def run_on_trio(self, task: RegisteredTask, packed: bytes, job: Callable[[], JobContext]) -> bytes:
-        """`run` for a task that runs in trio, whose steps the caller watches. Returns its result."""
+        """`run` for a task that runs in trio, whose steps the caller watches."""
         enter_job(job)
         args, kwargs = typed_arguments(task.function, *decode_call(packed))
         result = await task.function(*args, **kwargs)

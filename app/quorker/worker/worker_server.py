@@ -242,7 +242,7 @@ class WorkerServer:
         nursery.start_soon(self.receive, handle, nursery)
         until = perf_counter() + TOGETHER_SECONDS
         while self._ready:
-            run = self._short_way(self._ready[0].grant.task) if _is_simple(self._ready[0]) else None
+            run = self._short_way(_next_simple(self._ready))
             if run is None:
                 await in_own_context(self._run(self._ready.popleft(), handle))
             else:
@@ -255,19 +255,18 @@ class WorkerServer:
         task = self._app.tasks.get(name)
         if task is None or task.runs_in != "trio" or not isinstance(self._executor, Executor):
             return None
-        return (
-            partial(self._executor.run_on_trio, task) if self._app.filters_for(name).ignores_success else None
-        )
+        is_watched = not self._app.filters_for(name).ignores_success
+        return None if is_watched else partial(self._executor.run_on_trio, task)
 
     async def _succeed_together(self, run: ShortWay, handle: WorkerHandle, until: float) -> None:
         """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They
         share a cancel scope, and get their context when they ask for it."""
         ready, running, counts = self._ready, self._running, self.counts
-        job, began, error = ready[0], perf_counter(), None
+        job, began, error, goes_on = ready[0], perf_counter(), None, True
         name = job.grant.task
         try:
             with trio.CancelScope() as scope:
-                while True:
+                while goes_on:
                     job = ready.popleft()
                     job.scope, grant = scope, job.grant
                     counts.started += 1
@@ -277,16 +276,14 @@ class WorkerServer:
                     counts.seconds[grant.queue].add(began - before)
                     counts.succeeded += 1
                     del running[grant.token]
-                    if job.context is not None:
-                        self._journals.close(grant)
+                    self._journals.close(grant)
                     completion = CompleteJob(grant.job_id, grant.token, result)
                     handle.report_nowait(grant, completion, partial(self._on_completed, grant, result))
-                    if not ready or job.stop_reason or began > until:
-                        return self._tell_if_idle()
-                    job = ready[0]
-                    if job.grant.task != name or job.grant.timeout_ms or job.stop_reason:
-                        return None
-        except BaseException as raised:  # noqa: BLE001  # judged like that of any attempt
+                    goes_on = began < until and not job.stop_reason and _next_simple(ready) == name
+                return self._tell_if_idle()
+        except BaseException as raised:  # judged like that of any attempt
+            if job.grant.token not in running:
+                raise
             error = raised
         return await in_own_context(self._run(job, handle, EndedAttempt(began, error)))
 
@@ -506,8 +503,9 @@ class ReportReply:
         return True
 
 
-def _is_simple(job: RunningJob) -> bool:
-    return not job.grant.timeout_ms and not job.stop_reason
+def _next_simple(ready: deque[RunningJob]) -> str:
+    """The task of the next job; "" if there is none, or if it has a timeout or must stop."""
+    return ready[0].grant.task if ready and not ready[0].grant.timeout_ms and not ready[0].stop_reason else ""
 
 
 async def _stop_quietly(handle: WorkerHandle) -> None:

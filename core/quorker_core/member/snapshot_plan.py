@@ -18,7 +18,7 @@ MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is away
 
 
 class SnapshotPlan:
-    """`index`: of the last snapshot that was begun. `log_bytes_min`: see `Replica.space_snapshots`."""
+    """`index`: of the last snapshot begun. `log_bytes_min`: see `Replica.space_snapshots`."""
 
     def __init__(self, replica: Replica) -> None:
         self.index = replica.raft.snapshot.index

@@ -114,7 +114,7 @@ class SnapshotMover:
 
     def space_out(self) -> None:
         """Let as much log pass as the last snapshot has bytes, so that snapshots at most double
-        what is written. Less if the disk could not hold two such stretches and the next snapshot."""
+        what is written. Less if the disk has no room for it."""
         if self._follows_size and self._disk.snapshots:
             size = self._disk.snapshots[-1].size
             self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))
@@ -127,8 +127,7 @@ class SnapshotMover:
             replica.space_snapshots(0)
             self._wake()
             with trio.move_on_after(STOP_SECONDS):
-                await trio.sleep(POLL_SECONDS)
-                while replica.saving is not None:
+                while replica.saving is not None or replica.snapshots.is_due():  # noqa: ASYNC110  # once
                     await trio.sleep(POLL_SECONDS)
 
     def save(self, effect: SaveSnapshot) -> None:

@@ -187,12 +187,10 @@ class Driver:
         self._told: list[Tell[Client]] = []
         self._told_ms = self._written_ms = self._hurried_until_ms = 0
         self._full_since_ms = self._write_at_ms = 0
-        self._prepare_at_ms = 0
-        self._space_looked_ms = 0
-        self._segment = 0
+        self._prepare_at_ms = self._space_looked_ms = self._segment = 0
         self._is_low = False
         self._sealed = True
-        self._told_one = self._is_reading = False
+        self._told_one = self._is_reading = self._is_running = False
         self._hurried: dict[NodeId, int] = {}  # followers where somebody waits, and until when
         self._perform: dict[type[Any], Callable[[Any], object]] = {
             Send: self._send,
@@ -327,7 +325,11 @@ class Driver:
         """In the task of a caller: pass its command on, a round of the event loop sooner. Not if
         others were just answered, whose next commands can share the entry."""
         now_ms = monotonic_ms()
-        if self._failure is None and (self._told_one or now_ms > self._told_ms + PAUSE_MS):
+        if (
+            self._is_running
+            and self._failure is None
+            and (self._told_one or now_ms > self._told_ms + PAUSE_MS)
+        ):
             try:
                 self.replica.tick(now_ms, wall_ms())
                 self._perform_effects()
@@ -336,6 +338,13 @@ class Driver:
 
     async def run(self) -> None:
         """Pump when woken, until cancelled or until an error ends this node."""
+        self._is_running = True
+        try:
+            await self._pump_when_woken()
+        finally:
+            self._is_running = False
+
+    async def _pump_when_woken(self) -> None:
         while True:
             if not self._woken:
                 self._parked = trio.lowlevel.current_task()

@@ -123,8 +123,9 @@ async def _observed_disk(
     disk: Disk | None = None
     try:
         async with nullcontext(_ignore) if config.observe is None else config.observe() as tell:
-            disk, found = await in_thread(_read, config, files, book)
-            yield disk, found, tell
+            opened, found = await in_thread(_read, config, files, book)
+            disk = opened
+            yield opened, found, tell
     finally:
         if disk is None:
             files.leave_as_found()

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from quorker_core.errors import ProtocolError, StorageFailed
-from quorker_core.raft.messages import NodeId
+from quorker_core.raft.messages import Message, NodeId
 from quorker_core.wire import raft_codec, requests
 from quorker_core.wire.frames import Frame, Outgoing, WireLimits
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
@@ -345,6 +345,7 @@ class Listener:
 
     def _on_peer_frames(self, framed: FrameStream, peer: NodeId, frames: list[Frame]) -> None:
         messages: list[Any] = []
+        message: Message | None
         for kind, payload in frames:
             if kind == RAFT:  # nearly all
                 record = message = raft_codec.decode(payload)

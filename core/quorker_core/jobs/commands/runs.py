@@ -29,23 +29,22 @@ def plain_enqueues(numbered: list[Any], start: int) -> list[PlainJob]:
             if wire[0] is not _ENQUEUE:
                 break
             _, (job,) = wire
-            if _type(job) is not list:  # then all around it are lists too
+            if _type(job) is not list:  # else all around it are lists too
                 break
             task, args, queue = job if len(job) == 3 else (*job, DEFAULT_QUEUE)
-            if task != known_task or queue != known_queue:
-                if (
-                    _type(task) is not str
-                    or _type(queue) is not str
-                    or not (is_task(task) and is_queue(queue))
-                ):
-                    break
-                known_task, known_queue = task, queue
+            if (task != known_task or queue != known_queue) and not _are_names(task, queue):
+                break
             if _type(args) is not bytes or len(args) > ARGS_BYTES_MAX:
                 break
+            known_task, known_queue = task, queue
             found.append((task, args, queue))
     except _WRONG_SHAPE:
         pass
     return found
+
+
+def _are_names(task: Any, queue: Any) -> bool:
+    return _type(task) is str and _type(queue) is str and is_task(task) and is_queue(queue)
 
 
 def completions(numbered: list[Any], start: int) -> list[Any]:

@@ -17,6 +17,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -32,6 +33,7 @@ from quorker_jepsen_like.released import python_with
 
 WHEEL: Final = FOLDER.parent / "tests/released/quorker-0.1.0-py3-none-any.whl"
 PATIENCE_SECONDS: Final = 300.0
+SETTLE_SECONDS: Final = 1.0
 WHOLE_JOBS: Final = 1500
 TURNS: Final = 6  # in each round of speed: short turns see the same machine
 UNTUNED_JOBS: Final = 150_000
@@ -107,6 +109,7 @@ def settled(members: list[Member], what: str, figure: str) -> float:
     """That of the member in the middle, once all have caught up."""
     for member in members:
         member.ask("caught_up")
+    time.sleep(SETTLE_SECONDS)
     return statistics.median(member.ask(what)[figure] for member in members)
 
 
@@ -123,6 +126,11 @@ def measure_store(python: str, folder: Path, stored: int, rate: float) -> Figure
         if rate:
             leader, _ = find_leader(members, PATIENCE_SECONDS)
             found[SNAPSHOT_SHARE] = leader.ask("snapshot_share", per_second=rate)["share"]
+    if rate:
+        with quorker_cluster(folder, python, addresses) as members:
+            find_leader(members, PATIENCE_SECONDS)
+            found["CPU s of a restart with the longest log"] = settled(members, "cpu", "cpu")
+            found["MiB after that restart"] = settled(members, "memory", "rss_mib")
     return found
 
 

@@ -19,6 +19,7 @@ from member_protocol import commands
 from sampling import Sampler
 
 from quorker.app import App
+from quorker.core.errors import NotApplied
 from quorker.core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
 from quorker.transport.connection import Connection
 from quorker.transport.memory_pauses import calm_collector
@@ -108,8 +109,8 @@ async def fill(connection: Connection, count: int) -> dict[str, float]:
 
 
 async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
-    """Bytes of a snapshot for each byte of log since the one before. Whole jobs come steadily, and
-    are kept for a second."""
+    """Bytes of a snapshot for each byte of log until the next one begins. Whole jobs come
+    steadily, and are kept for a second."""
     replica, disk, own_noop = node.replica, node.driver.disk, noop.using(queue=own_queue)
     limits = replace(replica.store.limits, max_jobs=2_000_000, max_state_bytes=2**32, succeeded_ttl_ms=1000)
     await node.submit(SetLimits(limits.values()))
@@ -119,7 +120,7 @@ async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
     begun: dict[object, int] = {}  # where the log was
     sent, start = 0, time.perf_counter()
     async with trio.open_nursery() as nursery:
-        while len(begun) < 2 or disk.snapshots[-1].meta != [*begun][1]:
+        while len(begun) < 2:
             if replica.saving is not None:
                 begun.setdefault(
                     replica.saving, disk.segment * SEGMENT_BYTES + disk.log_bytes % SEGMENT_BYTES
@@ -129,7 +130,8 @@ async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
                 nursery.start_soon(own_noop.aenqueue, -1, PAYLOAD)
             sent = due
             await trio.sleep(0.001)
-    first, second, *_ = begun.values()
+        nursery.cancel_scope.cancel()
+    first, second = begun.values()
     return {"share": disk.snapshots[-1].size / (second - first)}
 
 
@@ -137,6 +139,14 @@ async def until_written(connection: Connection) -> dict[str, float]:
     """The time of the next successful write, on the clock that all processes share."""
     await connection.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),)), timeout=30)
     return {"at": time.monotonic()}
+
+
+async def has_caught_up(connection: Connection) -> bool:
+    try:
+        await connection.query("clock", {}, consistency="linearizable")
+    except NotApplied:  # it still applies its log
+        return False
+    return True
 
 
 async def main() -> None:
@@ -183,7 +193,8 @@ async def perform(command: dict[str, Any], connection: Connection) -> dict[str, 
         case "until_written":
             return await until_written(connection)
         case "caught_up":
-            await connection.query("clock", {}, consistency="linearizable")
+            while not await has_caught_up(connection):
+                pass
             return {}
         case "cpu":
             return {"cpu": time.process_time()}

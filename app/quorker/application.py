@@ -423,8 +423,8 @@ class App(WorkerHooks):
         running cluster; this node starts empty and waits for `quorker member add`. `cluster`: a
         name that all members share, default that of the app. `profile`: "fast" detects dead members
         sooner, on quiet machines. `election_timeout`: seconds without a leader until an election.
-        `snapshot_mib`: of log between two snapshots, default 16. `rejoin`, `record`: see
-        `quorker node --help`.
+        `snapshot_mib`: of log between two snapshots, default their size, at least 16. `rejoin`,
+        `record`: see `quorker node --help`.
 
         `workers`: how many jobs to run at a time, default min(5 * CPUs, 20), 0 for none; or a
         number for each queue, `{"mail": 4, "default": 16}`. `queues`: the most urgent first,

@@ -329,13 +329,14 @@ async def test_lost_lease_stops_the_job(app: App, memory: MemoryStore) -> None:
     @app.task
     async def work() -> int:
         fence = current_job.fence
-        if not runs:
+        if not first_runs.is_set():
             first_runs.set()
             try:
                 await trio.sleep_forever()
             finally:
                 runs.append((fence, "stopped"))
                 first_stopped.set()
+        await first_stopped.wait()  # both workers are told at the same instant
         runs.append((fence, "finished"))
         return fence
 

@@ -173,9 +173,9 @@ async def test_backup_never_leaves_much_for_one_fsync(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", sync)
     with new_file(tmp_path / "backup") as write:
         for _ in range(40):
-            write(bytes(1 << 20))
-    assert synced[10] == 40 << 20
-    assert max(unsynced[:10]) == 4 << 20
+            write(bytes(1 << 18))
+    assert synced[10] == 10 << 20
+    assert max(unsynced[:10]) == 1 << 20
 
 
 async def test_backup_replaces_only_regular_files(tmp_path):

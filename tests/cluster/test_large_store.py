@@ -70,3 +70,47 @@ async def test_large_store_survives_snapshot_restart_and_transfer(tmp_path: Path
         await wait_equal(cluster)
         assert await read_counter(cluster[3], consistency="linearizable") == 40
         assert dict(cluster[1].replica.store.jobs) == jobs
+
+
+@pytest.fixture
+def small_limits(monkeypatch):
+    """As if 64 KiB were the usual distance of snapshots, and 16 KiB of log stayed in memory."""
+    monkeypatch.setattr("quorker_transport.member.config.SNAPSHOT_BYTES", 64 << 10)
+    monkeypatch.setattr("quorker_transport.member.start.KEEP_BYTES", 16 << 10)
+    return {"snapshot_after_bytes": 64 << 10}
+
+
+async def store_jobs(node: Node, entries: int) -> None:
+    for _ in range(entries):
+        await node.submit(EnqueueJobs((NewJob("send", bytes(2000)),) * 10))
+
+
+def count_snapshots(node: Node) -> int:
+    return sum(node.snapshots.save_seconds.counts)
+
+
+async def test_snapshots_become_rarer_as_the_store_grows(tmp_path, small_limits):
+    async with local_cluster(tmp_path, 1, **small_limits) as cluster:
+        await store_jobs(cluster[1], 200)
+        await wait_until(lambda: cluster[1].replica.saving is None, "the snapshot is on disk")
+        assert 3 <= count_snapshots(cluster[1]) <= 7, "not one for each 64 KiB of 4 MB"
+        raft = cluster[1].replica.raft
+        assert raft.last_index - raft.first_index < 10
+        assert raft.last_index - raft.snapshot.index > 10
+        await cluster.restart(1)
+        assert len(cluster[1].replica.store.jobs) == 2000, "it saved a snapshot when it stopped"
+
+
+async def test_new_member_catches_up_between_two_distant_snapshots(tmp_path, small_limits):
+    async with local_cluster(tmp_path, start=False, **small_limits) as cluster:
+        await cluster.start(1, 2)
+        leader = await cluster.elect(1)
+        await store_jobs(leader, 10)
+        await take_snapshot(leader)
+        await trio.sleep(0.1)
+        leader.replica.space_snapshots(1 << 30)
+        await store_jobs(leader, 100)
+        assert leader.replica.raft.first_index > leader.replica.raft.snapshot.index + 1
+        await cluster.start(3)
+        await wait_equal(cluster)
+        assert len(cluster[3].replica.store.jobs) == 1100

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as commands
+from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import (
     AcquireLock,
@@ -51,6 +52,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import plain_to_wire
 from quorker_core.jobs.commands.runs import completions, plain_enqueues
+from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.jobs.commands.wire_form import to_wire
 
 _codec: Any = msgpack
@@ -371,12 +373,14 @@ def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> No
 @example(["0000000000ABC", 7])
 @example(["0000000000ABC", 7, b"done"])
 @example(["0000000000ABC", True, b""])
-@example(["0000000000ABÇ", 7, b""])
+@example(["0000000000ABC", 7.0, b""])
 @example(["0000000000ABC", 7, bytes(64 * 1024 + 1)])
-def test_fast_decoding_of_completions_takes_only_valid_ones(fields: list[Any]) -> None:
-    wire = [CompleteJob.OP, *fields]
-    for _, *short in completions([[1, wire]], 0):
-        assert CompleteJob(*short) == commands.decode_narrow(wire, commands.COMMANDS)
+def test_fast_decoding_of_completions_leaves_only_id_and_token_to_check(fields: list[Any]) -> None:
+    """The store finds them in its tables, or decodes the command in full."""
+    for _, job_id, token, result in completions([[1, [CompleteJob.OP, *fields]]], 0):
+        assert (type(job_id), type(token)) == (str, int)
+        long = commands.decode_narrow([CompleteJob.OP, "a", 1, *fields[2:]], commands.COMMANDS)
+        assert long.result == result
 
 
 @pytest.mark.parametrize("job", [job for job, fits in JOBS if fits])
@@ -406,3 +410,12 @@ def test_only_enqueue_commands_use_the_fast_decoding(number: object) -> None:
     with pytest.raises(BadCommand):
         commands.decode([number, [["t", b""]]])
     assert plain_enqueues([[1, [number, [["t", b""]]]]], 0) == []
+
+
+def test_only_a_lone_keep_alive_is_a_renewal() -> None:
+    def group(*sent):
+        return encode_group(2**62, 2**40, [(2**40, encode(each)) for each in sent])
+
+    assert is_renewal(group(commands.KeepAlive()))
+    assert not is_renewal(group(commands.CloseSession()))
+    assert not is_renewal(group(commands.KeepAlive(), CompleteJob("J1", 7)))

@@ -339,3 +339,26 @@ def test_leader_sends_entries_that_compaction_kept() -> None:
     compact(raft, keep_from=4)
     reject(raft, 3, raft.last_index - 1, 4, 2)
     assert [message.previous_index for message in heard(raft, AppendEntries) if message.to == 3][-1] == 4
+
+
+def test_snapshot_that_the_log_does_not_continue_is_not_offered() -> None:
+    raft = behind()
+    raft.propose([b"later"], 9)
+    flush(raft)
+    accept(raft, 2, raft.last_index)
+    flush(raft)
+    raft.trim(raft.applied_index + 1)
+    beat_back(raft, 3)
+    assert (heard(raft, InstallSnapshot), raft.wants_snapshot) == ([], True)
+    check_state(raft)
+    compact(raft, raft.applied_index)
+    beat_back(raft, 3)
+    (offered,) = heard(raft, InstallSnapshot)
+    assert (offered.snapshot.index, raft.wants_snapshot) == (raft.applied_index, False)
+
+
+def test_only_applied_entries_are_trimmed() -> None:
+    raft = settled_leader()
+    raft.propose([b"new"], 1)
+    raft.trim(raft.last_index + 1)
+    assert raft.log.entry(raft.last_index) is not None

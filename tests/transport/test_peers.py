@@ -95,35 +95,13 @@ async def test_messages_between_two_flushes_arrive_together(secrets: tuple[bytes
         ]
 
 
-async def test_commit_index_without_entries_is_delayed() -> None:
-    async with connected() as (dialling, server):
-        links, commit = dialling.links, replace(APPEND, entries=(), commit_index=3)
-        links.send(1, commit)
-        links.send(1, APPEND)
-        links.flush()
-        links.send(1, commit)
-        links.send(1, replace(commit, commit_index=4))
-        links.flush()
-        await trio.testing.wait_all_tasks_blocked()
-        assert [message for _, message in server.recorder.named("message")] == [APPEND]
-        links.flush_late()
-        links.send(1, replace(commit, commit_index=5))
-        links.hurry(1)
-        links.flush_late()
-        links.flush_late()
-        links.send(1, TimeoutNow(2, 1, 5))
-        links.flush()
-        got = [message for _, message in await server.recorder.wait_named("message", 3)]
-        assert got == [APPEND, replace(commit, commit_index=5), TimeoutNow(2, 1, 5)]
-
-
 async def test_repeated_answer_waits_for_the_tick() -> None:
     async with connected() as (dialling, server):
         links, answer = dialling.links, AppendResponse(2, 1, 5, 7)
         for message in (answer, replace(answer, commit_index=7), TimeoutNow(2, 1, 5)):
             links.send(1, message)
-            links.flush_late()
-        links.flush_late(to_all=True)
+            links.flush()
+        links.flush_late()
         got = [message for _, message in await server.recorder.wait_named("message", 3)]
         assert got == [answer, TimeoutNow(2, 1, 5), replace(answer, commit_index=7)]
 

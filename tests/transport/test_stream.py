@@ -330,3 +330,20 @@ async def test_only_a_silent_connection_ends(
         await receiver.run(got)
     assert len(got.frames) == 3
     assert trio.current_time() - start == pytest.approx(3.7 * idle_seconds, rel=0.01)
+
+
+@KEYS
+async def test_frames_that_are_read_early_keep_their_order(nursery: trio.Nursery, key: bytes | None) -> None:
+    async with socket_pair() as (near, far):
+        sender, receiver, got = framed(near, key), framed(far, key), []
+        nursery.start_soon(receiver.run, lambda frames: got.extend(bytes(payload) for _, payload in frames))
+        await trio.testing.wait_all_tasks_blocked()
+        receiver.read_now()
+        sender.send([(1, b"one")])
+        receiver.read_now()
+        assert got == [b"one"]
+        sender.send([(1, b"two")])
+        await trio.testing.wait_all_tasks_blocked()
+        assert got == [b"one", b"two"]
+        receiver.close()
+        sender.close()

@@ -77,7 +77,10 @@ class NodeOptions:
         option("Seconds without a leader until an election. Default: 1, or 0.4 with --profile fast."),
     ] = None
     snapshot_mib: Annotated[
-        int | None, option("MiB of log between two snapshots. Default: 16. More means longer starts.")
+        int | None,
+        option(
+            "MiB of log between two snapshots. Default: their size, at least 16. More means longer starts."
+        ),
     ] = None
     rejoin: Annotated[
         bool, option("For one start on a wiped or restored directory: no vote until it has caught up.")

@@ -227,6 +227,7 @@ class WorkerServer:
     async def receive(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
         """Wait for jobs and run them. The next task of this kind takes those behind a job that
         waits, or later ones; so many jobs that do not wait share one task."""
+        has_waited = not self._ready
         while not self._ready:
             try:
                 grants = await handle.receive()
@@ -240,6 +241,8 @@ class WorkerServer:
                 job = self._running[grant.token] = RunningJob(grant, self._shutdown)
                 self._ready.append(job)
         nursery.start_soon(self.receive, handle, nursery)
+        if has_waited and self._short_way(_next_simple(self._ready)) is None:
+            return  # so the hooks of jobs that have just ended run first
         until = perf_counter() + TOGETHER_SECONDS
         while self._ready:
             run = self._short_way(_next_simple(self._ready))

@@ -82,6 +82,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "keep_entries": (0, 3),
         "apply_ns": (0, MS),
         "chunk_bytes": (1 << 16, 100),
+        "keep_bytes": (0, 1, 600),
     },
     ClockKnobs: {"rate_ppm": (0, 20_000, -20_000, 90_000, -90_000), "wall_offset_ms": (0, 1_000, -60_000)},
     JobsKnobs: {

@@ -12,7 +12,8 @@ from typing import Any, Final
 from quorker_core.jobs.commands.bounds import ARGS_BYTES_MAX, RESULT_BYTES_MAX, is_queue, is_task
 from quorker_core.jobs.commands.catalogue import DEFAULT_QUEUE, CompleteJob, EnqueueJobs, PlainJob
 
-_type: Final[Callable[[Any], Any]] = type  # type checkers conclude nothing from this one
+_type: Final[Callable[[Any], Any]] = type  # type checkers conclude nothing from these
+_list: Final[Any] = list
 _NOTHING: Final[Any] = object()
 _WRONG_SHAPE: Final = (TypeError, ValueError, LookupError)
 _ENQUEUE: Final = EnqueueJobs.OP  # Python has one object for each small number: 70.0 is another
@@ -29,7 +30,7 @@ def plain_enqueues(numbered: list[Any], start: int) -> list[PlainJob]:
             if wire[0] is not _ENQUEUE:
                 break
             _, (job,) = wire
-            if _type(job) is not list:  # else all around it are lists too
+            if _type(job) is not _list:  # else all around it are lists too
                 break
             task, args, queue = job if len(job) == 3 else (*job, DEFAULT_QUEUE)
             if (task != known_task or queue != known_queue) and not _are_names(task, queue):
@@ -54,7 +55,7 @@ def completions(numbered: list[Any], start: int) -> list[Any]:
     try:
         for at in range(start, len(numbered)):
             wire = numbered[at][1]
-            if wire[0] is not _COMPLETE or _type(wire) is not list:
+            if wire[0] is not _COMPLETE or _type(wire) is not _list:
                 break
             _, job_id, token, result = report = wire if len(wire) == 4 else [*wire, b""]
             if _type(job_id) is not str or _type(token) is not int:

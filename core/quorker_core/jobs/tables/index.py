@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
@@ -256,7 +256,7 @@ class JobIndex:
         tasks: defaultdict[str, Listed] = defaultdict(list)
         succeeded = entered[SUCCEEDED]
         for job_id, old in unlisted.items():
-            new = plain.get(job_id) or full.get(job_id)
+            new: Any = plain.get(job_id) or full.get(job_id)
             if old is None and new is not None and len(new) == HAS_SUCCEEDED:  # nearly all
                 succeeded.append((new[IS_WAITING], job_id))
                 tasks[new[1][TASK]].append((new[2], job_id))

@@ -96,8 +96,10 @@ class JobTable(MutableMapping[str, Job]):
         return isinstance(job_id, str) and self._packed.get(number_of(job_id)) is not None
 
     def __iter__(self) -> Iterator[str]:
-        rows = sorted([*self.full.values(), *self.plain.values(), *_unpacked(self._packed)], key=_CREATED)
-        return (row.id if type(row) is Job else job_id_of(row[0]) for row in rows)
+        rows: list[JobRow] = sorted(
+            [*self.full.values(), *self.plain.values(), *_unpacked(self._packed)], key=_CREATED
+        )
+        return map(_id_of, rows)
 
     def __len__(self) -> int:
         return len(self.full) + len(self.plain) + self._packed.size
@@ -163,6 +165,10 @@ class JobTable(MutableMapping[str, Job]):
             self.places[job_id] = (_usual_place(row), *self.places.get(job_id, ()))
 
 
+def _id_of(row: JobRow) -> str:
+    return row.id if type(row) is Job else job_id_of(row[0])
+
+
 def _unpacked(packed: Numbered[bytes]) -> Iterator[JobRow]:
     return ((number, *_codec.unpackb(fields, use_list=False)) for number, fields in packed)
 
@@ -197,8 +203,13 @@ def in_full(job_id: str, row: JobRow) -> Job:
 
 def plain_row_of(job: Job) -> JobRow | None:
     """The tuple that stands for this job; None if there is none."""
-    history = job.history
-    if not 0 < len(history) <= STATES_OF_PLAIN or job.current is not history[-1] or not is_plain(job.spec):
+    history, current = job.history, job.current
+    if (
+        current is None
+        or not 0 < len(history) <= STATES_OF_PLAIN
+        or current is not history[-1]
+        or not is_plain(job.spec)
+    ):
         return None
     row: JobRow = (number_of(job.id), job.spec[:3], job.created, job.created_wt)
     if len(history) > 1:
@@ -207,7 +218,7 @@ def plain_row_of(job: Job) -> JobRow | None:
             return None
         row += (job.order, held["token"], held["worker"], history[1].at_wt)
     if len(history) == STATES_OF_PLAIN:
-        row += (history[2].at_wt, history[2].log_index, job.expires_lt, job.result)
+        row += (current.at_wt, current.log_index, job.expires_lt, job.result)
     is_kept_forever = len(row) == HAS_SUCCEEDED and not job.expires_lt
     return row if row[0] and not is_kept_forever and in_full(job.id, row) == job else None
 

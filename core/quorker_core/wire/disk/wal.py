@@ -21,6 +21,7 @@ from struct import error as StructError  # noqa: N812  # an exception class with
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
+from quorker_core import frozen
 from quorker_core.errors import ConfigurationError, CorruptionError
 from quorker_core.raft.messages import Entry, EntryKind, HardState
 from quorker_core.wire.disk.filesystem import NotUnderstood
@@ -47,6 +48,7 @@ SNAPSHOT: Final = 5  # flags: 1 when it took the place of the log; payload: snap
 TYPES: Final = frozenset({ENTRY, COMMIT, SEAL, TRUNCATE, SNAPSHOT})
 
 _VERSION: Final = 1
+_ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 _MAGIC: Final = b"QKWAL\x00\x01\n"
 _SEGMENT: Final = struct.Struct("<8sHHI16sQ16sQQQQQI")
 _SEGMENT_PADDING: Final = bytes(SEGMENT_HEADER_BYTES - _SEGMENT.size - 4)
@@ -215,7 +217,7 @@ def header_at(data: bytes, offset: int, seed: int) -> RecordHeader | None:
     """The record header written at this offset, if any. Its payload may be damaged."""
     if offset + RECORD_HEADER_BYTES > len(data):
         return None
-    header = RecordHeader(*_RECORD_WITH_CRC.unpack_from(data, offset))
+    header: RecordHeader = frozen.new_tuple(RecordHeader, _RECORD_WITH_CRC.unpack_from(data, offset))
     if crc32(data[offset : offset + _RECORD.size], seed + offset & _MASK) != header.chain:
         return None
     return header
@@ -243,7 +245,7 @@ def split_entry(payload: bytes) -> tuple[int, bytes]:
 _ZEROS: Final = bytes(1 << 16)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen.record
 class Position:
     """An offset between two records, and the chain value there."""
 
@@ -251,7 +253,7 @@ class Position:
     chain: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen.record
 class WalBatch:
     """A complete batch. `records` leaves out its COMMIT, `end` a SEAL after it."""
 
@@ -347,10 +349,10 @@ def _record(header: RecordHeader, payload: bytes, path: str, offset: int) -> Rec
     try:
         if header.type == ENTRY:
             term, data = split_entry(payload)
-            return Entry(term, header.position, data, EntryKind(header.flags))
+            return Entry(term, header.position, data, _ENTRY_KINDS[header.flags])
         if header.type == TRUNCATE:
             return Truncate(header.position)
-    except (ValueError, StructError):
+    except (KeyError, StructError):
         raise NotUnderstood(path, offset, "an entry that this version does not understand") from None
     record = decode_snapshot_record(payload, bool(header.flags)) if header.type == SNAPSHOT else None
     if record is None:

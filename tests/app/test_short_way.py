@@ -1,0 +1,92 @@
+"""Async jobs that succeed share a trio task and a cancel scope. No job can tell."""
+
+import threading
+from contextvars import ContextVar, copy_context
+
+import pytest
+import trio
+import trio.testing
+
+from quorker import NO_RETRY, JobCancelled, JobFailed, current_job
+
+pytestmark = pytest.mark.trio
+
+mark = ContextVar("mark", default=None)
+
+
+async def test_each_job_has_its_own_context_and_outcome(app, serve):
+    @app.task(retry=NO_RETRY)
+    async def work(number: int):
+        found = mark.get()
+        mark.set(number)
+        if number % 3 == 1:
+            await trio.lowlevel.checkpoint()
+        if number % 4 == 2:
+            raise ValueError(current_job.id)
+        current_job.log(f"line {number}")
+        return [found, mark.get(), current_job.id]
+
+    async with serve(app, workers=20) as connection:
+        jobs = await app.aenqueue_many([work.call(number) for number in range(20)])
+        for number, job in enumerate(jobs):
+            if number % 4 == 2:
+                with pytest.raises(JobFailed, match=job.id):
+                    await job.aresult()
+            else:
+                assert await job.aresult() == [None, number, job.id]
+                assert [line.text for line in (await job.alog()).lines] == [f"line {number}"]
+        counts = connection._worker.counts
+        assert (counts.started, counts.succeeded, counts.failed) == (20, 15, 5)
+
+
+@pytest.mark.parametrize("returns_anyway", [False, True])
+async def test_stopping_a_job_stops_no_other(app, serve, returns_anyway):
+    stopped = []
+
+    @app.task
+    async def work(hangs: bool) -> str:
+        try:
+            await (trio.sleep_forever() if hangs else trio.lowlevel.checkpoint())
+        except trio.Cancelled:
+            stopped.append(current_job.id)
+            if not returns_anyway:
+                raise
+        return "done"
+
+    async with serve(app, workers=1):
+        first, hanging, last = await app.aenqueue_many([work.call(hangs) for hangs in (False, True, False)])
+        assert await first.aresult() == "done"
+        await trio.testing.wait_all_tasks_blocked()
+        await hanging.acancel()
+        assert await last.aresult() == "done"
+        with pytest.raises(JobCancelled):
+            await hanging.aresult()
+    assert stopped == [hanging.id]
+
+
+async def test_thread_that_outlives_its_job_leaves_no_journal_open(app, serve):
+    contexts, found = [], []
+
+    @app.task
+    async def work() -> None:
+        contexts.append(copy_context())
+
+    async with serve(app) as connection:
+        job = await work.aenqueue()
+        await job.aresult()
+        thread = threading.Thread(target=contexts[0].run, args=[lambda: found.append(current_job.id)])
+        thread.start()
+        thread.join()
+        assert found == [job.id]
+        assert connection._worker._journals._open == {}
+
+
+async def test_copies_of_a_task_are_reused_only_for_the_same_options(app):
+    @app.task
+    async def work() -> None: ...
+
+    assert work.using(delay=1) is work.using(delay=1)
+    assert work.using(delay=2).new_job().delay_ms == 2000
+    assert work.using(priority=1).new_job().priority == 1
+    with pytest.raises(ValueError, match="priority"):
+        work.using(priority=True)

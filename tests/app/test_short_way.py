@@ -46,7 +46,7 @@ async def test_stopping_a_job_stops_no_other(app, serve, returns_anyway):
     @app.task
     async def work(hangs: bool) -> str:
         try:
-            await (trio.sleep_forever() if hangs else trio.lowlevel.checkpoint())
+            await trio.sleep(3600 if hangs else 0)
         except trio.Cancelled:
             stopped.append(current_job.id)
             if not returns_anyway:

@@ -347,6 +347,7 @@ def test_snapshot_that_the_log_does_not_continue_is_not_offered() -> None:
     flush(raft)
     accept(raft, 2, raft.last_index)
     flush(raft)
+    raft.snapshot_status(3, ok=False)
     raft.trim(raft.applied_index + 1)
     beat_back(raft, 3)
     assert (heard(raft, InstallSnapshot), raft.wants_snapshot) == ([], True)

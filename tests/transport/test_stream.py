@@ -335,15 +335,14 @@ async def test_only_a_silent_connection_ends(
 @KEYS
 async def test_frames_that_are_read_early_keep_their_order(nursery: trio.Nursery, key: bytes | None) -> None:
     async with socket_pair() as (near, far):
-        sender, receiver, got = framed(near, key), framed(far, key), []
-        nursery.start_soon(receiver.run, lambda frames: got.extend(bytes(payload) for _, payload in frames))
+        sender, receiver, got = framed(near, key), framed(far, key), Collector()
+        nursery.start_soon(receiver.run, got)
         await trio.testing.wait_all_tasks_blocked()
         receiver.read_now()
-        sender.send([(1, b"one")])
+        sender.send([(20, b"one")])
         receiver.read_now()
-        assert got == [b"one"]
-        sender.send([(1, b"two")])
-        await trio.testing.wait_all_tasks_blocked()
-        assert got == [b"one", b"two"]
+        assert got.frames == [(20, b"one")]
+        sender.send([(20, b"two")])
+        assert await got.wait(2) == [(20, b"one"), (20, b"two")]
         receiver.close()
         sender.close()

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from quorker_core.jobs import ordered
-from quorker_core.jobs.ordered import Timeline
+from quorker_core.jobs.ordered import PackedRows, Timeline
 
 
 class TimelineMachine(RuleBasedStateMachine):
@@ -95,3 +95,17 @@ def test_long_timeline_can_be_paged_from_both_ends(start: int) -> None:
     line = Timeline((number, str(number)) for number in range(1500))
     assert line.page(start, start + 3) == [str(number) for number in range(start, min(start + 3, 1500))]
     assert line.page(start, start + 1, newest_first=True) == ([str(1499 - start)] if start < 1500 else [])
+
+
+@given(st.sampled_from([0, 3, 3000]), st.lists(st.integers(0, 1199), max_size=5))
+def test_packed_rows_stay_what_they_were(size, changed):
+    model = {number: b"%d" % number * (number % 3) + bytes(size) for number in range(1200)}
+    rows = PackedRows(model.items())
+    before, copied = [*model.items()], rows.copy()
+    for number in changed:
+        rows.put(number, b"new")
+        model[number] = b"new"
+    assert [*rows] == [*model.items()]
+    assert [rows.get(number) for number in (0, 511, 512, 1200)] == [*map(model.get, (0, 511, 512, 1200))]
+    assert [*rows.after(500)] == [*model.items()][501:]
+    assert [*copied] == before

@@ -5,8 +5,8 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
-from typing import Any, Final, Generic, Self, TypeVar
+from itertools import accumulate, chain, islice, pairwise
+from typing import Any, Final, Generic, Self, TypeVar, overload
 
 BUCKET_ROWS_MAX: Final = 1024
 NUMBER_MIN: Final = -(2**63)
@@ -166,7 +166,7 @@ class Numbered(Generic[ItemT]):
 
     def __init__(self, ascending: Iterable[tuple[int, ItemT]] = ()) -> None:
         self._numbers = [array("q")]  # only the last chunk can be empty
-        self._items: list[list[ItemT] | tuple[ItemT, ...]] = [()]
+        self._items: list[Sequence[ItemT]] = [()]
         self._starts = [NUMBER_MIN]  # a lower bound of each chunk
         self.size = 0
         for number, item in ascending:
@@ -183,7 +183,7 @@ class Numbered(Generic[ItemT]):
 
     def copy(self) -> Self:
         other = type(self)()
-        self._items = [*map(tuple, self._items)]
+        self._items = [tuple(items) if isinstance(items, list) else items for items in self._items]
         other._numbers, other._items = self._numbers[:], self._items[:]
         other._starts, other.size = self._starts[:], self.size
         return other
@@ -227,7 +227,7 @@ class Numbered(Generic[ItemT]):
     def _own(self, at: int) -> tuple[array[int], list[ItemT]]:
         """A chunk that is about to change."""
         items = self._items[at]
-        if isinstance(items, tuple):
+        if not isinstance(items, list):
             items = self._items[at] = list(items)
             self._numbers[at] = self._numbers[at][:]
         return self._numbers[at], items
@@ -236,8 +236,11 @@ class Numbered(Generic[ItemT]):
         numbers, items = self._numbers[at], self._items[at]
         cut = CHUNK_ITEMS_MAX if grows_at_end else len(items) // 2
         self._numbers[at : at + 1] = numbers[:cut], numbers[cut:]
-        self._items[at : at + 1] = tuple(items[:cut]), items[cut:]
+        self._items[at : at + 1] = self._sealed(items[:cut]), items[cut:]
         self._starts.insert(at + 1, numbers[cut])
+
+    def _sealed(self, items: Sequence[ItemT]) -> Sequence[ItemT]:
+        return tuple(items)
 
     def remove(self, number: int) -> None:
         """Take out a number that is present (the caller knows)."""
@@ -300,3 +303,41 @@ class Timeline(Numbered[str]):
     """Job ids by a running number."""
 
     __slots__ = ()
+
+
+JOINED_BYTES_MAX: Final = 1 << 20
+
+
+class Joined(Sequence[bytes]):
+    """Many `bytes` as one, which saves 45 bytes on each."""
+
+    __slots__ = ("_data", "_ends")
+
+    def __init__(self, items: Sequence[bytes]) -> None:
+        self._data = b"".join(items)
+        self._ends = array("I", accumulate(map(len, items), initial=0))
+
+    def __len__(self) -> int:
+        return len(self._ends) - 1
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter([self._data[start:end] for start, end in pairwise(self._ends)])
+
+    @overload
+    def __getitem__(self, place: int) -> bytes: ...
+    @overload
+    def __getitem__(self, place: slice) -> list[bytes]: ...
+    def __getitem__(self, place: int | slice) -> bytes | list[bytes]:
+        if isinstance(place, slice):
+            return [*self][place]
+        place = range(len(self))[place]
+        return self._data[self._ends[place] : self._ends[place + 1]]
+
+
+class PackedRows(Numbered[bytes]):
+    """A full chunk of small rows is one object."""
+
+    __slots__ = ()
+
+    def _sealed(self, items: Sequence[bytes]) -> Sequence[bytes]:
+        return Joined(items) if sum(map(len, items)) <= JOINED_BYTES_MAX else tuple(items)

@@ -26,7 +26,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.new_job import NOTHING_ELSE, NewJob, is_plain
-from quorker_core.jobs.ordered import Numbered
+from quorker_core.jobs.ordered import Numbered, PackedRows
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, PROCESSING, SUCCEEDED
 from quorker_core.jobs.tables.records import (
     JOB_BYTES,
@@ -70,7 +70,7 @@ class JobTable(MutableMapping[str, Job]):
         self.plain: dict[str, JobRow] = {}
         self.places: dict[str, tuple[Place, ...]] = {}
         self._by_creation: Numbered[Job] = Numbered()  # those of `full`
-        self._packed: Numbered[bytes] = Numbered()
+        self._packed = PackedRows()
 
     def __getitem__(self, job_id: str) -> Job:
         row = self.full.get(job_id) or self.row_of(job_id)
@@ -169,7 +169,7 @@ def _id_of(row: JobRow) -> str:
     return row.id if type(row) is Job else job_id_of(row[0])
 
 
-def _unpacked(packed: Numbered[bytes]) -> Iterator[JobRow]:
+def _unpacked(packed: PackedRows) -> Iterator[JobRow]:
     return ((number, *_codec.unpackb(fields, use_list=False)) for number, fields in packed)
 
 

@@ -13,7 +13,7 @@ import pytest
 from quorker_core.member.member import Member
 from quorker_core.raft import election
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand
 from quorker_sim.cases.scenario import load
 from quorker_sim.mutants.cases import forwarded_reads
 from quorker_sim.mutants.mutant import always, around, before, bug, instead, planted
@@ -64,6 +64,11 @@ def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
     know the client, so grants never arrived and the lease lasted forever.
     """
     assert run_case(expand(8102006, LONG_JOBS)).violation is None
+
+
+def test_client_whose_commands_are_refused_is_not_gone() -> None:
+    """It came back through another member, and rightly got a job. The oracle was wrong."""
+    assert run_case(expand(600002718, JOBS)).violation is None
 
 
 def test_job_scheduled_by_a_fast_clock_is_not_awaited() -> None:

@@ -472,6 +472,11 @@ def lagging(seed: int) -> Case:
     return replace(case, plan=tuple(plan), machine=machine, disk=disk)
 
 
+def trimming(seed: int) -> Case:
+    """The same, with next to no log in memory, and snapshots only for members that need one."""
+    return replace(lagging(seed), machine=MachineKnobs(keep_bytes=1))
+
+
 def visiting(seed: int) -> Case:
     """At level 4, clients that take no jobs hold locks for longer than idle sessions stay open."""
     draw, case = Stream(seed, "visiting"), expand(seed, TRIO_JOBS)

@@ -20,6 +20,7 @@ from quorker_core.member.log_time import LogClock
 from quorker_core.member.member import Member
 from quorker_core.member.reads import Freshness, Waits
 from quorker_core.member.replica import Replica
+from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft.effects import DropReason, RoleChanged
 from quorker_core.raft.messages import Entry, Heartbeat, NodeId, VoteResponse
 from quorker_core.session import ClientSession, SessionState
@@ -175,6 +176,8 @@ REPLICA: Final = (
         before(Replica, "snapshot_saved", lambda replica, _: replica.snapshots._saved.extendleft([0] * 5)),
         oracles=TOO_MUCH, budget=150, case=cases.lagging,
         known="Hangfire.Raft; etcd before its bound on catch-up entries"),
+    bug("no-snapshot-is-made-for-a-follower", "A leader has trimmed its log, and waits for a snapshot to be due.",
+        instead(SnapshotPlan, "is_due", always(False)), oracles=("liveness",), budget=60, case=cases.trimming),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- time

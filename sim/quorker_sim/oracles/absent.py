@@ -33,6 +33,7 @@ class AbsentSessions:
 
     def __init__(self) -> None:
         self._gone: dict[int, tuple[int, int, int]] = {}
+        self._ways: dict[int, tuple[Replica, NodeId]] = {}  # the leader, and the member that is gone
 
     def on_member_gone(self, replica: Replica, peer: NodeId, now_ns: int) -> None:
         """Called with what the member `replica` has just noticed."""
@@ -47,12 +48,18 @@ class AbsentSessions:
             session = store.sessions.get(session_id)
             if through == peer and session is not None and session.slots:
                 self._gone[session_id] = (now_ns, replica.raft.term, 0)
+                self._ways[session_id] = replica, peer
+
+    def _came_another_way(self, session_id: int) -> bool:
+        """Then it is back, also if the leader has refused its commands."""
+        leader, peer = self._ways[session_id]
+        return leader.heard_through.get(session_id, peer) != peer
 
     def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
         """`spoke`: sessions with commands in this entry, 0 for the leader. `granted`: those with a
         new job."""
         for session_id, (gone_ns, gone_term, followed) in list(self._gone.items()):
-            if session_id in spoke or term != gone_term:
+            if session_id in spoke or term != gone_term or self._came_another_way(session_id):
                 del self._gone[session_id]
             elif made_ns > gone_ns and any(spoke):
                 self._gone[session_id] = (gone_ns, gone_term, followed + 1)

@@ -28,11 +28,11 @@ async def test_each_job_has_its_own_context_and_outcome(app, serve):
 
     async with serve(app, workers=20) as connection:
         jobs = await app.aenqueue_many([work.call(number) for number in range(20)])
+        for job in jobs[2::4]:
+            with pytest.raises(JobFailed, match=job.id):
+                await job.aresult()
         for number, job in enumerate(jobs):
-            if number % 4 == 2:
-                with pytest.raises(JobFailed, match=job.id):
-                    await job.aresult()
-            else:
+            if number % 4 != 2:
                 assert await job.aresult() == [None, number, job.id]
                 assert [line.text for line in (await job.alog()).lines] == [f"line {number}"]
         counts = connection._worker.counts

@@ -194,7 +194,10 @@ BLOCKING_SECONDS: Final = 1.0  # a leader that is silent for this long may be re
 
 @types.coroutine
 def told_when_blocking(
-    task: str, attempt: Coroutine[Any, Any, T], perform: Callable[..., Any] = call
+    task: str,
+    attempt: Coroutine[Any, Any, T],
+    perform: Callable[..., Any] = call,
+    before_wait: Callable[[], None] = lambda: None,
 ) -> Generator[Any, Any, T]:
     """Await the attempt, and log a warning for each step that blocked the event loop, unless `task`
     is "". `perform` calls the function that takes a step.
@@ -213,6 +216,7 @@ def told_when_blocking(
         finally:
             if task and (seconds := time.monotonic() - since) >= BLOCKING_SECONDS:
                 _tell(task, seconds)
+        before_wait()
         try:
             step, value = attempt.send, (yield asked)
         except BaseException as error:  # noqa: BLE001  # the attempt decides what comes of it

@@ -172,6 +172,19 @@ class EndedAttempt:
 
 
 @dataclass(slots=True)
+class Successor:
+    """The next task that receives jobs."""
+
+    begin: Callable[[], None]
+    has_started: bool = False
+
+    def start(self) -> None:
+        if not self.has_started:
+            self.has_started = True
+            self.begin()
+
+
+@dataclass(slots=True)
 class WorkerCounts:
     """Counts of this worker. `seconds`: how long attempts took, by queue; `processes_ended` by
     reason."""
@@ -225,14 +238,24 @@ class WorkerServer:
             job.stop(reason or "no longer ours")
 
     async def receive(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
-        """Wait for jobs and run them. The next task of this kind takes those behind a job that
-        waits, or later ones; so many jobs that do not wait share one task."""
-        has_waited = not self._ready
+        """Wait for jobs and run them. Before one waits, the next task of this kind takes over; so
+        jobs that do not wait share one task."""
+        successor = Successor(partial(nursery.start_soon, self.receive, handle, nursery))
+        while not successor.has_started:
+            if self._ready:
+                await self._run_ready(handle, successor)
+            elif not await self._fill_ready(handle):
+                return
+            elif self._short_way(_next_simple(self._ready)) is None:
+                successor.start()  # so the hooks of jobs that have just ended run first
+
+    async def _fill_ready(self, handle: WorkerHandle) -> bool:
+        """False once the handle is stopped."""
         while not self._ready:
             try:
                 grants = await handle.receive()
             except trio.EndOfChannel:
-                return
+                return False
             if only_restarts_the_app() and await self._leave_jobs(grants[0], handle):
                 for grant in grants:
                     handle.release_nowait(grant)
@@ -240,18 +263,20 @@ class WorkerServer:
             for grant in grants:
                 job = self._running[grant.token] = RunningJob(grant, self._shutdown)
                 self._ready.append(job)
-        nursery.start_soon(self.receive, handle, nursery)
-        if has_waited and self._short_way(_next_simple(self._ready)) is None:
-            return  # so the hooks of jobs that have just ended run first
+        return True
+
+    async def _run_ready(self, handle: WorkerHandle, successor: Successor) -> None:
         until = perf_counter() + TOGETHER_SECONDS
         while self._ready:
             run = self._short_way(_next_simple(self._ready))
             if run is None:
+                successor.start()
                 await in_own_context(self._run(self._ready.popleft(), handle))
             else:
-                await self._succeed_together(run, handle, until)
+                await self._succeed_together(run, handle, successor, until)
             if perf_counter() > until:
-                return
+                return successor.start()
+        return None
 
     def _short_way(self, name: str) -> ShortWay | None:
         """What runs this task, if that is done on this event loop and no filter sees a success."""
@@ -261,7 +286,9 @@ class WorkerServer:
         is_watched = not self._app.filters_for(name).ignores_success
         return None if is_watched else partial(self._executor.run_on_trio, task)
 
-    async def _succeed_together(self, run: ShortWay, handle: WorkerHandle, until: float) -> None:
+    async def _succeed_together(
+        self, run: ShortWay, handle: WorkerHandle, successor: Successor, until: float
+    ) -> None:
         """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They
         share a cancel scope, and get their context when they ask for it."""
         ready, running, counts = self._ready, self._running, self.counts
@@ -274,7 +301,7 @@ class WorkerServer:
                     job.scope, grant = scope, job.grant
                     counts.started += 1
                     attempt = run(grant.args, partial(self._context_of, job))
-                    result = await told_when_blocking(name, attempt, copy_context().run)
+                    result = await told_when_blocking(name, attempt, copy_context().run, successor.start)
                     began, before = perf_counter(), began
                     counts.seconds[grant.queue].add(began - before)
                     counts.succeeded += 1
@@ -288,6 +315,7 @@ class WorkerServer:
             if job.grant.token not in running:
                 raise
             error = raised
+        successor.start()
         return await in_own_context(self._run(job, handle, EndedAttempt(began, error)))
 
     def _on_completed(self, grant: JobGrant, result: bytes, value: Any, error: QuorkerError | None) -> None:

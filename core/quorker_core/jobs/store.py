@@ -77,7 +77,7 @@ def link(tables: Tables, data: bytes) -> bytes:
             len(tables.locks),
             len(tables.sessions),
             list(map(_reply_of, outcome.replies)),
-            [(session, payload[:2]) for session, _, payload in outcome.notices],
+            outcome.notices and [(session, payload[:2]) for session, _, payload in outcome.notices],
             ",".join(outcome.finished),
             len(outcome.faults),
         )
@@ -144,16 +144,17 @@ class JobStore(Tables):
 
     def _apply_entry(self, entry: CommandBatch | None) -> None:
         if entry is not None:
-            back_ms = set_back_ms(self, entry.lt, entry.wt)
+            lt, wt, groups = entry
+            back_ms = set_back_ms(self, lt, wt)
             if self.makes_room:
-                note_age(self, entry.lt)
-            self.lt = max(self.lt, entry.lt)
-            self.wt = self.rules.wall_time(self.wt, entry.wt)
+                note_age(self, lt)
+            self.lt = max(self.lt, lt)
+            self.wt = self.rules.wall_time(self.wt, wt)
             if back_ms:
                 replan(self, back_ms)
             if self.limiters.due:
                 open_due(self)
-            for group in entry.groups:
+            for group in groups:
                 self._apply_group(group)
         try:
             self._round_off()
@@ -173,13 +174,13 @@ class JobStore(Tables):
 
     def _apply_group(self, data: bytes) -> None:
         try:
-            group = decode_group(data)
-            numbered = decode_numbered(group.commands)
+            session_id, acked_below, commands = decode_group(data)
+            numbered = decode_numbered(commands)
         except BadEntry as error:
             self.outcome.faults.append(f"group in entry {self.applied_index}: {error}")
             return
-        if group.session:
-            self._converse(group.session, group.acked_below, numbered)
+        if session_id:
+            self._converse(session_id, acked_below, numbered)
             return
         self.session = None
         replies = self.outcome.replies
@@ -211,15 +212,15 @@ class JobStore(Tables):
         session, seqs = self.sessions.get(session_id), [*map(_seq_of, run)]
         if session is None or not _are_new(session, seqs):
             return False
-        if jobs and (self.tokens_used + len(jobs) > ORDINALS_FOR_COMMANDS or not make_fit(self, jobs)):
-            return False
         self.session = session
         each: list[Reply]
         try:
-            if jobs:
-                each = [(0, (job_id,)) for job_id in plain_jobs.enqueue_all(self, jobs)]
-            else:
+            if reports:
                 each = plain_jobs.complete_all(self, reports, partial(self._perform, 0), offer_slots)
+            elif self.tokens_used + len(jobs) <= ORDINALS_FOR_COMMANDS and make_fit(self, jobs):
+                each = [*zip(repeat(0), zip(plain_jobs.enqueue_all(self, jobs)))]  # (0, (job id,))
+            else:
+                return False
         except Exception as error:  # noqa: BLE001  any bug at all
             self._report_bug("EnqueueJobs" if jobs else "CompleteJob", error)
             each = [rejected("internal_error", type(error).__name__)] * len(run)
@@ -341,7 +342,7 @@ def _are_new(session: Session, seqs: list[int]) -> bool:
 
 def _forget_replies(session: Session, acked_below: int) -> None:
     """They are not needed again."""
-    if 2 * (acked_below - session.acked_below) > len(session.replies):
+    if acked_below - session.acked_below > 1 + len(session.replies) // 2:
         session.replies = {seq: reply for seq, reply in session.replies.items() if seq >= acked_below}
     else:
         for seq in range(session.acked_below, acked_below):

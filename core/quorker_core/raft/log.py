@@ -58,9 +58,9 @@ class RaftLog:
         first = self.first_index
         start = low - first if low > first else 0
         stop = high - first
-        if stop <= start:
-            return ()
-        if max_bytes is not None and stop > start + 1:  # a long log is not copied to send its beginning
+        if stop <= start + 1:
+            return tuple(self._entries[start:stop]) if stop > start else ()
+        if max_bytes is not None:  # a long log is not copied to send its beginning
             fitting = start + (max_bytes // ENTRY_OVERHEAD_BYTES if max_bytes > ENTRY_OVERHEAD_BYTES else 1)
             stop = min(stop, fitting)
         found = self._entries[start:stop]

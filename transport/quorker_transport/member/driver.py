@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextvars import Context, copy_context
 from operator import attrgetter
 from time import perf_counter
 from typing import Any, Final, Protocol
@@ -185,14 +186,20 @@ class Driver:
         self._parked: trio.lowlevel.Task | None = None
         self._lane: list[Persist] = []
         self._told: list[Tell[Client]] = []
-        self._told_ms = self._written_ms = self._hurried_until_ms = 0
-        self._full_since_ms = self._write_at_ms = 0
+        self._told_ms = self._written_ms = self._hurried_until_ms = self._full_since_ms = (
+            self._write_at_ms
+        ) = 0
         self._prepare_at_ms = self._space_looked_ms = self._segment = 0
         self._is_low = False
         self._sealed = True
-        self._told_one = self._is_reading = self._is_running = False
+        self._told_one = self._has_sent = self._is_reading = False
+        self._context: Context | None = None  # of `run`, while it runs
         self._hurried: dict[NodeId, int] = {}  # followers where somebody waits, and until when
-        self._perform: dict[type[Any], Callable[[Any], object]] = {
+        self._perform = self._performers()
+
+    def _performers(self) -> dict[type[Any], Callable[[Any], object]]:
+        links, snapshots, owner = self.links, self._snapshots, self.owner
+        return {
             Send: self._send,
             Persist: self._lane.append,
             Forward: self._forward,
@@ -317,7 +324,7 @@ class Driver:
             if self.pump(may_defer=may_defer):
                 self._announce_commit()
         except Exception as error:  # noqa: BLE001  # raised again by `run`
-            self._failure = error
+            self._failure, self._context = error, None
             self.wake()
 
     @trio.lowlevel.enable_ki_protection
@@ -325,24 +332,20 @@ class Driver:
         """In the task of a caller: pass its command on, a round of the event loop sooner. Not if
         others were just answered, whose next commands can share the entry."""
         now_ms = monotonic_ms()
-        if (
-            self._is_running
-            and self._failure is None
-            and (self._told_one or now_ms > self._told_ms + PAUSE_MS)
-        ):
+        if self._context is not None and (self._told_one or now_ms > self._told_ms + PAUSE_MS):
             try:
                 self.replica.tick(now_ms, wall_ms())
-                self._perform_effects()
+                self._has_sent = self._context.run(self._perform_effects)  # not in that of a job
             except Exception as error:  # noqa: BLE001  # raised again by `run`
-                self._failure = error
+                self._failure, self._context = error, None
 
     async def run(self) -> None:
         """Pump when woken, until cancelled or until an error ends this node."""
-        self._is_running = True
+        self._context = copy_context()
         try:
             await self._pump_when_woken()
         finally:
-            self._is_running = False
+            self._context = None
 
     async def _pump_when_woken(self) -> None:
         while True:
@@ -431,7 +434,8 @@ class Driver:
         for number in range(PUMP_ROUNDS_MAX):
             if number > 1 and raft.applying_paused:  # a long log, piece by piece
                 break
-            has_effects = self._perform_effects()
+            has_effects = (self._has_sent and bool(self._lane)) or self._perform_effects()
+            self._has_sent = False
             if self._told:
                 self._tell_clients()
             has_tried = bool(self._lane) and self._write_lane()

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
+from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX
 
 _codec: Any = msgpack
@@ -47,17 +48,13 @@ def encode_group(session: int, acked_below: int, commands: Sequence[tuple[int, A
     return packed
 
 
-def _unpack(data: bytes) -> Any:
-    try:
-        return _codec.unpackb(data, strict_map_key=False)
-    except (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException) as error:
-        raise BadEntry(f"not msgpack: {type(error).__name__}") from None
-
-
 def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
     """Two whole numbers and an array. Not a `match`, which takes ten times as long as the
     unpacking."""
-    found = _unpack(data)
+    try:
+        found: Any = _codec.unpackb(data, strict_map_key=False)
+    except (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException) as error:
+        raise BadEntry(f"not msgpack: {type(error).__name__}") from None
     if type(found) is not list or len(found) != 3:  # pyright: ignore[reportUnknownArgumentType]  # any list
         raise BadEntry(f"not {what}")
     first, second, items = found  # pyright: ignore[reportUnknownVariableType]  # checked next
@@ -74,7 +71,8 @@ def decode_entry(data: bytes) -> CommandBatch:
     for group in groups:
         if type(group) is not bytes:
             raise BadEntry("a group is not bytes")
-    return CommandBatch(lt, wt, groups)
+    batch: CommandBatch = new_tuple(CommandBatch, (lt, wt, groups))
+    return batch
 
 
 def decode_group(data: bytes) -> CommandGroup:
@@ -82,7 +80,8 @@ def decode_group(data: bytes) -> CommandGroup:
     session, acked_below, commands = _numbers_and_array(data, "[session, acked_below, commands]")
     if not (0 <= session <= INT64_MAX and 0 <= acked_below <= SEQUENCE_MAX):
         raise BadEntry("session or sequence out of bounds")
-    return CommandGroup(session, acked_below, commands)
+    group: CommandGroup = new_tuple(CommandGroup, (session, acked_below, commands))
+    return group
 
 
 def decode_numbered(commands: list[Any]) -> list[Any]:

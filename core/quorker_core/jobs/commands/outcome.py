@@ -60,9 +60,7 @@ class _Unrecorded:
     """What recordings of 0.1.0 lack."""
 
     __slots__ = ("evicted",)
-
-    def __init__(self) -> None:
-        self.evicted: list[str] = []
+    evicted: list[str]
 
 
 @dataclass(slots=True, init=False)
@@ -91,7 +89,7 @@ class ApplyResult(_Unrecorded):
         self.finished = [] if finished is None else finished
         self.faults = [] if faults is None else faults
         self.claims = [] if claims is None else claims
-        _Unrecorded.__init__(self)
+        self.evicted = []
 
 
 def rejected(reason: str, detail: str = "") -> Reply:

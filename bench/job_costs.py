@@ -34,28 +34,28 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2715, 2825),
-        "task switches": (15.6, 16.5),
-        "messages": (4.2, 4.5),
-        "bytes sent": (308, 325),
+        "calls": (2232, 2320),
+        "task switches": (10.2, 11),
+        "messages": (4, 4.3),
+        "bytes sent": (304, 320),
         "log entries": (2, 2),
         "bytes written": (328, 345),
         "fsyncs": (2, 2),
     },
     (1, "follower"): {
-        "calls": (1110, 1155),
-        "task switches": (4.2, 4.5),
-        "messages": (2.1, 2.3),
-        "bytes sent": (48, 52),
+        "calls": (484, 505),
+        "task switches": (2, 2.3),
+        "messages": (2, 2.2),
+        "bytes sent": (46, 50),
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (617, 667),
-        "task switches": (3.5, 3.9),
-        "bytes sent": (110, 116),
-        "bytes written": (59, 63),
+        "calls": (434, 470),
+        "task switches": (3.1, 3.5),
+        "bytes sent": (107, 113),
+        "bytes written": (55, 60),
     },
-    (300, "follower"): {"calls": (99, 114)},
+    (300, "follower"): {"calls": (33, 42)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""

@@ -47,7 +47,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 
 P = ParamSpec("P")
 R = TypeVar("R")
-COPIES_MAX: Final = 64
+COPIES_MAX: Final = 64  # that `using` remembers
 _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
@@ -78,9 +78,7 @@ class Task(Generic[P, R]):
     _keyed: StartPlan | None = field(init=False, repr=False)  # if arguments are part of the limit key
     _unique: KeyMaker | None = field(init=False, repr=False)  # if arguments are part of the unique key
     _is_plain: bool = field(init=False, repr=False, default=False)  # takes only plain data
-    _copies: dict[object, Any] = field(
-        init=False, repr=False, default_factory=dict[object, Any]
-    )  # of `using`
+    _copies: dict[object, Any] = field(init=False, repr=False, default_factory=dict[object, Any])
 
     def __post_init__(self) -> None:
         option = replace(self.options, hide=places_of(self.options.hide, self.signature))

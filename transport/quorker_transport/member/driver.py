@@ -186,9 +186,8 @@ class Driver:
         self._parked: trio.lowlevel.Task | None = None
         self._lane: list[Persist] = []
         self._told: list[Tell[Client]] = []
-        self._told_ms = self._written_ms = self._hurried_until_ms = self._full_since_ms = (
-            self._write_at_ms
-        ) = 0
+        self._told_ms = self._written_ms = self._hurried_until_ms = 0
+        self._full_since_ms = self._write_at_ms = 0
         self._prepare_at_ms = self._space_looked_ms = self._segment = 0
         self._is_low = False
         self._sealed = True

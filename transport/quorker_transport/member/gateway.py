@@ -289,9 +289,8 @@ class ConnectedClient:
                 self._link.send(requests.Reply(index, requests.pack_replies(said.replies)))
             case Notices():
                 for notice in said.notices:
-                    (self._keep_notice if self._notices or self._link.is_behind else self._send_notice)(
-                        notice
-                    )
+                    is_behind = self._notices or self._link.is_behind
+                    (self._keep_notice if is_behind else self._send_notice)(notice)
             case ProposeRefused():
                 self._link.send(said)
             case RouteChanged():

@@ -37,6 +37,7 @@ SETTLE_SECONDS: Final = 1.0
 WHOLE_JOBS: Final = 1500
 TURNS: Final = 6  # in each round of speed: short turns see the same machine
 UNTUNED_JOBS: Final = 150_000
+Pick = Callable[[list[float]], float]
 Pair = list[Figures]
 """The figures of 0.1.0, and those of this version."""
 FINISHED: Final = "bytes of a finished job that is kept"
@@ -105,12 +106,12 @@ def measure_import(python: str) -> Figures:
     return {"CPU s of the import": used() - before}
 
 
-def settled(members: list[Member], what: str, figure: str) -> float:
-    """That of the member in the middle, once all have caught up."""
+def settled(members: list[Member], what: str, figure: str, pick: Pick = statistics.median) -> float:
+    """Of one member, once all have caught up."""
     for member in members:
         member.ask("caught_up")
     time.sleep(SETTLE_SECONDS)
-    return statistics.median(member.ask(what)[figure] for member in members)
+    return pick([member.ask(what)[figure] for member in members])
 
 
 def measure_store(python: str, folder: Path, stored: int, rate: float) -> Figures:
@@ -129,8 +130,8 @@ def measure_store(python: str, folder: Path, stored: int, rate: float) -> Figure
     if rate:
         with quorker_cluster(folder, python, addresses) as members:
             find_leader(members, PATIENCE_SECONDS)
-            found["CPU s of a restart with the longest log"] = settled(members, "cpu", "cpu")
-            found["MiB after that restart"] = settled(members, "memory", "rss_mib")
+            found["CPU s of a restart with the longest log"] = settled(members, "cpu", "cpu", max)
+            found["MiB after that restart"] = settled(members, "memory", "rss_mib", max)
     return found
 
 

@@ -240,7 +240,7 @@ class WorkerServer:
     async def receive(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
         """Wait for jobs and run them. Before one waits, the next task of this kind takes over; so
         jobs that do not wait share one task."""
-        successor = Successor(partial(nursery.start_soon, self.receive, handle, nursery))
+        successor = Successor(lambda: nursery.start_soon(self.receive, handle, nursery))
         while not successor.has_started:
             if self._ready:
                 await self._run_ready(handle, successor)

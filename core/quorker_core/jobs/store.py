@@ -77,7 +77,7 @@ def link(tables: Tables, data: bytes) -> bytes:
             len(tables.locks),
             len(tables.sessions),
             list(map(_reply_of, outcome.replies)),
-            outcome.notices and [(session, payload[:2]) for session, _, payload in outcome.notices],
+            [(to, payload[:2]) for to, _, payload in outcome.notices] if outcome.notices else [],
             ",".join(outcome.finished),
             len(outcome.faults),
         )
@@ -213,7 +213,7 @@ class JobStore(Tables):
         if session is None or not _are_new(session, seqs):
             return False
         self.session = session
-        each: list[Reply]
+        each: list[Any]
         try:
             if reports:
                 each = plain_jobs.complete_all(self, reports, partial(self._perform, 0), offer_slots)

@@ -89,7 +89,7 @@ class ApplyResult(_Unrecorded):
         self.finished = [] if finished is None else finished
         self.faults = [] if faults is None else faults
         self.claims = [] if claims is None else claims
-        self.evicted = []
+        self.evicted = []  # type: ignore[misc]  # mypy misses the slots of the base
 
 
 def rejected(reason: str, detail: str = "") -> Reply:

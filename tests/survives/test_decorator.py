@@ -128,3 +128,8 @@ def test_missing_package_is_named():
         [sys.executable, "-c", code], capture_output=True, text=True, check=False, timeout=60
     )
     assert "World needs the package greenback: pip install 'quorker[faults]'" in ran.stderr
+
+
+def test_module_name_of_0_1_0_needs_no_extra():
+    code = "import sys; sys.modules['greenback'] = None; from quorker.app.testing import *; open_memory"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)

@@ -1,3 +1,5 @@
-"""The name of this module in 0.1.0."""
+"""The name of this module in 0.1.0. The newer names of `quorker.testing` need an extra."""
 
-from quorker.testing import *
+from quorker.testing import AppUnderTest, JobRow, TestingStopped, open_memory
+
+__all__ = ["AppUnderTest", "JobRow", "TestingStopped", "open_memory"]

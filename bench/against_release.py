@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -155,7 +156,13 @@ def on_clusters(
         ]
         for members in clusters if stored else ():
             find_leader(members, PATIENCE_SECONDS)[0].ask("fill", count=stored)
-        return in_turns([partial(measure, members) for members in clusters], rounds)
+
+        def turn(members: list[Member]) -> Figures:
+            for member in chain(*clusters):  # a snapshot of an earlier turn would take the cores
+                member.ask("until_saved")
+            return measure(members)
+
+        return in_turns([partial(turn, members) for members in clusters], rounds)
 
 
 def show(pairs: list[Pair]) -> bool:

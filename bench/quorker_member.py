@@ -108,14 +108,19 @@ async def fill(connection: Connection, count: int) -> dict[str, float]:
     return {"per_second": count / (time.perf_counter() - start)}
 
 
+async def until_saved(node: Any) -> dict[str, float]:
+    while node.replica.saving is not None:  # noqa: ASYNC110  # no event tells its end
+        await trio.sleep(0.02)
+    return {}
+
+
 async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
     """Bytes of a snapshot for each byte of log until the next one begins. Whole jobs come
     steadily, and are kept for a second."""
     replica, disk, own_noop = node.replica, node.driver.disk, noop.using(queue=own_queue)
     limits = replace(replica.store.limits, max_jobs=2_000_000, max_state_bytes=2**32, succeeded_ttl_ms=1000)
     await node.submit(SetLimits(limits.values()))
-    while replica.saving is not None:  # noqa: ASYNC110  # no event tells its end
-        await trio.sleep(0.1)
+    await until_saved(node)
     replica.request_snapshot()
     begun: dict[object, int] = {}  # where the log was
     sent, start = 0, time.perf_counter()
@@ -196,6 +201,8 @@ async def perform(command: dict[str, Any], connection: Connection) -> dict[str, 
             while not await has_caught_up(connection):
                 pass
             return {}
+        case "until_saved":
+            return await until_saved(connection)
         case "cpu":
             return {"cpu": time.process_time()}
         case "memory":

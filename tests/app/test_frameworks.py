@@ -423,7 +423,7 @@ with App("forked").node({str(tmp_path)!r}, workers=0, profile="fast") as member:
     opener.open()
     child = os.fork()
     opener.open()
-    print(noop.enqueue().state(), flush=True)
+    os.write(1, (str(noop.enqueue().state()) + os.linesep).encode())  # print may write twice
     opener.close()
     if child == 0:
         os._exit(0)

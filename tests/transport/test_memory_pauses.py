@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import subprocess
 import sys
 import weakref
 from collections.abc import Iterator
@@ -48,8 +49,13 @@ def test_records_are_frozen_while_a_snapshot_loads() -> None:
     assert gc.get_freeze_count() - before >= 200 * memory_pauses.CHUNKS_BETWEEN_FREEZES
 
 
-@pytest.mark.usefixtures("unfrozen")
 def test_snapshot_freezes_old_objects_but_no_young_garbage() -> None:
+    """In a process of its own: other threads start collections, which make garbage old."""
+    code = f"import runpy; runpy.run_path({__file__!r})['freeze_beside_garbage']()"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
+
+
+def freeze_beside_garbage() -> None:
     memory_pauses.tune_gc()
     kept = [[number] for number in range(10_000)]
     before = gc.get_freeze_count()

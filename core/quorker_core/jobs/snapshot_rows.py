@@ -282,7 +282,7 @@ class Reader:
         if number <= self._last_plain or not tables.has_come_to(number) or job_id in tables.jobs.full:
             return False
         if len(row) == job_table.IS_WAITING:
-            name, position = row[1][2], row[2] + 1
+            name, position = row[1][job_table.QUEUE], row[2] + 1
             lane = tables.queues[name].levels.get(0) if name in tables.queues else None
             placed = None if lane is None else lane.back.get(position)
             if placed is None or placed != job_id:

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,7 @@ from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.disk.identity import Identity
 from quorker_core.wire.disk.storage import StorageSettings
 from quorker_sim.disks.storage_ledger import held_by
-from quorker_transport.directory.disk import Disk
+from quorker_transport.directory.disk import SYNCED_BYTES, Disk, lock_directory
 
 MEMBERS = ConfState((1, 2, 3))
 SMALL = StorageSettings(segment_bytes=65536, reserve_bytes=65536)
@@ -484,3 +485,14 @@ def test_short_writes_and_reads_are_completed(
     again = reopen()
     assert again.durable.entries == (Entry(2, 1, b"x" * 1000),)
     again.close()
+
+
+def test_a_new_file_is_synced_in_pieces(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An fsync of the log would wait for all of the next segment."""
+    files, calls = lock_directory(str(data_dir)), []
+    monkeypatch.setattr(files, "pwrite", lambda _, data, offset: calls.append(len(data)))
+    monkeypatch.setattr(files, "fdatasync", lambda _: calls.append(0))
+    files.allocate(files.create("next"), 16 << 20)
+    files.shutdown()
+    assert sum(calls) == 16 << 20
+    assert max(sum(run) for _, run in groupby(calls, bool)) < 2 * SYNCED_BYTES

@@ -38,6 +38,7 @@ FILE_MODE: Final = 0o600
 _NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
 """Errors of a parent directory that this user may not read, or that cannot be synced."""
 LARGE_BYTES: Final = 32 << 20
+SYNCED_BYTES: Final = 1 << 20
 _ZEROS: Final = bytes(1 << 18)  # Linux caches a file in pieces as written, and fsync visits a whole piece
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
@@ -186,10 +187,13 @@ class RealFileSystem:
             raise _translated(error) from error
 
     def allocate(self, handle: int, size: int) -> None:
-        """Reserve first, so that a full disk raises before anything is written."""
+        """Reserve first, so that a full disk raises before anything is written. Sync in pieces, as
+        an fsync of the log waits for the piece that is under way."""
         self.reserve(handle, size)
         for offset in range(0, size, len(_ZEROS)):
             self.pwrite(handle, _ZEROS[: size - offset], offset)
+            if offset and offset % SYNCED_BYTES == 0:
+                self.fdatasync(handle)
 
     def reserve(self, handle: int, size: int) -> None:
         self._open_handle(handle)

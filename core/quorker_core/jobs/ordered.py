@@ -210,7 +210,16 @@ class Numbered(Generic[ItemT]):
 
     def extend(self, added: Sequence[int], more: Sequence[ItemT]) -> None:
         """`put` for many, whose numbers ascend. Those behind all others cost next to nothing."""
-        last = self._numbers[-1]
+        last, items = self._numbers[-1], self._items[-1]
+        if (
+            type(items) is list
+            and 0 < len(last) <= CHUNK_ITEMS_MAX - len(added) < CHUNK_ITEMS_MAX
+            and last[-1] < added[0]
+        ):
+            last.extend(added)
+            items += more
+            self.size += len(added)
+            return
         start = bisect_right(added, last[-1] if last else self._starts[-1])
         for place in range(start):
             self.put(added[place], more[place])

@@ -22,12 +22,13 @@ from quorker_core.jobs.tables.job_table import (
     JobTable,
     state_and_order,
 )
-from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, SUCCEEDED, TAKEABLE
+from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, STATES, SUCCEEDED, TAKEABLE
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.retention import Expiry, Retention
 
 CHANGED_MAX: Final = 1024  # changed jobs that a reader may have to wait for
-Listed: TypeAlias = list[tuple[int, str]]
+Listed: TypeAlias = dict[int, str]
+"""Job ids by running number. Pairs would keep Python's collector busy."""
 
 
 class JobIndex:
@@ -252,25 +253,27 @@ class JobIndex:
             return
         unlisted, self.changed = self.changed, {}
         plain, full = self._jobs.plain, self._jobs.full
-        entered: defaultdict[str, Listed] = defaultdict(list)
-        tasks: defaultdict[str, Listed] = defaultdict(list)
-        succeeded = entered[SUCCEEDED]
+        entered: defaultdict[str, Listed] = defaultdict(dict)
+        tasks: defaultdict[str, Listed] = defaultdict(dict)
+        waiting, succeeded = entered[ENQUEUED], entered[SUCCEEDED]
         for job_id, old in unlisted.items():
-            new: Any = plain.get(job_id) or full.get(job_id)
-            if old is None and new is not None and len(new) == HAS_SUCCEEDED:  # nearly all
-                succeeded.append((new[IS_WAITING], job_id))
-                tasks[new[1][TASK]].append((new[2], job_id))
+            new: Any = plain.get(job_id) or full.get(job_id, ())
+            if old is None and len(new) == HAS_SUCCEEDED:  # nearly all
+                succeeded[new[IS_WAITING]] = tasks[new[1][TASK]][new[2]] = job_id
+                continue
+            if old is None and len(new) == IS_WAITING:
+                waiting[new[2]] = tasks[new[1][TASK]][new[2]] = job_id
                 continue
             if old is not None:
                 self._leave(*state_and_order(old))
-                if new is None or new[2] != old[2]:
+                if not new or new[2] != old[2]:
                     self._unlist(old)
-            if new is None:
+            if not new:
                 continue
             name, order = state_and_order(new)
-            entered[name].append((order, job_id))
+            entered[name][order] = job_id
             if old is None or new[2] != old[2]:
-                tasks[new[1][TASK]].append((new[2], job_id))
+                tasks[new[1][TASK]][new[2]] = job_id
                 if type(new) is Job:
                     self._list_groups(new)
         _extend(self._states, {name: rows for name, rows in entered.items() if name and rows})
@@ -286,7 +289,7 @@ class JobIndex:
             self._sort_in()
 
     def _list_groups(self, job: Job) -> None:
-        listed = [(job.created, job.id)]
+        listed = {job.created: job.id}
         if job.spec.tags:
             _extend(self._tags, dict.fromkeys(job.spec.tags, listed))
         if job.spec.batch_id:
@@ -325,8 +328,8 @@ def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:
     for key, rows in added.items():
         if key not in timelines:
             timelines[key] = Timeline()
-        rows.sort()
-        timelines[key].extend(*zip(*rows, strict=True))
+        numbers = sorted(rows)
+        timelines[key].extend(numbers, [*map(rows.__getitem__, numbers)])
 
 
 def _remove(timelines: dict[str, Timeline], key: str, number: int) -> None:

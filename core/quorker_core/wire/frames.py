@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import hmac
 import struct
-import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
+from zlib import crc32
 
 from quorker_core.errors import InvalidInput, ProtocolError
 
@@ -91,20 +91,17 @@ class FrameWriter:
                 )
         parts: list[bytes] = []
         for kind, payload in frames:
-            self._append(parts, kind, payload)
+            if self._tag is None:
+                head = _HEAD.pack(len(payload), kind)
+                parts += (head, _CRC.pack(crc32(payload, crc32(head))), payload)
+            else:
+                head = _HEAD.pack(len(payload) + TAG_BYTES, kind)
+                tag = self._tag.next(head, payload)
+                parts += (head, _CRC.pack(crc32(tag, crc32(payload, crc32(head)))), payload, tag)
         return b"".join(parts)
 
     def frame(self, kind: int, payload: bytes) -> bytes:
         return self.join(((kind, payload),))
-
-    def _append(self, parts: list[bytes], kind: int, payload: bytes) -> None:
-        if self._tag is None:
-            head = _HEAD.pack(len(payload), kind)
-            parts += (head, _CRC.pack(zlib.crc32(payload, zlib.crc32(head))), payload)
-            return
-        head = _HEAD.pack(len(payload) + TAG_BYTES, kind)
-        tag = self._tag.next(head, payload)
-        parts += (head, _CRC.pack(zlib.crc32(tag, zlib.crc32(payload, zlib.crc32(head)))), payload, tag)
 
 
 class FrameReader:
@@ -154,7 +151,8 @@ class FrameReader:
                 self._fill_partial(HEADER_BYTES)
             return None
         length, kind = _HEAD.unpack_from(source, start)
-        self._check_length(length, kind)
+        if not TAG_BYTES <= length <= self.limit:
+            self._check_length(length, kind)
         end = start + HEADER_BYTES + length
         if end > len(source):
             self._fill_partial(HEADER_BYTES + length)
@@ -199,7 +197,7 @@ class FrameReader:
     def _open(self, frame: memoryview) -> memoryview:
         head, body = frame[: _HEAD.size], frame[HEADER_BYTES:]
         (checksum,) = _CRC.unpack_from(frame, _HEAD.size)
-        if zlib.crc32(body, zlib.crc32(head)) != checksum:
+        if crc32(body, crc32(head)) != checksum:
             raise ProtocolError(
                 "a frame's checksum is wrong: the bytes were damaged, or this is another protocol"
             )

@@ -45,6 +45,7 @@ _pack_flat: Final[Callable[[object], bytes]] = _codec.Packer().pack  # threads m
 ENTRIES_MAX: Final = 1 << 17  # in one message; its bytes are bounded by the frame
 MEMBERS_MAX: Final = 1 << 10
 _INT: Final = {int}
+_SHORT_BYTES: Final = 512
 _ENTRY_FIELDS: Final = 4
 _ENTRY_KINDS: Final = tuple(EntryKind)
 _NO_ENTRIES: Final = pack(())
@@ -97,17 +98,15 @@ class RaftEncoder:
     def encode(self, message: Message) -> bytes:
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
             return _joined(_APPEND, _pack_flat(_APPEND_FIELDS(message)), self._pack_entries(message.entries))
+        if type(message) is ForwardProposal:
+            head = pack((message.sender, message.to, message.term))
+            return _joined(_PROPOSAL, head, _pack_entries(message.entries))
+        if type(message) is InstallSnapshot:
+            meta = message.snapshot
+            head = pack((message.sender, message.to, message.term, meta.index, meta.term, message.session))
+            return _joined(_SNAPSHOT, head, pack_conf_state(meta.conf_state))
         cls = type(message)
-        if cls in _PLAIN_KINDS:
-            return _joined(_PLAIN_KINDS[cls], _pack_flat(_PLAIN_FIELDS[cls](message)), b"")
-        match message:
-            case ForwardProposal(sender, to, term, entries):
-                return _joined(_PROPOSAL, pack((sender, to, term)), _pack_entries(entries))
-            case InstallSnapshot(sender, to, term, snapshot, session):
-                head = pack((sender, to, term, snapshot.index, snapshot.term, session))
-                return _joined(_SNAPSHOT, head, pack_conf_state(snapshot.conf_state))
-            case _:
-                raise AssertionError(f"{cls.__name__} is no message of Raft")
+        return _joined(_PLAIN_KINDS[cls], _pack_flat(_PLAIN_FIELDS[cls](message)), b"")
 
     def _pack_entries(self, entries: tuple[Entry, ...]) -> bytes:
         if not entries:
@@ -119,7 +118,7 @@ class RaftEncoder:
 
 
 def _joined(kind: int, head: bytes, rest: bytes) -> bytes:
-    return b"".join((bytes((kind, len(head))), head, rest))
+    return b"%c%c%b%b" % (kind, len(head), head, rest)
 
 
 def _pack_entries(entries: tuple[Entry, ...]) -> bytes:
@@ -134,7 +133,7 @@ def decode(payload: Data) -> Message:
     if len(payload) < 2 or len(payload) < 2 + payload[1]:
         raise ProtocolError(f"raft message of {len(payload)} bytes is too short")
     kind, end = payload[0], 2 + payload[1]
-    head, rest = _unpack_head(payload[2:end]), payload[end:]
+    head, rest = _unpack_short(payload[2:end]), payload[end:]
     if kind == _APPEND:
         return _append(head, rest)
     if kind == _PROPOSAL:
@@ -147,15 +146,15 @@ def decode(payload: Data) -> Message:
     return _plain(kind, head, rest)
 
 
-def _unpack_head(data: Data) -> list[Any]:
+def _unpack_short(data: Data) -> list[Any]:
     """So few bytes cannot keep the library busy. The caller checks each element's type."""
     try:
-        head: list[Any] = _codec.unpackb(data)
+        found: list[Any] = _codec.unpackb(data)
     except REFUSALS as error:
         raise ProtocolError(f"not a valid flat record: {str(error) or type(error).__name__}") from None
-    if head.__class__ is not list:
+    if found.__class__ is not list:
         raise ProtocolError("not a valid flat record: not an array")
-    return head
+    return found
 
 
 def _append(head: list[Any], rest: Data) -> AppendEntries:
@@ -191,7 +190,9 @@ def _ints(values: list[Any], count: int) -> list[int]:
 
 
 def _unpack_entries(data: Data) -> tuple[Entry, ...]:
-    flat = unpack_flat(data, _ENTRY_FIELDS * ENTRIES_MAX)
+    flat = (
+        _unpack_short(data) if len(data) <= _SHORT_BYTES else unpack_flat(data, _ENTRY_FIELDS * ENTRIES_MAX)
+    )
     if len(flat) == _ENTRY_FIELDS:
         return (_entry(*flat),)
     if len(flat) % _ENTRY_FIELDS:

@@ -4,9 +4,10 @@ missed.
     python bench/against_release.py [--rounds 8] [--stored 1000000] [--rate 1000] [--folder DIR]
 
 A cluster of each version runs at the same time, and they take turns in both orders. Each ratio is
-the median of the rounds' ratios, so a machine that changes its speed does little harm. Memory,
-restart and snapshots are measured once, on new clusters with a tenth of `--stored` waiting jobs and
-with all. Snapshots take the longest: jobs run at `--rate` a second from one to the next.
+the median of the rounds' ratios, so a machine that changes its speed does little harm. Each round
+of speed has new clusters, as two of the same version differ by some percent. Memory, restart and
+snapshots are measured once, on new clusters with a tenth of `--stored` waiting jobs and with all.
+Snapshots take the longest: jobs run at `--rate` a second from one to the next.
 """
 
 from __future__ import annotations
@@ -200,8 +201,11 @@ def main() -> int:
             shutil.rmtree(folder / "once")
             return [pair]
 
+        speeds = (
+            on_clusters(pythons, folder / f"speed{at}", measure_speed, TURNS) for at in range(given.rounds)
+        )
         are_met = [
-            show(on_clusters(pythons, folder / "speed", measure_speed, TURNS * given.rounds)),
+            show([*chain.from_iterable(speeds)]),
             show(on_clusters(pythons, folder / "pauses", measure_pauses, given.rounds, UNTUNED_JOBS)),
             show(in_turns([partial(measure_import, python) for python in pythons], TURNS * given.rounds)),
             show(once(measure_finished, given.stored // 5)),

@@ -59,7 +59,9 @@ class Store:
         self._held = self._feeder.feed([Subscribe(tuple(queues), BATCH)])
 
     def enqueue(self) -> None:
-        self._feeder.feed([EnqueueJobs((self._job_of(number % SERVED_QUEUES),)) for number in range(BATCH)])
+        self._feeder.feed(
+            [EnqueueJobs(tuple(self._job_of(number % SERVED_QUEUES) for number in range(BATCH)))]
+        )
 
     def fetch(self) -> None:
         """The worker completes its jobs, and gets the next ones."""

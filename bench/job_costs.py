@@ -34,28 +34,28 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2232, 2320),
+        "calls": (2332, 2420),
         "task switches": (10.2, 11),
         "messages": (4, 4.3),
-        "bytes sent": (304, 320),
+        "bytes sent": (272, 290),
         "log entries": (2, 2),
-        "bytes written": (328, 345),
+        "bytes written": (312, 330),
         "fsyncs": (2, 2),
     },
     (1, "follower"): {
-        "calls": (484, 505),
+        "calls": (476, 495),
         "task switches": (2, 2.3),
         "messages": (2, 2.2),
         "bytes sent": (46, 50),
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (434, 470),
+        "calls": (399, 435),
         "task switches": (3.1, 3.5),
-        "bytes sent": (107, 113),
-        "bytes written": (55, 60),
+        "bytes sent": (54, 60),
+        "bytes written": (30, 34),
     },
-    (300, "follower"): {"calls": (33, 42)},
+    (300, "follower"): {"calls": (19, 27)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""

@@ -19,7 +19,7 @@ from typing import Any
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import (
     Command,
-    CompleteJob,
+    CompleteJobs,
     EnqueueJobs,
     KeepAlive,
     NewJob,
@@ -28,6 +28,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_transport.memory_pauses import tune_gc
 
@@ -64,7 +65,7 @@ class Feeder:
         collected, start = self.collecting, time.thread_time()
         outcome = self.store.apply(self.index, data)
         total, collected = time.thread_time() - start, self.collecting - collected
-        unit = 1e6 / len(commands)
+        unit = 1e6 / BATCH
         self.spent.setdefault(what, []).append(((total - collected) * unit, collected * unit))
         return [notice.payload for notice in outcome.notices if isinstance(notice.payload, JobGrant)]
 
@@ -79,14 +80,15 @@ class Feeder:
 
 
 def completions(held: Sequence[JobGrant]) -> list[Command]:
-    return [CompleteJob(grant.job_id, grant.token, b"ok") for grant in held]
+    return [CompleteJobs(tuple(grant.token for grant in held), (b"ok",) * len(held))]
 
 
 def run_jobs(jobs: int) -> JobStore:
-    feeder = Feeder(JobStore())
+    feeder = Feeder(JobStore(level=NEWEST))
     feeder.feed([OpenSession("bench", 60_000)])
     (feeder.session,) = feeder.store.sessions
-    enqueues: list[Command] = [EnqueueJobs((NewJob("tasks.send", b"x" * 200),))] * BATCH
+    job = NewJob("tasks.send", b"x" * 200)
+    enqueues, half = [EnqueueJobs((job,) * BATCH)], [EnqueueJobs((job,) * (BATCH // 2))]
     rounds = range(jobs // BATCH)
     for _ in rounds:
         feeder.feed(enqueues, "enqueue, no worker")
@@ -96,11 +98,9 @@ def run_jobs(jobs: int) -> JobStore:
     for _ in rounds:
         held = feeder.feed(enqueues, "enqueue, and dispatch to an idle worker")
         feeder.feed(completions(held), "complete")
-    held = feeder.feed(enqueues[::2])
+    held = feeder.feed(half)
     for _ in rounds:
-        held = feeder.feed(
-            [*enqueues[::2], *completions(held)], "whole jobs: half enqueues, half completions"
-        )
+        held = feeder.feed([*half, *completions(held)], "whole jobs: half enqueues, half completions")
     for _ in rounds:
         feeder.feed([KeepAlive()] * BATCH, "renew the session")
     feeder.report()

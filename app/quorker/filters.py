@@ -212,7 +212,10 @@ class Election:
     counts.
     """
 
-    def __init__(self, grant: JobGrant, job: JobContext, outcome: Outcome) -> None:
+    def __init__(
+        self, grant: JobGrant, job: JobContext, outcome: Outcome, payload_bytes_max: int = 0
+    ) -> None:
+        self._result_bytes_max = max(payload_bytes_max, RESULT_BYTES_MAX)
         self.job = job
         self.outcome = outcome
         self.all_headers = grant.headers
@@ -225,7 +228,7 @@ class Election:
 
     def succeed(self, result: Any = None) -> None:
         """Let the job succeed with this result. Raises `BadPayload`."""
-        self.outcome = Succeed(encode_result(result, bytes_max=RESULT_BYTES_MAX))
+        self.outcome = Succeed(encode_result(result, bytes_max=self._result_bytes_max))
 
     def fail(self, *, retry: bool = True, retry_in: Duration | None = None, message: str = "") -> None:
         """Fail the attempt: with its own failure, or if it has none with this message.

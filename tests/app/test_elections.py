@@ -56,6 +56,12 @@ def test_filter_can_turn_a_failure_into_success(app: App, quorker: AppUnderTest)
     }
 
 
+@pytest.mark.parametrize("app", [App("large", payload_bytes_max=2**20)])
+def test_result_of_a_filter_may_be_as_large_as_the_app_allows(app: App, quorker: AppUnderTest) -> None:
+    large = bytes(1_000_000)
+    assert decided(quorker, app, lambda election: election.succeed(large)).result() == large
+
+
 def test_filter_can_delete_a_failed_job(app: App, quorker: AppUnderTest) -> None:
     job = decided(quorker, app, lambda election: election.delete("ignored on purpose"))
     with pytest.raises(JobCancelled, match="ignored on purpose"):

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 from quorker_core.jobs.commands import bounds
@@ -51,7 +51,7 @@ from quorker_core.jobs.commands.catalogue import (
     grant_to_wire,
 )
 from quorker_core.jobs.commands.new_job import plain_to_wire
-from quorker_core.jobs.commands.runs import completions, plain_enqueues
+from quorker_core.jobs.commands.plain_form import plain_jobs_in
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.jobs.commands.wire_form import to_wire
 
@@ -126,6 +126,7 @@ SAMPLES: tuple[Command, ...] = (
         )
     ),
     CompleteJob("0000000000001", 5, b"r"),
+    commands.CompleteJobs((5, 6), (b"r", b"")),
     FailJob("job", 5, "ValueError", "m", "t", True),
     FailJob("job", 5, "ValueError", "m", "t", delay_ms=0),
     EnqueueJobs((NewJob("a", retry=RetryPolicy(jitter=True), retention_ms=RetentionByEnd(0, 0, 7)),)),
@@ -162,7 +163,7 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
     assert commands.ClaimDigest.OP == 97
     assert (commands.EnqueueBatch.OP, commands.CancelBatch.OP) == (89, 90)
     assert (commands.WriteJournal.OP, commands.SetServerPaused.OP) == (98, 99)
-    assert (commands.SuspendSessions.OP, commands.EditJob.OP) == (100, 101)
+    assert (commands.SuspendSessions.OP, commands.EditJob.OP, commands.CompleteJobs.OP) == (100, 101, 102)
     assert {each.__name__ for each in commands.COMMANDS.values()} == {
         *STORAGE_API,
         *COMPOUND,
@@ -170,6 +171,7 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
         "ReplaceSessions",
         "SuspendSessions",
         "EditJob",
+        "CompleteJobs",
         "ClaimDigest",
         "EnqueueBatch",
         "CancelBatch",
@@ -361,7 +363,7 @@ SHORT_FIELDS = st.sampled_from(
 
 @given(st.lists(SHORT_FIELDS, max_size=4))
 def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> None:
-    short = plain_enqueues([[1, [EnqueueJobs.OP, [fields]]]], 0)
+    short = plain_jobs_in([EnqueueJobs.OP, [["t", b""], fields]])[1:]
     try:
         long = commands.decode_narrow([EnqueueJobs.OP, [fields]], commands.COMMANDS).jobs[0]
     except BadCommand:
@@ -369,18 +371,27 @@ def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> No
     assert short == ([long[:3]] if long and 2 <= len(fields) <= 3 else [])
 
 
-@given(st.lists(SHORT_FIELDS | st.sampled_from(["0000000000ABC", 7, 2**63, -1, True]), max_size=4))
-@example(["0000000000ABC", 7])
-@example(["0000000000ABC", 7, b"done"])
-@example(["0000000000ABC", True, b""])
-@example(["0000000000ABC", 7.0, b""])
-@example(["0000000000ABC", 7, bytes(64 * 1024 + 1)])
-def test_fast_decoding_of_completions_leaves_only_id_and_token_to_check(fields: list[Any]) -> None:
-    """The store finds them in its tables, or decodes the command in full."""
-    for _, job_id, token, result in completions([[1, [CompleteJob.OP, *fields]]], 0):
-        assert (type(job_id), type(token)) == (str, int)
-        long = commands.decode_narrow([CompleteJob.OP, "a", 1, *fields[2:]], commands.COMMANDS)
-        assert long.result == result
+def test_fast_decoding_takes_no_more_jobs_than_any_command() -> None:
+    assert len(plain_jobs_in([EnqueueJobs.OP, [["t", b""]] * 1000])) == 1000
+    assert plain_jobs_in([EnqueueJobs.OP, [["t", b""]] * 1001]) == []
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        [[], []],
+        [[True], [b""]],
+        [[7.0], [b""]],
+        [[[7]], [b""]],
+        [[7], ["text"]],
+        [7, [b""]],
+        [[7] * 1001, [b""] * 1001],
+        [[7, 8], [bytes(64 * 1024), b"x"]],
+    ],
+)
+def test_completions_of_many_jobs_have_bounds(fields: list[Any]) -> None:
+    with pytest.raises(BadCommand):
+        commands.decode([commands.CompleteJobs.OP, *fields])
 
 
 @pytest.mark.parametrize("job", [job for job, fits in JOBS if fits])
@@ -389,9 +400,8 @@ def test_fast_encoding_of_plain_jobs_gives_the_same_wire_form(job: list[Any]) ->
     assert plain_to_wire(made) in (to_wire(made), None)
 
 
-@pytest.mark.parametrize("result", [b"", b"\xc0", b"x" * 100])
-def test_fast_encoding_of_completions_gives_the_same_wire_form(result: bytes) -> None:
-    completed = CompleteJob("J1", 7, result)
+def test_fast_encoding_of_completions_gives_the_same_wire_form() -> None:
+    completed = commands.CompleteJobs((7, 8), (b"", b"x"))
     assert encode(completed) == to_wire(completed)
 
 
@@ -402,14 +412,14 @@ def test_plain_jobs_are_encoded_the_fast_way() -> None:
 
 @given(SHORT_FIELDS | st.tuples(SHORT_FIELDS, SHORT_FIELDS))
 def test_fast_decoding_takes_lists_only(value: Any) -> None:
-    assert plain_enqueues([[1, [EnqueueJobs.OP, [value]]]], 0) == []
+    assert plain_jobs_in([EnqueueJobs.OP, [value]]) == []
 
 
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])
 def test_only_enqueue_commands_use_the_fast_decoding(number: object) -> None:
     with pytest.raises(BadCommand):
         commands.decode([number, [["t", b""]]])
-    assert plain_enqueues([[1, [number, [["t", b""]]]]], 0) == []
+    assert plain_jobs_in([number, [["t", b""]]]) == []
 
 
 def test_only_a_lone_keep_alive_is_a_renewal() -> None:

@@ -30,10 +30,17 @@ class PlainTraffic(StoreTraffic):
     def _command(self):
         kind = self.random.random()
         if kind < 0.35:
-            return c.EnqueueJobs((NewJob(self._pick(("send", "resize")), b"x" * self.random.randint(1, 9)),))
+            return c.EnqueueJobs(tuple(self._plain() for _ in range(self._pick((1, 1, 3)))))
+        if kind < 0.45:
+            tokens = tuple(self._held()[1] for _ in range(self.random.randint(1, 4)))
+            return c.CompleteJobs(tokens, tuple(self._pick((b"", b"done")) for _ in tokens))
         if kind < 0.6:
             return CompleteJob(*self._held(), self._pick((b"", b"done")))
         return super()._command()
+
+    def _plain(self):
+        queue = self._pick(("default",) * 9 + ("low",))
+        return NewJob(self._pick(("send", "resize")), b"x" * self.random.randint(1, 9), queue)
 
 
 @settings(deadline=None, max_examples=60)
@@ -44,8 +51,7 @@ def test_short_way_of_plain_jobs_leads_to_the_same_store(seed: int, level: int, 
     for number, (data, outcome) in enumerate(traffic.entries(80)):
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(enqueue, "is_plain", lambda job: False)
-            patched.setattr(store, "plain_enqueues", lambda *_: [])
-            patched.setattr(store, "completions", lambda *_: [])
+            patched.setattr(store, "plain_jobs_in", lambda wire: [])
             assert other.apply(number + 1, data) == outcome
         assert other.digest() == traffic.store.digest()
         check_store(traffic.store)

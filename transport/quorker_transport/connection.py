@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
+from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, SlotAllocation
 from quorker_core.session_terms import Resolve
 
@@ -68,6 +69,7 @@ class Status:
     settings: tuple[tuple[str, str], ...] = ()  # (name, value) of those that all members should share
 
 
+OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]
 LENT_MAX: Final = 64
 
 
@@ -78,7 +80,9 @@ class WorkerHandle(Protocol):
         """Wait for at least one job. Raises `trio.EndOfChannel` once stopped and empty."""
         ...
 
-    def complete_nowait(self, grant: JobGrant, result: bytes) -> None: ...
+    def complete_nowait(self, grant: JobGrant, result: bytes, on_refused: OnRefused | None = None) -> None:
+        """`on_refused` is called with the same two and the error, if there is one."""
+        ...
 
     def fail_nowait(self, grant: JobGrant, error_type: str, message: str, trace: str) -> None: ...
 

@@ -109,13 +109,13 @@ def fail(failure: Failure) -> Fail:
 
 
 async def elect(
-    chain: FilterChain, grant: JobGrant, job: JobContext, ended: Done | Failure | Delete
+    chain: FilterChain, grant: JobGrant, job: JobContext, ended: Done | Failure | Delete, bytes_max: int
 ) -> Outcome:
     """The outcome of the attempt, as the filters decide. A hook that raises does not count."""
     if isinstance(ended, Done):
-        election = Election(grant, job, Succeed(ended.result))
+        election = Election(grant, job, Succeed(ended.result), bytes_max)
     else:
-        election = Election(grant, job, fail(ended) if isinstance(ended, Failure) else ended)
+        election = Election(grant, job, fail(ended) if isinstance(ended, Failure) else ended, bytes_max)
     for hook in chain.electing:
         before = election.outcome
         try:

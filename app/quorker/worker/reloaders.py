@@ -23,6 +23,7 @@ WAIT_FOR_CHANGES: Final = frozenset(
     }
 )
 """The functions, by module, in which the main thread of such a process waits for its child."""
+_MODULES: Final = tuple(module for module, _ in WAIT_FOR_CHANGES)
 SESSIONS_MAX: Final = 1_000
 
 
@@ -35,7 +36,7 @@ class WorkerGateway(Gateway, Protocol):
 
 def only_restarts_the_app() -> bool:
     """Whether the main thread waits for changes of the code."""
-    if not any(module in sys.modules for module, _ in WAIT_FOR_CHANGES):
+    if sys.modules.keys().isdisjoint(_MODULES):
         return False
     python: Any = sys  # the function is documented, despite its name
     frame = python._current_frames().get(threading.main_thread().ident)

@@ -53,7 +53,7 @@ from quorker_core.counts import SLOW, Histograms
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import CompleteJob, JobGrant
+from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.tables.lifecycle import UNFINISHED
 from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
 from quorker_transport.connection import LENT_MAX, WorkerHandle
@@ -173,9 +173,10 @@ class EndedAttempt:
 
 @dataclass(slots=True)
 class Successor:
-    """The next task that receives jobs."""
+    """The next task that receives jobs. `starts_at`: at the latest, if jobs are ready then."""
 
     begin: Callable[[], None]
+    starts_at: float
     has_started: bool = False
 
     def start(self) -> None:
@@ -204,7 +205,7 @@ class WorkerServer:
     def __init__(
         self,
         gateway: WorkerGateway,
-        app: Registry,
+        app: WorkerApp,
         executor: RunsAttempts,
         journals: Journals,
         *,
@@ -240,16 +241,20 @@ class WorkerServer:
     async def receive(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
         """Wait for jobs and run them. Before one waits, the next task of this kind takes over; so
         jobs that do not wait share one task."""
-        successor = Successor(lambda: nursery.start_soon(self.receive, handle, nursery))
-        while not successor.has_started:
-            if self._ready:
-                await self._run_ready(handle, successor)
-            elif not await self._fill_ready(handle):
-                return
-            elif self._short_way(_next_simple(self._ready)) is None:
-                successor.start()  # so the hooks of jobs that have just ended run first
+        successor = Successor(
+            lambda: nursery.start_soon(self.receive, handle, nursery), perf_counter() + TOGETHER_SECONDS
+        )
+        while self._ready or not successor.has_started:
+            if self._ready and perf_counter() > successor.starts_at:
+                return successor.start()
+            if self._ready and self._short_way(_next_simple(self._ready)) is None:
+                successor.start()
+                await in_own_context(self._run(self._ready.popleft(), handle))
+            elif not await self._succeed_together(handle, successor):
+                break
+        return None
 
-    async def _fill_ready(self, handle: WorkerHandle) -> bool:
+    async def _fill_ready(self, handle: WorkerHandle, successor: Successor) -> bool:
         """False once the handle is stopped."""
         while not self._ready:
             try:
@@ -263,20 +268,8 @@ class WorkerServer:
             for grant in grants:
                 job = self._running[grant.token] = RunningJob(grant, self._shutdown)
                 self._ready.append(job)
+        successor.starts_at = perf_counter() + TOGETHER_SECONDS
         return True
-
-    async def _run_ready(self, handle: WorkerHandle, successor: Successor) -> None:
-        until = perf_counter() + TOGETHER_SECONDS
-        while self._ready:
-            run = self._short_way(_next_simple(self._ready))
-            if run is None:
-                successor.start()
-                await in_own_context(self._run(self._ready.popleft(), handle))
-            else:
-                await self._succeed_together(run, handle, successor, until)
-            if perf_counter() > until:
-                return successor.start()
-        return None
 
     def _short_way(self, name: str) -> ShortWay | None:
         """What runs this task, if that is done on this event loop and no filter sees a success."""
@@ -286,16 +279,21 @@ class WorkerServer:
         is_watched = not self._app.filters_for(name).ignores_success
         return None if is_watched else partial(self._executor.run_on_trio, task)
 
-    async def _succeed_together(
-        self, run: ShortWay, handle: WorkerHandle, successor: Successor, until: float
-    ) -> None:
+    async def _succeed_together(self, handle: WorkerHandle, successor: Successor) -> bool:
         """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They
-        share a cancel scope, and get their context when they ask for it."""
+        share a cancel scope, which is open before they arrive, and get their context when they ask
+        for it. False if this task is to end."""
         ready, running, counts = self._ready, self._running, self.counts
-        job, began, error, goes_on = ready[0], perf_counter(), None, True
-        name = job.grant.task
+        job, began, error, goes_on = None, 0.0, None, True
         try:
             with trio.CancelScope() as scope:
+                if not ready and not await self._fill_ready(handle, successor):
+                    return False
+                name, began = _next_simple(ready), perf_counter()
+                run = self._short_way(name)
+                if run is None:
+                    successor.start()  # so the hooks of jobs that have just ended run first
+                    return False
                 while goes_on:
                     job = ready.popleft()
                     job.scope, grant = scope, job.grant
@@ -307,20 +305,23 @@ class WorkerServer:
                     counts.succeeded += 1
                     del running[grant.token]
                     self._journals.close(grant)
-                    completion = CompleteJob(grant.job_id, grant.token, result)
-                    handle.report_nowait(grant, completion, partial(self._on_completed, grant, result))
-                    goes_on = began < until and not job.stop_reason and _next_simple(ready) == name
-                return self._tell_if_idle()
+                    handle.complete_nowait(grant, result, self._on_refused)
+                    goes_on = (
+                        began < successor.starts_at and not job.stop_reason and _next_simple(ready) == name
+                    )
+                self._tell_if_idle()
+                return True
         except BaseException as raised:  # judged like that of any attempt
-            if job.grant.token not in running:
+            if job is None or job.grant.token not in running:
                 raise
             error = raised
+        assert job is not None, "only a job has the scope"
         successor.start()
-        return await in_own_context(self._run(job, handle, EndedAttempt(began, error)))
+        await in_own_context(self._run(job, handle, EndedAttempt(began, error)))
+        return True
 
-    def _on_completed(self, grant: JobGrant, result: bytes, value: Any, error: QuorkerError | None) -> None:
-        if error is not None:
-            ReportReply(self._gateway, grant, Succeed(result), None).set(value, error)
+    def _on_refused(self, grant: JobGrant, result: bytes, error: QuorkerError) -> None:
+        ReportReply(self._gateway, grant, Succeed(result), None).set(None, error)
 
     def _context_of(self, job: RunningJob) -> JobContext:
         """Also called from the threads of a job, which may outlive it."""
@@ -410,7 +411,7 @@ class WorkerServer:
             return Succeed(ended.result)
         if job.stop_reason and not isinstance(ended, Done):
             return GiveBack(job.put_off_ms)  # refused if another worker has the job
-        return await elect(chain, job.grant, context, ended)
+        return await elect(chain, job.grant, context, ended, self._app.payload_bytes_max)
 
     async def _attempt(
         self, job: RunningJob, task: RegisteredTask, context: JobContext, chain: FilterChain

@@ -40,6 +40,7 @@ HANDLERS: Final[dict[int, Handler]] = {
     commands.FetchJobs.OP: sessions.fetch_jobs,
     commands.EnqueueJobs.OP: enqueue.enqueue_jobs,
     commands.CompleteJob.OP: leases.complete_job,
+    commands.CompleteJobs.OP: leases.complete_jobs,
     commands.FailJob.OP: leases.fail_job,
     commands.ReleaseJob.OP: leases.release_job,
     commands.DeleteJob.OP: control.delete_job,
@@ -67,8 +68,6 @@ HANDLERS: Final[dict[int, Handler]] = {
     commands.EditJob.OP: control.edit_job,
 }
 """By operation number."""
-
-FROM_LEVEL_4: Final = frozenset({commands.SuspendSessions.OP, commands.EditJob.OP})
 
 TOKEN_MAKERS: Final = frozenset(
     {
@@ -126,7 +125,7 @@ LEVEL_3: Final = Rules(
     FIRST_LEVEL,
     since="0.1.0",
     mark=(1,),
-    commands={op: command for op, command in commands.COMMANDS.items() if op not in FROM_LEVEL_4},
+    commands={op: command for op, command in commands.COMMANDS.items() if op not in commands.FROM_LEVEL},
     handlers=HANDLERS,
     decode=commands.decode_narrow,
 )

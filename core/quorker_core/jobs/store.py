@@ -9,9 +9,7 @@ other commands. A command is refused before it changes anything, or carried out 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from hashlib import blake2b
-from itertools import repeat
 from operator import itemgetter
 from typing import Any, Final
 from zlib import crc32
@@ -27,15 +25,14 @@ from quorker_core.jobs.commands.batch import (
     decode_numbered,
 )
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import Command, PlainJob, Wire
+from quorker_core.jobs.commands.catalogue import Wire
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
-from quorker_core.jobs.commands.runs import completions, plain_enqueues
-from quorker_core.jobs.levels import RULES, TOKEN_MAKERS
+from quorker_core.jobs.commands.plain_form import plain_jobs_in
+from quorker_core.jobs.levels import RULES, TOKEN_MAKERS, Handler
 from quorker_core.jobs.queries import catalogue as queries
-from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
-from quorker_core.jobs.rules.dispatch import offer_slots, open_due, settle
-from quorker_core.jobs.rules.enqueue import make_fit, resolve
+from quorker_core.jobs.rules.dispatch import open_due, settle
+from quorker_core.jobs.rules.enqueue import enqueue_plain, resolve
 from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
@@ -53,7 +50,6 @@ from quorker_core.jobs.tables.tables import (
 _codec: Any = msgpack
 _packer: Any = _codec.Packer(unicode_errors="surrogatepass")
 _reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
-_seq_of: Callable[[list[Any]], int] = itemgetter(0)
 CHAIN_BYTES: Final = 16
 
 
@@ -197,36 +193,9 @@ class JobStore(Tables):
                 _forget_replies(session, acked_below)
             if session.suspended:
                 resume(self, session)
-        replies, at = self.outcome.replies, 0
-        while at < len(numbered):
-            jobs = plain_enqueues(numbered, at)
-            reports = [] if jobs else completions(numbered, at)
-            run = numbered[at : at + (len(jobs) or len(reports) or 1)]
-            at += len(run)
-            if not (jobs or reports) or not self._answer_run(session_id, run, jobs, reports):
-                replies += [(session_id, seq, self._answer(session_id, seq, wire)) for seq, wire in run]
-
-    def _answer_run(self, session_id: int, run: list[Any], jobs: list[PlainJob], reports: list[Any]) -> bool:
-        """`_answer` in a fifth of the time, for enqueues or completions in a row. False, and
-        nothing has happened, if one of them might get another answer alone."""
-        session, seqs = self.sessions.get(session_id), [*map(_seq_of, run)]
-        if session is None or not _are_new(session, seqs):
-            return False
-        self.session = session
-        each: list[Any]
-        try:
-            if reports:
-                each = plain_jobs.complete_all(self, reports, partial(self._perform, 0), offer_slots)
-            elif self.tokens_used + len(jobs) <= ORDINALS_FOR_COMMANDS and make_fit(self, jobs):
-                each = [*zip(repeat(0), zip(plain_jobs.enqueue_all(self, jobs)))]  # (0, (job id,))
-            else:
-                return False
-        except Exception as error:  # noqa: BLE001  any bug at all
-            self._report_bug("EnqueueJobs" if jobs else "CompleteJob", error)
-            each = [rejected("internal_error", type(error).__name__)] * len(run)
-        session.replies.update(zip(seqs, each, strict=True))
-        self.outcome.replies += zip(repeat(session_id), seqs, each)
-        return True
+        replies = self.outcome.replies
+        for seq, wire in numbered:
+            replies.append((session_id, seq, self._answer(session_id, seq, wire)))
 
     def _answer(self, session_id: int, seq: int, wire: Any) -> Reply:
         session = self.sessions.get(session_id)
@@ -245,6 +214,9 @@ class JobStore(Tables):
         return reply
 
     def _perform(self, seq: int, wire: Any) -> Reply:
+        jobs = plain_jobs_in(wire)
+        if jobs and self.tokens_used <= ORDINALS_FOR_COMMANDS:
+            return self._carry_out("EnqueueJobs", enqueue_plain, jobs)
         try:
             command = self.rules.decode(wire, self.rules.commands)
         except BadCommand as error:
@@ -252,13 +224,13 @@ class JobStore(Tables):
         if command.OP in TOKEN_MAKERS and self.tokens_used > ORDINALS_FOR_COMMANDS:
             return rejected("entry_full", "too much was granted in one log entry: try again")
         self.sequence = seq
-        return self._carry_out(command)
+        return self._carry_out(type(command).__name__, self.rules.handlers[command.OP], command)
 
-    def _carry_out(self, command: Command) -> Reply:
+    def _carry_out(self, name: str, handler: Handler, command: object) -> Reply:
         try:
-            return self.rules.handlers[command.OP](self, command)
+            return handler(self, command)
         except Exception as error:  # noqa: BLE001  any bug at all
-            self._report_bug(type(command).__name__, error)
+            self._report_bug(name, error)
             return rejected("internal_error", type(error).__name__)
 
     def _report_bug(self, what: str, error: Exception) -> None:
@@ -280,6 +252,11 @@ class JobStore(Tables):
         `has_space`: False on a disk that is nearly full; then no new jobs are made.
         """
         wt = self.rules.wall_time(self.wt, wt_now)
+        key, (due_lt, due_wt) = self._next_due
+        if key == (self.applied_index, has_space, self.wanted) and not set_back_ms(self, lt_now, wt):
+            is_early = due_lt is None or max(lt_now, self.lt) < due_lt
+            if is_early and (due_wt is None or wt < due_wt):
+                return []
         return maintenance.due_commands(self, self.wanted, lt_now, wt, has_space=has_space)
 
     def next_due(self, *, has_space: bool = True) -> tuple[int | None, int | None]:
@@ -328,16 +305,6 @@ class JobStore(Tables):
             assert store.epoch < epoch <= EPOCH_MAX
             store.epoch = epoch
         return store
-
-
-def _are_new(session: Session, seqs: list[int]) -> bool:
-    """Neither repeated nor outside of the window."""
-    low, high = session.acked_below, session.acked_below + WINDOW
-    if len(seqs) == 1:
-        return low <= seqs[0] < high and seqs[0] not in session.replies
-    if min(seqs) < low or max(seqs) >= high:
-        return False
-    return len({*seqs}) == len(seqs) and session.replies.keys().isdisjoint(seqs)
 
 
 def _forget_replies(session: Session, acked_below: int) -> None:

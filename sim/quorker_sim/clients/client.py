@@ -107,6 +107,7 @@ class SimClient:
         self._work_key = key(world.case.seed, "work", number)
         self._member = number
         self._executing: dict[int, JobGrant] = {}
+        self._completed: list[int] = []  # tokens that will be reported together
         self._locks: dict[str, int] = {}  # resource -> token
         self._wanted: dict[str, int] = {}  # resource -> ticket; 0 until it is known
         self._ordered = 0
@@ -124,7 +125,7 @@ class SimClient:
         self._leaving = self._ends = False
         if self._world.trace.story is not None:
             self._world.trace.story.started(f"c{self.id}", "starts")
-        self.worker = Worker()
+        self.worker, self._completed = Worker(), []
         idle_ms = 0 if self.takes_jobs else IDLE_MS
         config = SessionConfig(f"c{self.id}", knobs.ttl_ms, knobs.retransmit_ms, idle_ms=idle_ms)
         self.session = ClientSession(config, 0, self.now_ms)
@@ -437,8 +438,22 @@ class SimClient:
             command = c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", delay_ms=retry_ms)
         elif way == RELEASE:
             command = c.ReleaseJob(grant.job_id, grant.token, PUT_OFF_MS[grant.token % len(PUT_OFF_MS)])
+        elif self.id % 2 and self._knows(c.CompleteJobs):
+            self._completed.append(grant.token)
+            self._after(MS, self._report_completed)
+            return
         self.submit(command, OUTCOME_MS)
         self._speak()
+
+    def _knows(self, kind: type[c.Command]) -> bool:
+        member = self.connection and self.connection.member
+        return bool(member and member.raft and kind.OP in member.replica.store.rules.commands)
+
+    def _report_completed(self) -> None:
+        tokens, self._completed = tuple(self._completed), []
+        if tokens:
+            self.submit(c.CompleteJobs(tokens, (b"done",) * len(tokens)), OUTCOME_MS)
+            self._speak()
 
     def _stop(self, token: int) -> None:
         """The job belongs to another client; what this process still does is unprotected."""

@@ -58,6 +58,7 @@ class ModelCommands:
             c.FetchJobs: self._fetch,
             c.EnqueueJobs: self._enqueue,
             c.CompleteJob: self._complete,
+            c.CompleteJobs: self._complete_all,
             c.FailJob: self._fail,
             c.ReleaseJob: self._release,
             c.DeleteJob: self._delete,
@@ -366,6 +367,14 @@ class ModelCommands:
 
     def _complete(self, command: c.CompleteJob) -> Reply:
         return self._report(command, lambda job: self.state.complete(job, command.token))
+
+    def _complete_all(self, command: c.CompleteJobs) -> Reply:
+        refused: list[int] = []
+        for token in command.tokens:
+            job_id = next((job.id for job in self.state.jobs.values() if job.token == token), "")
+            if self._complete(c.CompleteJob(job_id, token))[0]:
+                refused.append(token)
+        return (0, tuple(refused))
 
     def _fail(self, command: c.FailJob) -> Reply:
         return self._report(command, lambda job: self.state.fail(job, command))

@@ -110,7 +110,9 @@ class Client:
 
     def __init__(self, session: SessionConfig, default_timeout: float, *, observer: bool = False) -> None:
         self.default_timeout = default_timeout
-        self.driver = SessionDriver(session, self._wake, default_timeout, self._ask_who_is_missing)
+        self.driver = SessionDriver(
+            session, self._wake, default_timeout, self._ask_who_is_missing, lambda: self.route.level
+        )
         self._observes = observer
         self.route: Route
         self.seen_index = 0  # the newest log index whose effects this client has seen
@@ -386,6 +388,7 @@ class Client:
         self._flush(SubmitLater)
 
     def _flush(self, kind: type[Submit] = Submit) -> None:
+        self.driver.end_gathering()
         session = self.driver.session
         while self.route.has_room and (group := session.take_group()):
             self.route.send(kind(self._next_request, group))

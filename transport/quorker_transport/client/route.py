@@ -88,6 +88,11 @@ class Route:
         self._changed = trio.Event()  # replaced after each connection and each attempt
 
     @property
+    def level(self) -> int:
+        """The one that the log of the connected member needed at the greeting; 0 without one."""
+        return self.remote.state_machine if self.remote else 0
+
+    @property
     def is_up(self) -> bool:
         return self._stream is not None
 

@@ -15,18 +15,15 @@ from secrets import randbits
 from time import perf_counter
 from typing import Any, Final
 
-import outcome
 import trio
 
-from quorker_core.counts import FAST, Histograms, Labels
 from quorker_core.errors import ConfigurationError, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
+    FROM_LEVEL,
     STRICT_ORDER,
     CloseSession,
     Command,
-    CompleteJob,
-    EnqueueBatch,
     EnqueueJobs,
     FailJob,
     JobGrant,
@@ -35,12 +32,14 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     decode,
     encode,
+    is_plain,
 )
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.worker import Worker
+from quorker_transport.client.gathering import Caller, Completions, Enqueues, SendCounts, answer
 from quorker_transport.clock import monotonic_ms
-from quorker_transport.connection import LENT_MAX
+from quorker_transport.connection import LENT_MAX, OnRefused
 from quorker_transport.network.reachability import explained
 
 log = logging.getLogger("quorker.transport.session")
@@ -49,6 +48,7 @@ OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept un
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
 _CLOSED: Final = SessionState.CLOSED  # members of an enum are slow to look up
+_OPEN: Final = SessionState.OPEN
 
 OnCancel = Callable[[int, str], None]
 
@@ -64,28 +64,17 @@ def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
     return True
 
 
-class SendCounts:
-    """New jobs as their callers see them: `seconds` for an answer, by the type of the error or "";
-    `jobs` enqueued, by queue."""
-
-    def __init__(self) -> None:
-        self.seconds = Histograms(FAST)
-        self.jobs: Counter[str] = Counter()
-        self._queues = Labels()
-
-    def on_answer(self, command: Command, since: float, error: QuorkerError | None) -> None:
-        if type(command) is not EnqueueJobs and type(command) is not EnqueueBatch:
-            return
-        self.seconds["" if error is None else type(error).__name__].add(perf_counter() - since)
-        for job in command.jobs if error is None else ():
-            self.jobs[self._queues[job.queue]] += 1
+def _stop_waiting(_: object) -> trio.lowlevel.Abort:
+    """The command is still sent, repeated and applied once."""
+    return trio.lowlevel.Abort.SUCCEEDED
 
 
 class SessionDriver:
     """One session with at most one worker.
 
     `wake` is called when `session` has commands to send. `out_of_reach` names the members that
-    cannot be reached, for the error of a command that found no leader.
+    cannot be reached, for the error of a command that found no leader. `level`: one that the
+    cluster has reached. Call `end_gathering` before taking a group of `session`.
     """
 
     def __init__(
@@ -94,16 +83,20 @@ class SessionDriver:
         wake: Callable[[], None],
         default_timeout: float,
         out_of_reach: Callable[[], Awaitable[str]],
+        level: Callable[[], int] = lambda: 0,
     ) -> None:
         self.session = ClientSession(config, randbits(NONCE_BITS), monotonic_ms())
         self.worker: JobReceiver | None = None
         self.default_timeout = default_timeout
         self.sent = SendCounts()
-        self.on_alone: Callable[[], None] | None = None  # a caller's command is the only one
+        self.on_alone: Callable[[], None] | None = None  # instead of `wake`, for a caller's lone command
         self.wake = wake
+        self.gathering: list[Callable[[], None]] = []  # what `end_gathering` calls
         self._out_of_reach = out_of_reach
+        self._level = level
+        self._enqueues = Enqueues(self, self.sent)
         self._opened = trio.Event()
-        self._closing = False
+        self._closing = self._was_alone = False
 
     def open(self) -> None:
         self.session.open(monotonic_ms(), randbits(NONCE_BITS))
@@ -115,35 +108,58 @@ class SessionDriver:
 
     def close(self) -> None:
         """Close the session, and open no other."""
+        self.end_gathering()
         self._closing = True
         self.session.close(monotonic_ms())
         self.wake()
 
     async def submit(self, command: Command, timeout: float | None = None) -> Any:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
+        task, limit = trio.lowlevel.current_task(), self.default_timeout if timeout is None else timeout
+        jobs = command.jobs if type(command) is EnqueueJobs and self.session.unanswered else ()
+        is_gathered = len(jobs) == 1 and is_plain(jobs[0])
+        caller = task, jobs[0] if is_gathered else command
+        try:
+            if is_gathered:
+                self._enqueues.add(caller, limit)
+            elif answered := self._submit_alone(caller, limit):
+                return await self._let_others_run(*answered)
+            task.custom_sleep_data = caller
+            return await trio.lowlevel.wait_task_rescheduled(_stop_waiting)
+        except (NotApplied, Rejected) as error:
+            raise await self.explain(command, error) from None
+
+    def _submit_alone(self, caller: Caller, timeout: float) -> list[Any]:
+        """The value and the error, if they are known at once."""
+        command, since, answered = caller[1], perf_counter(), list[Any]()
         if type(command) is CloseSession:
             self._closing = True
-        since = perf_counter()
-        task = trio.lowlevel.current_task()
 
         def resolve(value: Any, error: QuorkerError | None) -> None:
             self.sent.on_answer(command, since, error)
-            trio.lowlevel.reschedule(task, outcome.Value(value) if error is None else outcome.Error(error))
+            answered.extend((value, error))
+            answer(caller, value, error)
 
-        limit = self.default_timeout if timeout is None else timeout
-        seq = self.submit_nowait(command, resolve, int(limit * 1000))
-
-        if self.on_alone is not None and self.session.unanswered == 1:
+        session = self.session
+        is_busy = self._was_alone or self.gathering or session.unanswered
+        if self.on_alone is None or is_busy or session.state is not _OPEN:
+            self.submit_nowait(command, resolve, int(timeout * 1000))
+        else:
+            now = monotonic_ms()
+            session.submit(command, now, now + int(timeout * 1000), resolve)
             self.on_alone()
+        return answered
 
-        def abort(_: Any) -> trio.lowlevel.Abort:
-            self.session.abandon(seq)
-            return trio.lowlevel.Abort.SUCCEEDED
-
+    async def _let_others_run(self, value: Any, error: QuorkerError | None) -> Any:
+        """After an answer at once. The next callers of this turn must share an entry."""
+        self._was_alone = True
         try:
-            return await trio.lowlevel.wait_task_rescheduled(abort)
-        except (NotApplied, Rejected) as error:
-            raise await self.explain(command, error) from None
+            await trio.lowlevel.checkpoint()
+        finally:
+            self._was_alone = False
+        if error is not None:
+            raise error
+        return value
 
     async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
         """The error of a command, with what only this side knows of its cause."""
@@ -156,10 +172,26 @@ class SessionDriver:
     def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = OUTCOME_DEADLINE_MS) -> int:
         """Returns its sequence number."""
         self.wake()  # first, so that the owner sees whether anything waited before
+        if self.gathering:
+            self.end_gathering()
         if self.session.state is _CLOSED and not self._closing:
             self.open()
         now = monotonic_ms()
         return self.session.submit(command, now, now + timeout_ms, resolve)
+
+    def before_next(self, send: Callable[[], None]) -> None:
+        """See `gathering.Sender`."""
+        self.wake()
+        self.gathering.append(send)
+
+    def end_gathering(self) -> None:
+        gathering, self.gathering = self.gathering, []
+        for send in gathering:
+            send()
+
+    def knows(self, kind: type[Command]) -> bool:
+        """See `gathering.Sender`."""
+        return self._level() >= FROM_LEVEL.get(kind.OP, 0)
 
     @property
     def lease_seconds(self) -> float:
@@ -198,6 +230,7 @@ class SessionDriver:
             self.worker.on_cancel_notice(token, reason)
 
     def tick(self, now_ms: int) -> None:
+        self.end_gathering()
         self.session.tick(now_ms)
         if self.worker is not None and now_ms >= self.session.lease_deadline_ms:
             self.worker.on_lost("the lease could not be renewed in time")
@@ -256,6 +289,7 @@ class JobReceiver:
         self._tasks = tasks
         self._on_cancel = on_cancel
         self._worker = Worker()
+        self._completions = Completions(driver, self._on_answered)
         self._lent: Counter[str] = Counter()  # slots of jobs that wait for other jobs, by queue
         self._arrived: list[JobGrant] = []
         self._cancelled: set[int] = set()
@@ -356,8 +390,11 @@ class JobReceiver:
         arrived, self._arrived = self._arrived, []
         return arrived
 
-    def complete_nowait(self, grant: JobGrant, result: bytes) -> None:
-        self.report_nowait(grant, CompleteJob(grant.job_id, grant.token, result))
+    def complete_nowait(self, grant: JobGrant, result: bytes, on_refused: OnRefused | None = None) -> None:
+        self._cancelled.discard(grant.token)
+        if self._worker.on_finished(grant.token):
+            self._unreported += 1
+            self._completions.add((grant, result, on_refused))
 
     def fail_nowait(self, grant: JobGrant, error_type: str, message: str, trace: str) -> None:
         self.report_nowait(grant, FailJob(grant.job_id, grant.token, error_type, message, trace))
@@ -385,9 +422,12 @@ class JobReceiver:
     # inside
 
     def _on_answer(self, resolve: Resolve | None, value: Any, error: QuorkerError | None) -> None:
-        self._unreported -= 1
         if resolve is not None:
             resolve(value, error)
+        self._on_answered(1)
+
+    def _on_answered(self, reports: int) -> None:
+        self._unreported -= reports
         if not self._unreported:
             self._notify()
 

@@ -137,7 +137,7 @@ class Owner(Protocol):
         ...
 
     def read_peers(self) -> None:
-        """Pass on the messages of other members that have arrived, until one needs a pump."""
+        """Pass on the messages of other members that have arrived."""
         ...
 
     def take_answered(self) -> bool:
@@ -191,7 +191,7 @@ class Driver:
         self._prepare_at_ms = self._space_looked_ms = self._segment = 0
         self._is_low = False
         self._sealed = True
-        self._told_one = self._has_sent = self._is_reading = False
+        self._told_one = self._is_reading = False
         self._context: Context | None = None  # of `run`, while it runs
         self._hurried: dict[NodeId, int] = {}  # followers where somebody waits, and until when
         self._perform = self._performers()
@@ -327,16 +327,13 @@ class Driver:
             self.wake()
 
     @trio.lowlevel.enable_ki_protection
-    def send_now(self) -> None:
-        """In the task of a caller: pass its command on, a round of the event loop sooner. Not if
+    def pump_for_caller(self) -> None:
+        """Instead of `wake`, in the task of a caller: saves a round of the event loop. Not if
         others were just answered, whose next commands can share the entry."""
-        now_ms = monotonic_ms()
-        if self._context is not None and (self._told_one or now_ms > self._told_ms + PAUSE_MS):
-            try:
-                self.replica.tick(now_ms, wall_ms())
-                self._has_sent = self._context.run(self._perform_effects)  # not in that of a job
-            except Exception as error:  # noqa: BLE001  # raised again by `run`
-                self._failure, self._context = error, None
+        if self._context is not None and (self._told_one or monotonic_ms() > self._told_ms + PAUSE_MS):
+            self._context.run(self.pump_now)  # not in that of a job
+        else:
+            self.wake()
 
     async def run(self) -> None:
         """Pump when woken, until cancelled or until an error ends this node."""
@@ -354,7 +351,7 @@ class Driver:
             if self._failure is not None:
                 raise self._failure
             self._woken = False
-            if self.pump():
+            if self.pump() and self._hurried:
                 await self._wait_for_callers()
             elif self._woken:
                 await trio.lowlevel.checkpoint()
@@ -433,8 +430,7 @@ class Driver:
         for number in range(PUMP_ROUNDS_MAX):
             if number > 1 and raft.applying_paused:  # a long log, piece by piece
                 break
-            has_effects = (self._has_sent and bool(self._lane)) or self._perform_effects()
-            self._has_sent = False
+            has_effects = self._perform_effects()
             if self._told:
                 self._tell_clients()
             has_tried = bool(self._lane) and self._write_lane()

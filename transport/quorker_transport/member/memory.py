@@ -196,6 +196,10 @@ class MemoryConnection:
         else:
             resolve(None, Rejected(reply[1], reply[2]))
 
+    def knows(self, kind: type[Command]) -> bool:
+        """No: each command is applied at once, so none are gathered."""
+        return False
+
     @property
     def lease_seconds(self) -> float:
         """See `Connection`; by the store's clock."""
@@ -246,7 +250,7 @@ class MemoryConnection:
         """See `Connection`. After the block, the session still holds unfinished jobs."""
         if self._receiver is not None:
             raise ConfigurationError("this connection already works on queues: connect another one")
-        # A receiver only uses `submit` and `submit_nowait`.
+        # A receiver only uses `submit`, `submit_nowait` and `knows`.
         driver = cast("SessionDriver", self)
         self._receiver = JobReceiver(driver, tuple(queues), slots, on_cancel, division, tuple(tasks))
         try:

@@ -78,7 +78,9 @@ class Node:
         self.on_level_needed: Callable[[int], None]
         name, timing = config.name or f"node-{config.node_id}", config.timing
         session = SessionConfig(name, timing.session_ttl_ms, timing.retransmit_ms)
-        self.own = SessionDriver(session, self.wake, config.default_timeout, self.out_of_reach)
+        self.own = SessionDriver(
+            session, self.wake, config.default_timeout, self.out_of_reach, lambda: replica.store.level
+        )
         self._workers = workers.Workers()
         self._answered = False
         self._kept: list[tuple[Client, bytes]] = []
@@ -273,14 +275,14 @@ class Node:
 
     def flush(self) -> None:
         session = self.own.session
+        if self.own.gathering:
+            self.own.end_gathering()
         while session.has_unsent and (group := session.take_group()):
             self.member.submit(self, group)
 
     def read_peers(self) -> None:
         for stream in self.listener.peer_streams:
             stream.read_now()
-            if self.replica.raft.has_news:
-                return
 
     def take_answered(self) -> bool:
         answered, self._answered = self._answered, False

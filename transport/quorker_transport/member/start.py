@@ -304,7 +304,7 @@ class _Prepared:
             follows_size=config.snapshots_follow_size,
         )
         node.driver = Driver(node.member, self.disk, self.links, self.gateway.mover, node)
-        node.own.wake, node.own.on_alone = node.driver.wake, node.driver.send_now
+        node.own.wake, node.own.on_alone = node.driver.wake, node.driver.pump_for_caller
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed
         self.listener = node.listener = Listener(

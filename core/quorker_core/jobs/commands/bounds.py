@@ -282,6 +282,21 @@ def task_names(value: Any) -> tuple[str, ...]:
     return names
 
 
+def tokens(value: Any) -> tuple[int, ...]:
+    """Like `many`, without a call for each item."""
+    items = array("tokens", value)
+    if len(items) > JOBS_PER_COMMAND_MAX or {*map(type, items)} != {int}:
+        refuse("tokens", f"must be 1 to {JOBS_PER_COMMAND_MAX} whole numbers")
+    return tuple(items)
+
+
+def small_results(value: Any) -> tuple[bytes, ...]:
+    items = array("results", value)
+    if {*map(type, items)} != {bytes} or sum(map(len, items)) > RESULT_BYTES_MAX:
+        refuse("results", f"must be at most {RESULT_BYTES_MAX} bytes together")
+    return tuple(items)
+
+
 # Types of fields: `from_wire` runs their checks. "Maybe": None, or "" for an id, is allowed.
 
 Flag: TypeAlias = Annotated[bool, flag("flag")]

@@ -19,16 +19,18 @@ from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
 
 COMMANDS: Final = commands_in(globals())
+FROM_LEVEL: Final = {SuspendSessions.OP: 4, EditJob.OP: 4, CompleteJobs.OP: 4}
+"""The commands that the first level lacks."""
 
 
 def encode(command: Command) -> Wire:
     """The wire form of a command: `[OP, *fields]` of plain values that msgpack can pack."""
-    if type(command) is EnqueueJobs and len(command.jobs) == 1:
-        job = plain_to_wire(command.jobs[0])
-        if job is not None:
-            return [EnqueueJobs.OP, [job]]
-    elif type(command) is CompleteJob and command.result:
-        return [CompleteJob.OP, command.job_id, command.token, command.result]
+    if type(command) is EnqueueJobs:
+        jobs = [*map(plain_to_wire, command.jobs)]
+        if all(jobs):
+            return [EnqueueJobs.OP, jobs]
+    elif type(command) is CompleteJobs:
+        return [CompleteJobs.OP, [*command.tokens], [*command.results]]
     return to_wire(command)
 
 

@@ -169,6 +169,16 @@ class CompleteJob(Command):
 
 
 @record
+class CompleteJobs(Command):
+    """`CompleteJob` for each token, with the result in its place. Value: the tokens for which that
+    was refused."""
+
+    OP: ClassVar[int] = 102
+    tokens: Annotated[tuple[int, ...], bounds.tokens]
+    results: Annotated[tuple[bytes, ...], bounds.small_results]
+
+
+@record
 class FailJob(Command):
     """Report a failure; the job's policy decides what follows. Value: the name of the new state.
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import BadEntry, decode_group
 
-OVERTAKING: Final = (c.KeepAlive, c.CompleteJob, c.FailJob, c.ReleaseJob, c.ReleaseLock)
+OVERTAKING: Final = (c.KeepAlive, c.CompleteJob, c.CompleteJobs, c.FailJob, c.ReleaseJob, c.ReleaseLock)
 """They answer something that has arrived, so they may overtake older commands of their session."""
 
 NEEDING_NO_SPACE: Final = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs
@@ -17,7 +17,14 @@ from quorker_core.jobs.commands.new_job import NewJob, PlainJob, is_plain
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
-from quorker_core.jobs.rules.room import make_batch_room, make_room, no_batch_room, no_queue_room, no_room
+from quorker_core.jobs.rules.room import (
+    has_room,
+    make_batch_room,
+    make_room,
+    no_batch_room,
+    no_queue_room,
+    no_room,
+)
 from quorker_core.jobs.rules.transitions import (
     create,
     enter,
@@ -25,6 +32,7 @@ from quorker_core.jobs.rules.transitions import (
     set_latest_start,
     settle_batch,
 )
+from quorker_core.jobs.tables.job_table import QUEUE
 from quorker_core.jobs.tables.lifecycle import (
     AWAITING,
     DELETED,
@@ -42,6 +50,7 @@ from quorker_core.jobs.tables.records import (
 from quorker_core.jobs.tables.tables import Tables
 
 _PARENT: Final[Callable[[NewJob], str]] = attrgetter("parent_id")
+_QUEUE: Final[Callable[[PlainJob], str]] = itemgetter(QUEUE)
 
 
 def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
@@ -57,22 +66,14 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     return (0, make_jobs(tables, jobs))
 
 
-def make_fit(tables: Tables, jobs: list[PlainJob]) -> bool:
-    """Whether each of these plain jobs could be enqueued alone, one after the other. If so, ended
-    jobs have made room for them."""
-    limits, queues = tables.limits, tables.queues
-    size = plain_jobs.PLAIN_BYTES * len(jobs)
-    for _, args, queue in jobs:
-        size += len(args)
-        if queue not in queues:
-            return False
-    if tables.state_bytes + size > limits.max_state_bytes:
-        return False
-    if len(tables.jobs) + len(jobs) > limits.max_jobs:
-        if no_room(tables, len(jobs)) is not None:
-            return False
+def enqueue_plain(tables: Tables, jobs: list[PlainJob]) -> Reply:
+    """`enqueue_jobs` for plain ones."""
+    if not (has_room(tables, len(jobs)) and all(map(tables.queues.__contains__, map(_QUEUE, jobs)))):
+        refusal = no_room(tables, len(jobs)) or no_queue_room(tables, dict.fromkeys(map(_QUEUE, jobs)))
+        if refusal is not None:
+            return refusal
         make_room(tables, len(jobs))
-    return True
+    return (0, tuple(plain_jobs.enqueue_all(tables, jobs)))
 
 
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:

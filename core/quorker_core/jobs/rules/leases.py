@@ -10,14 +10,17 @@ exactly while it is leased.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import blake2b
+from itertools import islice
 from typing import Final
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX
-from quorker_core.jobs.commands.catalogue import CompleteJob, FailJob, ReleaseJob, WriteJournal
+from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, FailJob, ReleaseJob, WriteJournal
 from quorker_core.jobs.commands.journal import EMPTY, written
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
+from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.dispatch import offer_slots, take_back_start
 from quorker_core.jobs.rules.room import make_room, no_room
@@ -31,7 +34,7 @@ from quorker_core.jobs.tables.lifecycle import (
     SCHEDULED,
     SUCCEEDED,
 )
-from quorker_core.jobs.tables.records import Job, Lease, LeaseKind, StateRecord
+from quorker_core.jobs.tables.records import Job, Lease, LeaseKind, Session, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
@@ -42,13 +45,16 @@ def free(tables: Tables, lease: Lease) -> None:
     """The lease ends; its slot, if it took one, is offered again."""
     tables.remove_lease(lease)
     if lease.kind is _DISPATCHED:
-        session = tables.sessions[lease.session]
-        session.busy -= 1
-        if session.shares is not None:
-            session.shares.count(lease.queue, -1)
-            offer_slots(tables, session)
-        elif not session.turn:
-            offer_slots(tables, session)
+        _free_slot(tables, lease)
+
+
+def _free_slot(tables: Tables, lease: Lease) -> Session:
+    session = tables.sessions[lease.session]
+    session.busy -= 1
+    if session.shares is not None:
+        session.shares.count(lease.queue, -1)
+    offer_slots(tables, session)
+    return session
 
 
 def revoke(tables: Tables, job: Job, reason: str) -> None:
@@ -122,7 +128,10 @@ PUT_OFF: Final = "put off by its worker"
 def complete_job(tables: Tables, command: CompleteJob) -> Reply:
     """Result, counters, expiry, continuations, lease and slot: all in this one step."""
     job_id, token = command.job_id, command.token
-    lease, job = tables.leases.get(token), tables.jobs.get(job_id)
+    lease = tables.leases.get(token)
+    if lease and lease.job_id == job_id and _complete_plain(tables, lease, ((token, command.result),)):
+        return OK
+    job = tables.jobs.get(job_id)
     if lease is None or job is None or job.token != token:
         return _stale(tables, job_id, token)
     free(tables, lease)
@@ -136,6 +145,34 @@ def complete_job(tables: Tables, command: CompleteJob) -> Reply:
     )
     enter(tables, job, SUCCEEDED, "", data, result=command.result)
     return OK
+
+
+def complete_jobs(tables: Tables, command: CompleteJobs) -> Reply:
+    if len(command.tokens) != len(command.results):
+        return rejected("bad_command", "there must be one result for each token")
+    reports, at = [*zip(command.tokens, command.results, strict=True)], 0
+    refused: list[int] = []
+    while at < len(reports):
+        token, result = reports[at]
+        lease = tables.leases.get(token)
+        count = _complete_plain(tables, lease, islice(reports, at, None)) if lease else 0
+        if not count and (not lease or complete_job(tables, CompleteJob(lease.job_id, token, result)) != OK):
+            refused.append(token)
+        at += count or 1
+    return done(tuple(refused))
+
+
+def _complete_plain(tables: Tables, lease: Lease, reports: Iterable[tuple[int, bytes]]) -> int:
+    """The first report, which is for this lease, and the next ones that change no turn. Returns how
+    many; 0 if it is not for a plain job."""
+    if not plain_jobs.is_running(tables, lease):
+        return 0
+    session = _free_slot(tables, lease)
+    if not session.turn or session.shares is not None:
+        reports = islice(reports, 1)
+    count = plain_jobs.succeed_some(tables, session, tables.queues[lease.queue], reports)
+    session.busy -= count - 1
+    return count
 
 
 def fail_job(tables: Tables, command: FailJob) -> Reply:

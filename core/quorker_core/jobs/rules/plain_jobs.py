@@ -7,14 +7,14 @@ tenth of the time; a test compares them. A plain job that goes another way is a 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
 from itertools import repeat
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.catalogue import JobGrant, PlainJob
-from quorker_core.jobs.commands.outcome import OK, Notice, Reply
+from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.tables.job_table import IS_RUNNING, IS_WAITING, STATES_OF_PLAIN, TASK, TOKEN, JobRow
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 from quorker_core.jobs.tables.records import (
@@ -31,7 +31,6 @@ from quorker_core.jobs.tables.tables import PLACE_BYTES, Tables
 
 _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every lease
 _JOB_ID: Final = itemgetter(2)
-PLAIN_BYTES: Final = JOB_BYTES + STATE_BYTES + PLACE_BYTES  # without the arguments
 
 
 def enqueue_all(tables: Tables, jobs: list[PlainJob]) -> list[str]:
@@ -110,35 +109,16 @@ def _lease_all(tables: Tables, session: Session, queue: Queue, found: list[tuple
     tables.bytes += (STATE_BYTES + len(worker) - PLACE_BYTES) * len(found)
 
 
-def complete_all(
-    tables: Tables,
-    reports: list[Any],
-    complete_other: Callable[[Any], Reply],
-    offer_slots: Callable[[Tables, Session], None],
-) -> list[Reply]:
-    """The replies to completions in wire form."""
-    replies: list[Reply] = []
-    while len(replies) < len(reports):
-        _, job_id, token, _ = report = reports[len(replies)]
-        row = tables.jobs.plain.get(job_id, ())
-        if len(row) != IS_RUNNING or row[TOKEN] != token or tables.limits.history_max < STATES_OF_PLAIN:
-            replies.append(complete_other(report))
-            continue
-        lease = tables.leases[token]
-        session = tables.sessions[lease.session]
-        session.busy -= 1
-        if session.shares is not None:
-            session.shares.count(lease.queue, -1)
-        offer_slots(tables, session)
-        most = len(reports) if session.turn and session.shares is None else len(replies) + 1
-        count = _succeed(tables, session, tables.queues[lease.queue], reports, range(len(replies), most))
-        session.busy -= count - 1
-        replies += [OK] * count
-    return replies
+def is_running(tables: Tables, lease: Lease) -> bool:
+    """Whether this is the lease of a plain job that can succeed in the usual way."""
+    row = tables.jobs.plain.get(lease.job_id, ())
+    return (
+        len(row) == IS_RUNNING and row[TOKEN] == lease.token and tables.limits.history_max >= STATES_OF_PLAIN
+    )
 
 
-def _succeed(tables: Tables, session: Session, queue: Queue, reports: list[Any], places: range) -> int:
-    """The reports in these places, while they are for jobs that run in this session and come from
+def succeed_some(tables: Tables, session: Session, queue: Queue, reports: Iterable[tuple[int, bytes]]) -> int:
+    """Take (token, result) while they are for plain jobs that run in this session and come from
     this queue. Returns how many."""
     plain, index, leases, of_queue, of_session = (
         tables.jobs.plain,
@@ -150,13 +130,12 @@ def _succeed(tables: Tables, session: Session, queue: Queue, reports: list[Any],
     order, wt, log_index, size = tables.order, tables.wt, tables.applied_index, 0
     expires_lt, changed = tables.lt + tables.limits.succeeded_ttl_ms or 1, index.changed
     ended: list[Expiry] = []
-    for place in places:
-        _, named, token, result = reports[place]
-        row = plain.get(named, ())
-        if len(row) != IS_RUNNING or row[TOKEN] != token or token not in of_queue or token not in of_session:
+    for token, result in reports:
+        job_id = of_queue.get(token, "")
+        row = plain.get(job_id, ())
+        if len(row) != IS_RUNNING or row[TOKEN] != token or token not in of_session:
             break
-        job_id = of_queue.pop(token)  # all tables share this text
-        del leases[token], of_session[token]
+        del leases[token], of_queue[token], of_session[token]
         order += 1
         size += len(result)
         number, job, created, at_wt, _, _, worker, since_wt = row

@@ -28,13 +28,18 @@ PASSED_OVER_MAX: Final = 1000  # jobs that may not go, at the head of the line
 SURPLUS_MAX: Final = 1000  # jobs that one entry evicts on top of those that it makes
 
 
+def has_room(tables: Tables, jobs: int) -> bool:
+    """Without evicting any."""
+    limits = tables.limits
+    return len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
+
+
 def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
     """A full store refuses new jobs first; work that finishes jobs continues. `needed`: ids of jobs
     that the command names."""
-    limits = tables.limits
-    count, size = len(tables.jobs), tables.state_bytes
-    if (count + jobs <= limits.max_jobs and size < limits.max_state_bytes) or _enough(tables, jobs, needed):
+    if has_room(tables, jobs) or _enough(tables, jobs, needed):
         return None
+    limits, count, size = tables.limits, len(tables.jobs), tables.state_bytes
     if count + jobs > limits.max_jobs:
         return rejected("store_full", f"the store holds {count} jobs of {limits.max_jobs}")
     return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
@@ -42,8 +47,7 @@ def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | No
 
 def make_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> None:
     """Evict what `no_room` counted on, right before the jobs are made."""
-    limits = tables.limits
-    if len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes:
+    if has_room(tables, jobs):
         return
     for job in _enough(tables, jobs, needed):
         evict(tables, job)

@@ -211,13 +211,10 @@ class Numbered(Generic[ItemT]):
     def extend(self, added: Sequence[int], more: Sequence[ItemT]) -> None:
         """`put` for many, whose numbers ascend. Those behind all others cost next to nothing."""
         last, items = self._numbers[-1], self._items[-1]
-        if (
-            type(items) is list
-            and 0 < len(last) <= CHUNK_ITEMS_MAX - len(added) < CHUNK_ITEMS_MAX
-            and last[-1] < added[0]
-        ):
+        fits = added and last and last[-1] < added[0] and len(last) + len(added) <= CHUNK_ITEMS_MAX
+        if fits and isinstance(items, list):  # nearly always
             last.extend(added)
-            items += more
+            items.extend(more)
             self.size += len(added)
             return
         start = bisect_right(added, last[-1] if last else self._starts[-1])

@@ -86,7 +86,8 @@ class Enqueues:
         self._sender = sender
         self._sent = sent
         self._callers: list[Caller] = []
-        self._since = self._timeout = 0.0
+        self._since = 0.0
+        self._timeout: float = 0.0
         self._bytes = 0
 
     def add(self, caller: Caller, timeout: float) -> None:

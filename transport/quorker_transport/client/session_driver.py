@@ -27,6 +27,7 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueJobs,
     FailJob,
     JobGrant,
+    NewJob,
     ReleaseJob,
     SlotAllocation,
     Subscribe,
@@ -62,6 +63,13 @@ def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
     except BadCommand:
         return False
     return True
+
+
+def _plain_job_of(command: Command) -> NewJob | None:
+    """If it enqueues one plain job."""
+    if type(command) is EnqueueJobs and len(command.jobs) == 1 and is_plain(command.jobs[0]):
+        return command.jobs[0]
+    return None
 
 
 def _stop_waiting(_: object) -> trio.lowlevel.Abort:
@@ -116,11 +124,10 @@ class SessionDriver:
     async def submit(self, command: Command, timeout: float | None = None) -> Any:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
         task, limit = trio.lowlevel.current_task(), self.default_timeout if timeout is None else timeout
-        jobs = command.jobs if type(command) is EnqueueJobs and self.session.unanswered else ()
-        is_gathered = len(jobs) == 1 and is_plain(jobs[0])
-        caller = task, jobs[0] if is_gathered else command
+        job = _plain_job_of(command) if self.session.unanswered else None
+        caller = task, job or command
         try:
-            if is_gathered:
+            if job is not None:
                 self._enqueues.add(caller, limit)
             elif answered := self._submit_alone(caller, limit):
                 return await self._let_others_run(*answered)

@@ -322,7 +322,7 @@ async def test_processes_that_cannot_start_fail_the_job(monkeypatch: pytest.Monk
 
 
 async def test_output_while_starting_fails_the_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text("print('hello')")
+    (tmp_path / "sitecustomize.py").write_text("print('hello', flush=True)")
     async with open_child_pool(1) as pool:
         with monkeypatch.context() as patched:
             patched.setenv("PYTHONPATH", str(tmp_path))

@@ -51,7 +51,7 @@ from quorker.contrib.flask import init_flask
 from quorker.job_facts import StateEntry
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_OK, EXIT_USAGE
-from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs
+from quorker_core.jobs.commands.catalogue import Command, CompleteJobs, EnqueueJobs
 from quorker_jepsen_like.local_cluster import written
 from quorker_jepsen_like.waiting import poll, until
 from quorker_transport.member.node import Node
@@ -592,9 +592,9 @@ def test_job_costs_two_entries_of_the_log(member: OpenConnection) -> None:
     job = double.enqueue(8)
     assert job.result() == 16
     kinds = [type(each).__name__ for each in written(node, first) if is_about(each, job.id)]
-    assert kinds == ["EnqueueJobs", "CompleteJob"]
+    assert kinds == ["EnqueueJobs", "CompleteJobs"]
 
 
 def is_about(command: Command, job_id: str) -> bool:
     made = isinstance(command, EnqueueJobs) and command.jobs[0].task == "double"
-    return made or getattr(command, "job_id", "") == job_id
+    return made or isinstance(command, CompleteJobs) or getattr(command, "job_id", "") == job_id

@@ -14,7 +14,7 @@ from operator import attrgetter, itemgetter
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
-import outcome
+from outcome import Error, Outcome, Value
 from trio.lowlevel import Task, reschedule
 
 from quorker_core.counts import FAST, Histograms, Labels
@@ -73,10 +73,13 @@ class SendCounts:
             self.jobs[self._queues[queue]] += len([*alike])
 
 
-def answer(caller: Caller, value: Any, error: Exception | None) -> None:
-    task = caller[0]
-    if task.custom_sleep_data is caller:
-        reschedule(task, outcome.Value(value) if error is None else outcome.Error(error))
+def answer(caller: Caller, value: Any, error: Exception | None) -> Outcome[Any] | None:
+    """Wake the caller. If it does not wait, returns what it would have got."""
+    task, given = caller[0], Value(value) if error is None else Error(error)
+    if task.custom_sleep_data is not caller:
+        return given
+    reschedule(task, given)
+    return None
 
 
 class Enqueues:

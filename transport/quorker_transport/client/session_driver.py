@@ -16,6 +16,7 @@ from time import perf_counter
 from typing import Any, Final
 
 import trio
+from outcome import Outcome
 
 from quorker_core.errors import ConfigurationError, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX, BadCommand
@@ -130,22 +131,23 @@ class SessionDriver:
             if job is not None:
                 self._enqueues.add(caller, limit)
             elif answered := self._submit_alone(caller, limit):
-                return await self._let_others_run(*answered)
+                return await self._let_others_run(answered)
             task.custom_sleep_data = caller
             return await trio.lowlevel.wait_task_rescheduled(_stop_waiting)
         except (NotApplied, Rejected) as error:
             raise await self.explain(command, error) from None
 
-    def _submit_alone(self, caller: Caller, timeout: float) -> list[Any]:
-        """The value and the error, if they are known at once."""
-        command, since, answered = caller[1], perf_counter(), list[Any]()
+    def _submit_alone(self, caller: Caller, timeout: float) -> list[Outcome[Any]]:
+        """Holds the answer if that is known at once."""
+        command, since = caller[1], perf_counter()
+        answered: list[Outcome[Any]] = []
         if type(command) is CloseSession:
             self._closing = True
 
         def resolve(value: Any, error: QuorkerError | None) -> None:
             self.sent.on_answer(command, since, error)
-            answered.extend((value, error))
-            answer(caller, value, error)
+            if early := answer(caller, value, error):
+                answered.append(early)
 
         session = self.session
         is_busy = self._was_alone or self.gathering or session.unanswered
@@ -157,16 +159,14 @@ class SessionDriver:
             self.on_alone()
         return answered
 
-    async def _let_others_run(self, value: Any, error: QuorkerError | None) -> Any:
+    async def _let_others_run(self, answered: list[Outcome[Any]]) -> Any:
         """After an answer at once. The next callers of this turn must share an entry."""
         self._was_alone = True
         try:
             await trio.lowlevel.checkpoint()
         finally:
             self._was_alone = False
-        if error is not None:
-            raise error
-        return value
+        return answered.pop().unwrap()  # no frame may hold an error, which holds the frames
 
     async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
         """The error of a command, with what only this side knows of its cause."""

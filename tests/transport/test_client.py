@@ -116,11 +116,11 @@ async def test_commands_sent_together_share_one_group() -> None:
     async with cluster(1) as members, attached(members) as client:
         async with trio.open_nursery() as nursery:
             for _ in range(50):
-                nursery.start_soon(client.submit, ENQUEUE)
+                nursery.start_soon(client.submit, EnqueueJobs(ENQUEUE.jobs * 2))
         sent = [each for _, each in members.all[0].named("request") if isinstance(each, Submit)]
         largest = max(len(decode_group(each.group).commands) for each in sent)
         assert largest >= 25  # the timer sends what is there, and may cut the group in two
-        assert jobs_in(members) == 50
+        assert jobs_in(members) == 100
 
 
 async def test_rejection_reaches_the_caller() -> None:

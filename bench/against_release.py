@@ -39,6 +39,7 @@ SETTLE_SECONDS: Final = 1.0
 WHOLE_JOBS: Final = 1500
 TURNS: Final = 6  # in each round of speed: short turns see the same machine
 UNTUNED_JOBS: Final = 150_000
+PAUSES_JOBS: Final = 24_000  # a shorter turn often falls between two collections or snapshots
 Pick = Callable[[list[float]], float]
 Pair = list[Figures]
 """The figures of 0.1.0, and those of this version."""
@@ -94,9 +95,8 @@ def measure_speed(members: list[Member]) -> Figures:
 
 def measure_pauses(members: list[Member]) -> Figures:
     leader, _ = find_leader(members, PATIENCE_SECONDS)
-    return {
-        "p99 ms, 256 callers, nothing tuned": leader.ask("enqueue", concurrency=256, count=8000)["p99_ms"]
-    }
+    found = leader.ask("enqueue", concurrency=256, count=PAUSES_JOBS)
+    return {"p99 ms, 256 callers, nothing tuned": found["p99_ms"]}
 
 
 def measure_import(python: str) -> Figures:
@@ -206,7 +206,9 @@ def main() -> int:
         )
         are_met = [
             show([*chain.from_iterable(speeds)]),
-            show(on_clusters(pythons, folder / "pauses", measure_pauses, given.rounds, UNTUNED_JOBS)),
+            show(
+                on_clusters(pythons, folder / "pauses", measure_pauses, (given.rounds + 1) // 2, UNTUNED_JOBS)
+            ),
             show(in_turns([partial(measure_import, python) for python in pythons], TURNS * given.rounds)),
             show(once(measure_finished, given.stored // 5)),
             show(once(measure_store, given.stored // 10, 0)),

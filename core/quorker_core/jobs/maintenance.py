@@ -164,7 +164,7 @@ def _next_lease(tables: Tables) -> int | None:
 def next_retention(tables: Tables) -> int | None:
     """The earliest log time at which something ends, or None."""
     firsts = (
-        tables.index.retention.first(),
+        tables.index.next_expiry(),
         tables.unique_expiry.first(),
         tables.lock_expiry.first(),
         tables.batch_expiry.first(),

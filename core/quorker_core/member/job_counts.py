@@ -37,8 +37,8 @@ class JobCounts:
     def on_applied(self, store: JobStore) -> None:
         """One entry was applied. Few calls for each job, as `bench/metrics_cost.py` counts them."""
         jobs, queues, tasks = store.jobs, self._queues, self._tasks
-        for queue, made in groupby(store.made_in):
-            self.enqueued[queues[queue]] += len([*made])
+        for queue in store.made_in:
+            self.enqueued[queues[queue]] += 1
         if store.outcome.finished:
             rows = [jobs.plain.get(job_id) or jobs.row_of(job_id) for job_id in store.outcome.finished]
             ends = [

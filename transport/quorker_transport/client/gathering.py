@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Callable
 from copy import copy
 from functools import partial
-from itertools import groupby
 from operator import attrgetter, itemgetter
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
@@ -38,7 +37,6 @@ Caller: TypeAlias = tuple[Task, Any]
 """A task and what it asks for. It waits as long as this tuple is its `custom_sleep_data`."""
 Completed: TypeAlias = tuple[JobGrant, bytes, OnRefused | None]
 _ASKED: Final = itemgetter(1)
-_QUEUE: Final = attrgetter("queue")
 _TOKEN: Final = attrgetter("token")
 
 
@@ -69,8 +67,8 @@ class SendCounts:
         if type(command) is not EnqueueJobs and type(command) is not EnqueueBatch:
             return
         self.seconds["" if error is None else type(error).__name__].add(perf_counter() - since, calls)
-        for queue, alike in groupby(map(_QUEUE, command.jobs if error is None else ())):
-            self.jobs[self._queues[queue]] += len([*alike])
+        for job in command.jobs if error is None else ():
+            self.jobs[self._queues[job.queue]] += 1
 
 
 def answer(caller: Caller, value: Any, error: Exception | None) -> Outcome[Any] | None:

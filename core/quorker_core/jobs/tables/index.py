@@ -106,6 +106,11 @@ class JobIndex:
         self._sort_in()
         return self._retention
 
+    def next_expiry(self) -> Expiry | None:
+        """The first of `retention`, in less time."""
+        first = self._retention.first()
+        return min(self._ending if first is None else [first, *self._ending], default=None)
+
     def count(self, state: str) -> int:
         timeline = self.states.get(state)
         return len(timeline) if timeline else 0

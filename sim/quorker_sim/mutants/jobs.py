@@ -131,7 +131,7 @@ STORE: Final = (
         _unfenced(c.CompleteJob), oracles=FENCED, case=cases.busy, known="River, Oban, Faktory, NATS 4786"),
     bug("stale-reports-among-others-pass", "A worker that completes many jobs is not told which were no longer its own.",
         around(HANDLERS, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
-        oracles=FENCED, budget=150, case=cases.busy),
+        oracles=FENCED, budget=150, case=cases.bursting),
     bug("stale-failures-are-accepted", "A failure is accepted from any former holder of the job.",
         _unfenced(c.FailJob), oracles=FENCED, budget=100, case=cases.busy, known="River 1302, Oban"),
     bug("what-the-worker-says-of-a-retry-is-dropped", "A retry ignores the delay that the worker asked for.",

@@ -130,7 +130,7 @@ STORE: Final = (
     bug("stale-reports-are-accepted", "A completion is accepted from any former holder of the job.",
         _unfenced(c.CompleteJob), oracles=FENCED, case=cases.busy, known="River, Oban, Faktory, NATS 4786"),
     bug("stale-reports-among-others-pass", "A worker that completes many jobs is not told which were no longer its own.",
-        around(HANDLERS, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
+        around(LEVEL_4.handlers, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
         oracles=FENCED, budget=150, case=cases.bursting),
     bug("stale-failures-are-accepted", "A failure is accepted from any former holder of the job.",
         _unfenced(c.FailJob), oracles=FENCED, budget=100, case=cases.busy, known="River 1302, Oban"),

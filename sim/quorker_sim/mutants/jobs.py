@@ -13,7 +13,7 @@ from quorker_core.jobs import store as job_store
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
-from quorker_core.jobs.levels import HANDLERS, Rules
+from quorker_core.jobs.levels import HANDLERS, NEWEST, RULES, Rules
 from quorker_core.jobs.rules import (
     control,
     dispatch,
@@ -130,7 +130,7 @@ STORE: Final = (
     bug("stale-reports-are-accepted", "A completion is accepted from any former holder of the job.",
         _unfenced(c.CompleteJob), oracles=FENCED, case=cases.busy, known="River, Oban, Faktory, NATS 4786"),
     bug("stale-reports-among-others-pass", "A worker that completes many jobs is not told which were no longer its own.",
-        around(LEVEL_4.handlers, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
+        around(RULES[NEWEST].handlers, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
         oracles=FENCED, budget=150, case=cases.bursting),
     bug("stale-failures-are-accepted", "A failure is accepted from any former holder of the job.",
         _unfenced(c.FailJob), oracles=FENCED, budget=100, case=cases.busy, known="River 1302, Oban"),

@@ -452,7 +452,6 @@ class SimClient:
     def _report_completed(self) -> None:
         tokens, self._completed = tuple(self._completed), []
         if tokens:
-            tokens += tokens[: tokens[0] % 2]  # some are reported twice
             self.submit(c.CompleteJobs(tokens, (b"done",) * len(tokens)), OUTCOME_MS)
             self._speak()
 

@@ -110,8 +110,7 @@ class Replica:
     loading: SnapshotMeta | None = None
     saving: SnapshotMeta | None = None
     heard_through: dict[int, NodeId] = field(default_factory=dict[int, NodeId])
-    """At the leader, by session: the member that passed on its last commands in this term. Empty
-    until another member has done so."""
+    """At the leader, by session: the member that passed on its last commands in this term."""
     has_space: bool = True  # whether this node's disk has room for new work
     level: int = FIRST_LEVEL  # what the log or a snapshot here needs: the store's level or higher
     job_counts: JobCounts = field(default_factory=JobCounts)
@@ -152,9 +151,8 @@ class Replica:
 
     def submit(self, group: bytes, origin: NodeId) -> None:
         """Take a group of commands, from this node's sessions or forwarded by member `origin`."""
-        if type(self.raft.acting_as) is Leader:
-            if origin != self.raft.node_id or self.heard_through:
-                self._hear_session(session_of(group), origin)
+        if self.is_leader:
+            self._hear_session(session_of(group), origin)
             self._queue(PendingGroup(group, origin))
         elif origin == self.node_id and self._hears_leader():
             self._effects.append(Forward(self.raft.leader, group))

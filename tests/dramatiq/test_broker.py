@@ -159,8 +159,10 @@ def test_sending_without_members_fails_in_one_sentence(tmp_path, monkeypatch):
     with App("shop").node(tmp_path, workers=0, listen="127.0.0.1:0") as node:
         broker = QuorkerBroker(f"quorker://{node.address}")
         broker.enqueue(Message("default", "lost", (1,), {}, {}))
-    with pytest.raises(ConnectionClosed, match="no member can be reached"):
+    with pytest.raises(ConnectionClosed):  # this one may be sent before the client sees the end
         broker.enqueue(Message("default", "lost", (2,), {}, {}))
+    with pytest.raises(ConnectionClosed, match="no member can be reached"):
+        broker.enqueue(Message("default", "lost", (3,), {}, {}))
 
 
 def test_pipeline_continues_after_an_outage(tmp_path, monkeypatch, open_broker, working):

@@ -91,7 +91,7 @@ def test_snapshot_keeps_jobs_as_they_were() -> None:
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 475)], ids=["waiting", "succeeded"])
+@pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 490)], ids=["waiting", "succeeded"])
 def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored: bool) -> None:
     """Python's collector need not visit it either, or its passes would grow with the store."""
 

@@ -250,6 +250,16 @@ def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers:
     assert set(takers(workers, 1, 10)) == {1, 2, 3}
 
 
+def test_leader_does_not_take_its_own_worker_for_gone(cluster: Any) -> None:
+    leader, session_id = cluster.replicas[1], cluster.sessions[1].session_id
+    assert leader.raise_level(NEWEST)
+    leader.heard_through.clear()  # as at the begin of a term
+    cluster.submit(1, Subscribe(("default",), 1))
+    cluster.members[1].absences.look()
+    cluster.settle()
+    assert not leader.store.sessions[session_id].suspended
+
+
 def test_dead_leader_gets_no_new_job_from_the_next_one(workers: Any) -> None:
     workers.cut = {1}
     while not (workers.replicas[2].is_leader or workers.replicas[3].is_leader):

@@ -165,11 +165,15 @@ class Completions:
     def _on_answer(self, completed: list[Completed], refused: Any, error: QuorkerError | None) -> None:
         if error is None:
             self._on_answered(len(completed) - len(refused))
-        for each in completed if error or refused else ():
-            if error is not None and not isinstance(error, Rejected):
+            again = [each for each in completed if each[0].token in refused] if refused else []
+        elif isinstance(error, Rejected):
+            again = completed
+        else:
+            again = []
+            for each in completed:
                 self._on_own_answer(each, None, error)
-            elif error is not None or each[0].token in refused:
-                self._send_alone(each)
+        for each in again:
+            self._send_alone(each)
 
     def _send_alone(self, completed: Completed) -> None:
         grant, result, _ = completed

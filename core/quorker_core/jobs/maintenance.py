@@ -8,7 +8,7 @@ store has nothing due, so an idle cluster writes nothing.
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import islice
+from itertools import islice, takewhile
 
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
@@ -32,6 +32,7 @@ from quorker_core.jobs.rules.sessions import due_sessions, next_session_expiry
 from quorker_core.jobs.rules.transitions import enter
 from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.tables import Tables
 
 
@@ -180,15 +181,21 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     Continuations that still wait for an evicted job are deleted first, and count as well.
     """
     evicted = orphans = spent = 0
-    for expires_lt, _, job_id in [*islice(tables.index.retention, limit)]:
-        if expires_lt > tables.lt or spent >= limit or job_id in tables.unresolved:
+    children = tables.index.children
+    expired = takewhile(lambda expiry: expiry[0] <= tables.lt, tables.index.retention)
+    for expires_lt, _, job_id in [*islice(expired, limit)]:
+        if spent >= limit or job_id in tables.unresolved:
             break  # continuations of an end that is not dealt with are released first
-        if tables.jobs[job_id].expires_lt != expires_lt:
+        row = tables.jobs.row_of(job_id) or ()
+        if type(row) is Job and row.expires_lt != expires_lt:
             continue  # it was a continuation of one before it
-        spent += 1 + delete_waiting(tables, job_id, limit - spent)
-        if job_id in tables.index.children:
-            break  # the next piece continues with them
-        orphans += evict(tables, tables.jobs[job_id])
+        if job_id in children:
+            spent += delete_waiting(tables, job_id, limit - spent)
+            if job_id in children:
+                break  # the next piece continues with them
+            row = tables.jobs[job_id]
+        spent += 1
+        orphans += evict(tables, job_id, row)
         evicted += 1
     return evicted, orphans
 

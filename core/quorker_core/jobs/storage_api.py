@@ -117,7 +117,7 @@ def create_job(tables: Tables, call: calls.CreateJob) -> str:
     old = tables.jobs.get(job_id)
     if old is not None:
         revoke(tables, old, "replaced")
-        evict(tables, tables.jobs[job_id])
+        evict(tables, job_id, tables.jobs[job_id])
     job = create(tables, job_id, NewJob(call.task, call.args, call.queue))
     parameters = tuple(dict(call.parameters).items())
     size = job.size + sum(_parameter_bytes(name, value) for name, value in parameters)

@@ -18,7 +18,6 @@ from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.room import (
-    has_room,
     make_batch_room,
     make_room,
     no_batch_room,
@@ -68,7 +67,7 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
 
 def enqueue_plain(tables: Tables, jobs: list[PlainJob]) -> Reply:
     """`enqueue_jobs` for plain ones."""
-    if not (has_room(tables, len(jobs)) and all(map(tables.queues.__contains__, map(_QUEUE, jobs)))):
+    if not (all(map(tables.queues.__contains__, map(_QUEUE, jobs))) and make_room(tables, len(jobs))):
         refusal = no_room(tables, len(jobs)) or no_queue_room(tables, dict.fromkeys(map(_QUEUE, jobs)))
         if refusal is not None:
             return refusal

@@ -15,6 +15,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.rules.transitions import forget_member
+from quorker_core.jobs.tables.job_table import JobRow, size_of_plain, state_and_order
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED
 from quorker_core.jobs.tables.records import Job, JobBatch
 from quorker_core.jobs.tables.tables import Tables
@@ -45,49 +46,54 @@ def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | No
     return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
 
 
-def make_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> None:
-    """Evict what `no_room` counted on, right before the jobs are made."""
+def make_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
+    """Evict what `no_room` counts on, right before the jobs are made. False, without effect, if
+    that refuses them."""
     if has_room(tables, jobs):
-        return
-    for job in _enough(tables, jobs, needed):
-        evict(tables, job)
-        tables.outcome.evicted.append(job.id)
+        return True
+    found = _enough(tables, jobs, needed)
+    for job_id, row in found.items():
+        evict(tables, job_id, row)
+    tables.outcome.evicted += found
+    return bool(found)
 
 
-def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job]:
+def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> dict[str, JobRow]:
     """Ended jobs that make enough room together; empty if there are not enough.
 
     If the limits were lowered, one entry cannot evict the whole surplus. Then new jobs are taken
     meanwhile, as the store shrinks with each entry.
     """
     if not tables.makes_room:
-        return []
+        return {}
     limits = tables.limits
     too_many = len(tables.jobs) + jobs - limits.max_jobs
     too_large = tables.state_bytes - limits.max_state_bytes + 1
     most = jobs + max(0, SURPLUS_MAX - len(tables.outcome.evicted))
-    found: list[Job] = []
-    for job in _ended(tables, most, set(needed)):
-        found.append(job)
-        too_large -= job.size
+    found: dict[str, JobRow] = {}
+    for job_id, row in _ended(tables, most, set(needed)):
+        found[job_id] = row
+        if too_large > 0:
+            too_large -= row.size if type(row) is Job else size_of_plain(row)
         if (len(found) >= too_many and too_large <= 0) or len(found) >= most:
             return found
-    return []
+    return {}
 
 
-def _ended(tables: Tables, most: int, needed: Collection[str]) -> Iterator[Job]:
+def _ended(tables: Tables, most: int, needed: Collection[str]) -> Iterator[tuple[str, JobRow]]:
     """Jobs that may go, the soonest to expire first."""
     index, places, unresolved = tables.index, tables.jobs.places, tables.unresolved
     for _, _, job_id in islice(index.retention, most + PASSED_OVER_MAX):
-        job = tables.jobs[job_id]
+        row = tables.jobs.row_of(job_id) or ()
+        state, order = state_and_order(row)
         is_waited_for = job_id in index.children or job_id in unresolved or job_id in places
-        if job.state in ENDED and not is_waited_for and job_id not in needed and _is_old(tables, job):
-            yield job
+        if state in ENDED and not is_waited_for and job_id not in needed and _is_old(tables, state, order):
+            yield job_id, row
 
 
-def _is_old(tables: Tables, job: Job) -> bool:
-    """Whether its least retention is over."""
-    return not tables.ages or job.order <= tables.ages[0][1] or job.state == DELETED
+def _is_old(tables: Tables, state: str, order: int) -> bool:
+    """Whether the least retention of a job is over."""
+    return not tables.ages or order <= tables.ages[0][1] or state == DELETED
 
 
 def least_retention_ms(tables: Tables) -> int:
@@ -115,16 +121,20 @@ def begin_ages(tables: Tables) -> None:
         tables.ages.append((tables.lt, 0))
 
 
-def evict(tables: Tables, job: Job) -> int:
-    """Remove a job and its queue entries; returns how many of these there were."""
-    orphans = tables.take_from_queues(job.id)
-    key = job.spec.unique_key
+def evict(tables: Tables, job_id: str, row: JobRow) -> int:
+    """Remove a job and its queue entries; returns how many of these there were. The row of a plain
+    job is one from `JobIndex.retention`."""
+    orphans = tables.take_from_queues(job_id) if type(row) is Job or job_id in tables.jobs.places else 0
+    if type(row) is not Job:
+        tables.remove_succeeded(job_id, row)
+        return orphans
+    key = row.spec.unique_key
     unique = tables.unique_keys.get(key) if key else None
-    if unique is not None and unique.job_id == job.id and not unique.expires_lt:
+    if unique is not None and unique.job_id == job_id and not unique.expires_lt:
         tables.remove_unique_key(unique)
-    tables.remove_job(job)
-    if job.spec.batch_id:
-        forget_member(tables, job.spec.batch_id, job.state)
+    tables.remove_job(row)
+    if row.spec.batch_id:
+        forget_member(tables, row.spec.batch_id, row.state)
     return orphans
 
 

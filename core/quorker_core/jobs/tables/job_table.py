@@ -139,6 +139,10 @@ class JobTable(MutableMapping[str, Job]):
             self.plain[job_id] = row
         return row
 
+    def drop_succeeded(self, job_id: str, row: JobRow) -> None:
+        if self.plain.pop(job_id, None) is None:
+            self._packed.remove(row[0])
+
     def places_of(self, job_id: str) -> tuple[Place, ...]:
         row, others = self.row_of(job_id), self.places.get(job_id, ())
         return others if row is None or len(row) != IS_WAITING else (_usual_place(row), *others)

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.collections import Collections
 from quorker_core.jobs.tables.index import JobIndex
-from quorker_core.jobs.tables.job_table import JobTable
+from quorker_core.jobs.tables.job_table import EXPIRES, JobRow, JobTable, size_of_plain
 from quorker_core.jobs.tables.limiters import Limiters
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import (
@@ -211,6 +211,15 @@ class Tables:
             self.set_start_by(job.id, 0)
         if self.journals:
             self.set_journal(job.id, None)
+
+    def remove_succeeded(self, job_id: str, row: JobRow) -> None:
+        """`remove_job` in a quarter of the time, for a plain job that is in `index.retention`."""
+        self.jobs.drop_succeeded(job_id, row)
+        self.bytes -= size_of_plain(row)
+        self.index.move(job_id, row)
+        self.index.retention.remove((row[EXPIRES], row[2], job_id))
+        if self.journals:
+            self.set_journal(job_id, None)
 
     def set_journal(self, job_id: str, journal: Journal | None) -> None:
         old = self.journals.get(job_id)

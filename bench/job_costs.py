@@ -99,7 +99,7 @@ class Work(trio.abc.Instrument):
         calls = self.calls[member]
         named = {
             "calls": calls.total(),
-            "messages": calls["call", "Encoder.encode"],
+            "messages": calls["call", "RaftEncoder.encode"],
             "fsyncs": calls["call", "RealFileSystem.fdatasync"],
         }
         return self.sums[member] + Counter(named)

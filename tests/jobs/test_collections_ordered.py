@@ -23,7 +23,7 @@ def test_ordered_rows_equal_a_sorted_list(changes: list[tuple[bool, int]]) -> No
             plain.remove((number,))
     assert list(rows) == plain
     assert len(rows) == len(plain)
-    assert rows.first() == (plain[0] if plain else None)
+    assert rows.head == (plain[0] if plain else None)
     assert list(rows.since((20,))) == [row for row in plain if row >= (20,)]
     assert rows.page(3, 9) == plain[3:9]
 
@@ -39,7 +39,7 @@ def test_ordered_rows_stay_ordered_across_many_buckets() -> None:
     for number in range(size):
         rows.remove((number,))
     assert list(rows) == []
-    assert rows.first() is None
+    assert rows.head is None
 
 
 def test_copy_of_ordered_rows_is_independent() -> None:

@@ -141,7 +141,8 @@ def test_retention_is_a_sorted_set(batches, random) -> None:
             rows = {(instant, created, f"j{created}") for instant, created in batch} - model
             real.extend([*rows])
             model |= rows
+            assert real.head == min(model, default=None)
             for row in random.sample(sorted(model), len(model) // 3):
                 real.remove(row)
                 model.remove(row)
-            assert ([*real], real.first()) == (sorted(model), min(model, default=None))
+            assert ([*real], real.head) == (sorted(model), min(model, default=None))

@@ -3,6 +3,7 @@
 import pytest
 
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange
+from quorker_core.raft.effects import Apply, Persist
 from quorker_core.raft.messages import AppendEntries
 from quorker_sim.bare.members import accept, flush, heard, settled_leader
 
@@ -54,3 +55,12 @@ def test_late_acknowledgement_is_no_news(raft):
     flush(raft)
     accept(raft, 3, raft.last_index)
     assert not raft.has_news
+
+
+def test_write_goes_before_what_is_to_be_applied(raft):
+    raft.propose([b"one"], 1)
+    flush(raft)
+    accept(raft, 2, raft.last_index)
+    raft.propose([b"two"], 2)
+    first, second = ({*map(type, raft.drain())} for _ in range(2))
+    assert (first & {Persist, Apply}, second) == ({Persist}, {Apply})

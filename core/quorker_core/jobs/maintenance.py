@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import islice, takewhile
+from operator import itemgetter
+from typing import Final
 
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
@@ -34,6 +36,8 @@ from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.tables import Tables
+
+_INSTANT: Final = itemgetter(0)
 
 
 def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
@@ -100,7 +104,7 @@ def due_commands(
         or (opening is not None and opening <= lt)
         or (delay is not None and delay <= lt)
     )
-    must_replan = bool(tables.recurring_plan) and set_back_ms(tables, lt, wt) > 0
+    must_replan = tables.recurring_plan.head is not None and set_back_ms(tables, lt, wt) > 0
     if tables.unresolved or tables.queues_to_dispatch or is_due or must_replan:
         found.append(encode(ReleaseDue()))
     retention = next_retention(tables)
@@ -142,12 +146,12 @@ def next_due(
 
 
 def _earliest(*instants: int | None) -> int | None:
-    return min((each for each in instants if each is not None), default=None)
+    return min([each for each in instants if each is not None], default=None)
 
 
 def _next_opening(tables: Tables) -> int | None:
     """When a rate allows another start; the next entry after that opens its key."""
-    first = tables.limiters.due.first()
+    first = tables.limiters.due.head
     return first[0] if first else None
 
 
@@ -156,7 +160,7 @@ def _next_lease(tables: Tables) -> int | None:
     instants: list[int] = []
     if tables.fetched:
         instants.append(tables.leases[next(iter(tables.fetched))].since_lt + tables.limits.invisibility_ms)
-    first = tables.deadlines.first()
+    first = tables.deadlines.head
     if first is not None:
         instants.append(first[0])
     return min(instants, default=None)
@@ -165,12 +169,12 @@ def _next_lease(tables: Tables) -> int | None:
 def next_retention(tables: Tables) -> int | None:
     """The earliest log time at which something ends, or None."""
     firsts = (
-        tables.index.next_expiry(),
-        tables.unique_expiry.first(),
-        tables.lock_expiry.first(),
-        tables.batch_expiry.first(),
+        tables.index.retention.head,
+        tables.unique_expiry.head,
+        tables.lock_expiry.head,
+        tables.batch_expiry.head,
     )
-    instants = [row[0] for row in firsts if row is not None]
+    instants = [*map(_INSTANT, filter(None, firsts))]
     collection = tables.collections.next_due()
     return min(instants if collection is None else [*instants, collection], default=None)
 
@@ -227,8 +231,8 @@ def expire_unique_keys(tables: Tables, limit: int) -> int:
 def next_start(tables: Tables) -> int | None:
     """The earliest wall time (ms) at which a scheduled job is due or a waiting one late, or
     None."""
-    firsts = (tables.index.schedule.first(), tables.late.first())
-    return min((row[0] for row in firsts if row is not None), default=None)
+    firsts = (tables.index.schedule.head, tables.late.head)
+    return min(map(_INSTANT, filter(None, firsts)), default=None)
 
 
 def release_due(tables: Tables, command: ReleaseDue) -> Reply:

@@ -20,10 +20,10 @@ class OrderedRows(Generic[RowT]):
     them.
 
     `add`, `remove` and a seek cost a bisection and a short move; a page by rank skips whole
-    buckets.
+    buckets. `head`: the first row; read it, do not set it.
     """
 
-    __slots__ = ("_buckets", "_last", "_size")
+    __slots__ = ("_buckets", "_last", "_size", "head")
 
     def __init__(self, ascending: Iterable[RowT] = ()) -> None:
         rows = list(ascending)
@@ -31,6 +31,7 @@ class OrderedRows(Generic[RowT]):
         self._buckets: list[list[RowT]] = [rows[i : i + half] for i in range(0, len(rows), half)]
         self._last: list[RowT] = [bucket[-1] for bucket in self._buckets]
         self._size = len(rows)
+        self.head: RowT | None = rows[0] if rows else None
 
     def __len__(self) -> int:
         return self._size
@@ -43,12 +44,14 @@ class OrderedRows(Generic[RowT]):
         other: OrderedRows[RowT] = OrderedRows()
         other._buckets = [bucket[:] for bucket in self._buckets]
         other._last = self._last[:]
-        other._size = self._size
+        other._size, other.head = self._size, self.head
         return other
 
     def add(self, row: RowT) -> None:
         """Insert a row that is not present (the caller knows)."""
         self._size += 1
+        if self.head is None or row < self.head:
+            self.head = row
         last = self._last
         if not last or row > last[-1]:
             self._append(row)
@@ -71,9 +74,7 @@ class OrderedRows(Generic[RowT]):
             del self._buckets[at], self._last[at]
         elif place == len(bucket):
             self._last[at] = bucket[-1]
-
-    def first(self) -> RowT | None:
-        return self._buckets[0][0] if self._buckets else None
+        self.head = self._buckets[0][0] if self._buckets else None
 
     def since(self, low: RowT) -> Iterator[RowT]:
         """Rows >= `low`, ascending."""
@@ -138,7 +139,7 @@ class ExpiryIndex:
             self._rows.remove((old, kind, key))
 
     def next_due(self) -> int | None:
-        first = self._rows.first()
+        first = self._rows.head
         return first[0] if first else None
 
     def due(self, lt: int, limit: int) -> list[tuple[int, str]]:

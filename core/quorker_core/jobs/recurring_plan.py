@@ -54,11 +54,10 @@ def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
 def next_slot_due(tables: Tables) -> int | None:
     """The earliest wall time at which `due_steps` has something, or None. A recurring job without
     room for its jobs waits for a change of the store, not for a time."""
-    is_full = no_room(tables, 1) is not None
     for next_wt, recurring_id in tables.recurring_plan:
         if next_wt == NOT_PLANNED:
             return next_wt
-        if is_full:
+        if no_room(tables, 1) is not None:
             return None
         if has_room(tables, tables.recurring[recurring_id], 1):
             return next_wt
@@ -67,7 +66,7 @@ def next_slot_due(tables: Tables) -> int | None:
 
 def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
     """What the leader should propose at this wall time, the entry that waits longest first."""
-    first = tables.recurring_plan.first()
+    first = tables.recurring_plan.head
     if first is None or first[0] > wt:
         return ()
     clock, steps = _Clock(), list[Step]()

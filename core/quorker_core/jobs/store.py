@@ -148,7 +148,7 @@ class JobStore(Tables):
             self.wt = self.rules.wall_time(self.wt, wt)
             if back_ms:
                 replan(self, back_ms)
-            if self.limiters.due:
+            if self.limiters.due.head:
                 open_due(self)
             for group in groups:
                 self._apply_group(group)

@@ -27,7 +27,8 @@ class RaftConfig:
     with other changes. `apply_unstable`, `early_vote_requests`: apply committed entries before they
     are durable here; ask for votes before our own is durable. Both are unsafe with our drivers, and
     exist only to run the transcripts of etcd, which does so. `lazy_commit`: a new commit index
-    travels with the next entries or heartbeat, or when the driver calls `announce_commit`.
+    travels with the next entries or heartbeat, or when the driver calls `announce_commit`; and
+    a drain with a write leaves what is to be applied to the next one.
     """
 
     node_id: NodeId

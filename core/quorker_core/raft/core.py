@@ -235,8 +235,10 @@ class Raft(RaftState):
                 replication.flush(self, leader)
             if self.rejoining is not None:
                 rejoin.finish_if_due(self, self.rejoining)
+            seq = self.lane.seq
             self.write_changes()
-            if self.commit_index > self.applying_index:
+            is_urgent = self.config.lazy_commit and self.lane.seq != seq  # others wait for this write
+            if self.commit_index > self.applying_index and not is_urgent:
                 replication.flush_applies(self)
         effects = self.effects
         if not effects:

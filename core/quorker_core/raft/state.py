@@ -30,7 +30,6 @@ from quorker_core.raft.messages import (
     NOBODY,
     NOTHING,
     ConfState,
-    DataLoss,
     HardState,
     Message,
     NodeId,
@@ -149,13 +148,10 @@ class RaftState:
 
     @property
     def hard_state(self) -> HardState:
-        return HardState(self.term, self.voted_for, self.commit_index, self._forgotten_durably)
-
-    @property
-    def _forgotten_durably(self) -> DataLoss:
         """What the disk is to hold: that this member may vote again is durable before it votes."""
         waits = self.rejoining
-        return NOTHING if waits is None or waits.is_over else waits.forgotten
+        forgotten = NOTHING if waits is None or waits.is_over else waits.forgotten
+        return HardState(self.term, self.voted_for, self.commit_index, forgotten)
 
     @property
     def rejoin_name(self) -> int:

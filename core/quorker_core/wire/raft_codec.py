@@ -97,16 +97,19 @@ class RaftEncoder:
 
     def encode(self, message: Message) -> bytes:
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
-            return _joined(_APPEND, _pack_flat(_APPEND_FIELDS(message)), self._pack_entries(message.entries))
-        if type(message) is ForwardProposal:
+            kind, head = _APPEND, _pack_flat(_APPEND_FIELDS(message))
+            rest = self._pack_entries(message.entries)
+        elif type(message) is ForwardProposal:
             head = pack((message.sender, message.to, message.term))
-            return _joined(_PROPOSAL, head, _pack_entries(message.entries))
-        if type(message) is InstallSnapshot:
+            kind, rest = _PROPOSAL, _pack_entries(message.entries)
+        elif type(message) is InstallSnapshot:
             meta = message.snapshot
             head = pack((message.sender, message.to, message.term, meta.index, meta.term, message.session))
-            return _joined(_SNAPSHOT, head, pack_conf_state(meta.conf_state))
-        cls = type(message)
-        return _joined(_PLAIN_KINDS[cls], _pack_flat(_PLAIN_FIELDS[cls](message)), b"")
+            kind, rest = _SNAPSHOT, pack_conf_state(meta.conf_state)
+        else:
+            cls = type(message)
+            kind, head, rest = _PLAIN_KINDS[cls], _pack_flat(_PLAIN_FIELDS[cls](message)), b""
+        return b"%c%c%b%b" % (kind, len(head), head, rest)
 
     def _pack_entries(self, entries: tuple[Entry, ...]) -> bytes:
         if not entries:
@@ -115,10 +118,6 @@ class RaftEncoder:
         if len(entries) != len(known) or not all(map(is_, entries, known)):
             self._entries, self._packed = entries, _pack_entries(entries)
         return self._packed
-
-
-def _joined(kind: int, head: bytes, rest: bytes) -> bytes:
-    return b"%c%c%b%b" % (kind, len(head), head, rest)
 
 
 def _pack_entries(entries: tuple[Entry, ...]) -> bytes:

@@ -439,18 +439,18 @@ _call: Any = call
 class Encoder:
     """Turns records into frames. Encodes entries for several members once."""
 
-    __slots__ = ("_raft",)
+    __slots__ = ("raft",)
 
     def __init__(self) -> None:
-        self._raft = raft_codec.RaftEncoder()
+        self.raft = raft_codec.RaftEncoder()
 
     def encode(self, speech: Speech) -> Outgoing:
         cls = type(speech)
         kind = _KINDS.get(cls)
         if kind is None:
-            return RAFT, self._raft.encode(speech)  # type: ignore[arg-type]  # a message of Raft
+            return RAFT, self.raft.encode(speech)  # type: ignore[arg-type]  # a message of Raft
         if isinstance(speech, SnapshotBegin):
-            return kind, pack((speech.transfer, self._raft.encode(speech.message)))
+            return kind, pack((speech.transfer, self.raft.encode(speech.message)))
         values = _FIELDS[cls](speech)
         return kind, pack((values,) if cls in _SINGLE_FIELD else values)
 

@@ -41,6 +41,7 @@ from quorker_core.raft.effects import (
     RoleChanged,
     Send,
 )
+from quorker_core.raft.log import entries_bytes
 from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.requests import PeerMessage
@@ -187,7 +188,7 @@ class Driver:
         self._lane: list[Persist] = []
         self._told: list[Tell[Client]] = []
         self._told_ms = self._written_ms = self._hurried_until_ms = 0
-        self._full_since_ms = self._write_at_ms = 0
+        self._full_since_ms = self._write_at_ms = self._deferred_bytes = 0
         self._prepare_at_ms = self._space_looked_ms = self._segment = 0
         self._is_low = False
         self._sealed = True
@@ -426,15 +427,17 @@ class Driver:
         """
         if not may_defer:  # else the leader has just been heard
             self.replica.tick(monotonic_ms(), wall_ms())
-        raft = self.replica.raft
+        raft, deferred, self._deferred_bytes = self.replica.raft, self._deferred_bytes, 0
         for number in range(PUMP_ROUNDS_MAX):
             if number > 1 and raft.applying_paused:  # a long log, piece by piece
                 break
             has_effects = self._perform_effects()
             if self._told:
                 self._tell_clients()
+            written = self._lane[-1].entries if self._lane else ()
             has_tried = bool(self._lane) and self._write_lane()
-            if has_tried and may_defer and raft.applying_bytes < DEFERRED_BYTES:
+            if has_tried and may_defer and (deferred := deferred + entries_bytes(written)) < DEFERRED_BYTES:
+                self._deferred_bytes = deferred
                 return False
             if not has_effects and not has_tried:
                 answered = self.owner.take_answered()

@@ -25,7 +25,7 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire.frames import Frame, Outgoing
 from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
-from quorker_core.wire.requests import Encoder, PeerMessage, Propose, Role
+from quorker_core.wire.requests import RAFT, Encoder, PeerMessage, Propose, Role
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.greeting import ConnectionRefused, Credentials, greet_dialled
@@ -247,7 +247,7 @@ class PeerLinks:
             link.late = message if link.answered == before and not message.rejected else None
             if link.late is not None:
                 return
-        frame = self._encoder.encode(message)
+        frame = RAFT, self._encoder.raft.encode(message)
         if type(message) is Heartbeat:
             link.beats[0] = frame
         elif type(message) is HeartbeatResponse:

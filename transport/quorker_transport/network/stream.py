@@ -196,7 +196,15 @@ class FrameStream:
                 return False
         if self._blocked:
             return self._enqueue(frames)
-        self._write_now(self._writer.join(frames))
+        data = self._writer.join(frames)
+        try:
+            sent = self._pipe.write_some(data)
+        except ConnectionLost as error:
+            self._fail(error)
+            return False
+        if sent < len(data):
+            self._rest, self._blocked = data[sent:], True
+            self._wake.set()
         return not self._closed
 
     def send_from_thread(self, frame: Outgoing, loop: trio.lowlevel.TrioToken) -> None:
@@ -229,17 +237,6 @@ class FrameStream:
             self._latest[slot] = frame
         else:
             self.send((frame,))
-
-    def _write_now(self, data: bytes) -> None:
-        try:
-            sent = self._pipe.write_some(data)
-        except ConnectionLost as error:
-            self._fail(error)
-            return
-        if sent < len(data):
-            self._rest = data[sent:] if sent else data
-            self._blocked = True
-            self._wake.set()
 
     def _enqueue(self, frames: Sequence[Outgoing]) -> bool:
         size = sum(len(payload) for _, payload in frames)

@@ -121,7 +121,7 @@ def waiting_since_wt(tables: Tables, queue: Queue) -> int:
             found += (level.front[next(iter(level.front))], level.front[next(reversed(level.front))])
         if (first := level.back.first()) is not None:
             found.append(first[1])
-    if (offer := queue.open_limits.first()) is not None:
+    if (offer := queue.open_limits.head) is not None:
         found.append(tables.limiters.by_key[offer[2]].queues[queue.name].entries[offer[1]][0])
     jobs = [tables.jobs[job_id] for job_id in found if job_id in tables.jobs]
     return min(map(could_start_wt, jobs), default=0)

@@ -35,7 +35,7 @@ def due_data(tables: Tables, due_wt: int, delay_ms: int | None) -> StateData:
 
 def next_delay(tables: Tables) -> int | None:
     """The earliest log time at which a delay has passed, whatever the wall clock says."""
-    first = tables.index.delays.first()
+    first = tables.index.delays.head
     return first[0] + CLOCK_ERROR_MS if first else None
 
 

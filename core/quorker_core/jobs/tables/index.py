@@ -41,14 +41,12 @@ class JobIndex:
     continuations by parent id, in order.
 
     `changed`: each job that has changed since the lists were updated, as it was then; None if it
-    is new. `_ending`: rows that are not in `_retention` yet.
+    is new.
     """
 
     __slots__ = (
         "_batches",
-        "_ending",
         "_jobs",
-        "_retention",
         "_states",
         "_tags",
         "_tasks",
@@ -58,6 +56,7 @@ class JobIndex:
         "fetched",
         "keeps_parents",
         "read_later",
+        "retention",
         "retries",
         "schedule",
     )  # fmt: skip
@@ -72,8 +71,7 @@ class JobIndex:
         self.schedule: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.retries: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.delays: OrderedRows[tuple[int, int, str]] = OrderedRows()
-        self._retention = Retention()
-        self._ending: list[Expiry] = []
+        self.retention = Retention()
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
         self.keeps_parents = False
@@ -101,16 +99,6 @@ class JobIndex:
         self.update()
         return self._batches
 
-    @property
-    def retention(self) -> Retention:
-        self._sort_in()
-        return self._retention
-
-    def next_expiry(self) -> Expiry | None:
-        """The first of `retention`, in less time."""
-        first = self._retention.first()
-        return min(self._ending if first is None else [first, *self._ending], default=None)
-
     def count(self, state: str) -> int:
         timeline = self.states.get(state)
         return len(timeline) if timeline else 0
@@ -123,9 +111,9 @@ class JobIndex:
         if type(row) is Job:
             self._expire(row)
         elif len(row) == HAS_SUCCEEDED:
-            self._ending.append((row[EXPIRES], row[2], job_id))
+            self.retention.extend([(row[EXPIRES], row[2], job_id)])
         if len(self.changed) > CHANGED_MAX:
-            self.catch_up()
+            self.update()
 
     def finish_stored(self, *, keeps_parents: bool) -> None:
         waiting = [job for job in self._jobs.full.values() if job.due_wt or job.state == AWAITING]
@@ -174,7 +162,7 @@ class JobIndex:
         """Jobs without a lease have ended."""
         if self.fetched or self.read_later:
             ended = [row for row in ended if row[2] not in self.fetched and row[2] not in self.read_later]
-        self._ending += ended
+        self.retention.extend(ended)
 
     def remove(self, job: Job) -> None:
         self.move(job.id, job)
@@ -214,7 +202,7 @@ class JobIndex:
 
     def _expire(self, job: Job) -> None:
         if job.expires_lt and not job.token and not self._is_pinned(job):
-            self._ending.append((job.expires_lt, job.created, job.id))
+            self.retention.extend([(job.expires_lt, job.created, job.id)])
 
     def _expire_no_more(self, job: Job) -> None:
         if job.expires_lt and not job.token and not self._is_pinned(job):
@@ -246,11 +234,6 @@ class JobIndex:
                 del self.children[job.spec.parent_id]
 
     # --- the lists for readers ---
-
-    def _sort_in(self) -> None:
-        if self._ending:
-            self._retention.extend(self._ending)
-            self._ending = []
 
     def update(self) -> None:
         """Bring the lists to where the jobs are. Then plain jobs can be packed."""
@@ -290,8 +273,6 @@ class JobIndex:
         changes."""
         if len(self.changed) > CHANGED_MAX:
             self.update()
-        if len(self._ending) > CHANGED_MAX:
-            self._sort_in()
 
     def _list_groups(self, job: Job) -> None:
         listed = {job.created: job.id}

@@ -112,7 +112,7 @@ class Limiters:
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
         """Offer the head of the limit_queue, if its key has room for it."""
-        head = limit_queue.rows.first()
+        head = limit_queue.rows.head
         offer = None
         if head is not None and limiter.admits(*limit_queue.entries[head[1]][1:]):
             offer = (*head, limit_queue.key)

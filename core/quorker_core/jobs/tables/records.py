@@ -161,7 +161,7 @@ class Queue:
     @property
     def has_next(self) -> bool:
         """Is there anything to take out of it now."""
-        return self.length > self.limited or bool(self.open_limits)
+        return self.length > self.limited or self.open_limits.head is not None
 
 
 class Waiter(NamedTuple):

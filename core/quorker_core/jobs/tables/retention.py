@@ -15,26 +15,32 @@ BUCKET_ROWS_MAX: Final = 512
 
 
 class Retention:
-    """Like `OrderedRows`, with 24 bytes for a row instead of 140: a bucket has three columns."""
+    """Like `OrderedRows`, with 24 bytes for a row instead of 140: a bucket has three columns.
+    Added rows are sorted in many at a time."""
 
-    __slots__ = ("_buckets", "_last")
+    __slots__ = ("_added", "_buckets", "_last", "head")
 
     def __init__(self) -> None:
+        self.head: Expiry | None = None
+        self._added: list[Expiry] = []
         self._buckets: list[tuple[array[int], array[int], list[str]]] = []
         self._last: list[Expiry] = []  # an upper bound of each bucket
 
     def __iter__(self) -> Iterator[Expiry]:
+        self._sort_in()
         return chain.from_iterable(starmap(zip, self._buckets))
 
-    def first(self) -> Expiry | None:
-        if not self._buckets:
-            return None
-        instants, created, ids = self._buckets[0]
-        return instants[0], created[0], ids[0]
-
     def extend(self, rows: list[Expiry]) -> None:
-        """Add rows that are not present. Those behind all others cost next to nothing."""
-        rows.sort()
+        """Add rows that are not present."""
+        if rows and (self.head is None or min(rows) < self.head):
+            self.head = min(rows)
+        self._added += rows
+        if len(self._added) > 2 * BUCKET_ROWS_MAX:
+            self._sort_in()
+
+    def _sort_in(self) -> None:
+        """Rows behind all others cost next to nothing."""
+        rows, self._added = sorted(self._added), []
         start = bisect_right(rows, self._last[-1]) if self._last else 0
         for row in rows[:start]:
             self._insert(row)
@@ -52,12 +58,19 @@ class Retention:
 
     def remove(self, row: Expiry) -> None:
         """Delete a row that is present (the caller knows)."""
-        at, place = self._find(row)
+        if self._added:
+            self._sort_in()
+        at, place = (0, 0) if row == self.head else self._find(row)
         instants, created, ids = self._buckets[at]
         assert ids[place] == row[2], "a job must expire to be kept after all"
         del instants[place], created[place], ids[place]
         if not ids:
             del self._buckets[at], self._last[at]
+        if not self._buckets:
+            self.head = None
+        elif not at and not place:
+            instants, created, ids = self._buckets[0]
+            self.head = instants[0], created[0], ids[0]
 
     def _insert(self, row: Expiry) -> None:
         at, place = self._find(row)

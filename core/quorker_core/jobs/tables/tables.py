@@ -313,7 +313,7 @@ class Tables:
 
     def pop_from_queue(self, queue: Queue) -> str:
         """Take out the most urgent job that may start; there is one."""
-        offer = queue.open_limits.first() if queue.limited else None
+        offer = queue.open_limits.head if queue.limited else None
         if offer is not None and (queue.length == queue.limited or offer[:2] < self._head(queue)):
             priority, position, job_id = 0, offer[1], self.limiters.leave(queue, offer[2], offer[:2])
             self.dispatch_opened()

@@ -16,7 +16,7 @@ not store.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -87,6 +87,15 @@ class LogShape:
         if not self._run_terms or self._run_terms[-1] != entry.term:
             self._run_starts.append(entry.index)
             self._run_terms.append(entry.term)
+
+    def goes_on_with(self, entries: Sequence[Entry]) -> bool:
+        """Whether appending these changes nothing but `last_index`."""
+        index, terms = self.last_index, self._run_terms
+        for entry in entries:
+            index += 1
+            if entry.index != index or not terms or entry.term != terms[-1]:
+                return False
+        return index > self.last_index
 
     def truncate(self, index: int) -> None:
         if index > self.last_index:

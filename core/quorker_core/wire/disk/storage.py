@@ -199,6 +199,8 @@ class LogStorage:
 
         Raises StorageFailed, or DiskFull, without effect, if there is no room for a new segment.
         """
+        if len(batch) == 1 and self._append(batch[0]):
+            return
         self._fs.require_working()
         shape, records, hard_state = self._shape.copy(), list[Record](), self._hard_state
         for persist in batch:
@@ -210,6 +212,23 @@ class LogStorage:
         self._hard_state = hard_state
         if hard_state.forgotten is not promised.forgotten:
             self._write_slots()  # only the slots store it
+
+    def _append(self, persist: Persist) -> bool:
+        """The usual write, in half the time: the next entries, with nothing else, in the segment
+        that was written last. False, without effect, for any other."""
+        entries, shape, promised = persist.entries, self._shape, self._hard_state
+        hard_state = persist.hard_state or promised
+        if (
+            self._sealed
+            or persist.truncate_from is not None
+            or persist.snapshot is not None
+            or hard_state.forgotten is not promised.forgotten
+            or not shape.goes_on_with(entries)
+            or not self._segments.append(entries, entries[-1].index, hard_state)
+        ):
+            return False
+        shape.last_index, self._hard_state = entries[-1].index, hard_state
+        return True
 
     def _plan(self, persist: Persist, shape: LogShape, records: list[Record]) -> None:
         """Add the records of one Persist in order: truncation, snapshot, entries."""

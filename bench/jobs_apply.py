@@ -13,6 +13,7 @@ import gc
 import sys
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from statistics import mean, median
 from typing import Any
 
@@ -24,6 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
     KeepAlive,
     NewJob,
     OpenSession,
+    SetLimits,
     Subscribe,
     encode,
 )
@@ -98,11 +100,14 @@ def run_jobs(jobs: int) -> JobStore:
     for _ in rounds:
         held = feeder.feed(enqueues, "enqueue, and dispatch to an idle worker")
         feeder.feed(completions(held), "complete")
+    for _ in rounds:
+        feeder.feed([KeepAlive()] * BATCH, "renew the session")
     held = feeder.feed(half)
     for _ in rounds:
         held = feeder.feed([*half, *completions(held)], "whole jobs: half enqueues, half completions")
+    feeder.feed([SetLimits(replace(feeder.store.limits, max_jobs=len(feeder.store.jobs)).values())])
     for _ in rounds:
-        feeder.feed([KeepAlive()] * BATCH, "renew the session")
+        held = feeder.feed([*half, *completions(held)], "the same in a full store, which evicts")
     feeder.report()
     return feeder.store
 

@@ -131,13 +131,6 @@ class ClientSession:
         self._unsent.append(pending)
         return seq
 
-    def abandon(self, seq: int) -> None:
-        """The caller no longer waits for this command. It is still sent, repeated and applied
-        once."""
-        pending = self._outstanding.get(seq)
-        if pending is not None:
-            pending.resolve = None
-
     def close(self, now_ms: int) -> None:
         """End the session: its jobs return to their queues, its locks go to the next waiters."""
         if self.state is SessionState.OPEN:

@@ -16,8 +16,9 @@ from quorker_core.jobs.commands.catalogue import CompleteJob, NewJob
 from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_core.jobs.rules import enqueue
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import retention
+from quorker_core.jobs.tables import job_table, retention
 from quorker_core.jobs.tables.job_table import HAS_SUCCEEDED, IS_RUNNING, IS_WAITING
+from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job, job_id_of, job_ids_of, number_of
 from quorker_sim.bare.lone_store import LoneStore
 from quorker_sim.bare.store_traffic import SMALL_LIMITS, StoreTraffic
@@ -63,6 +64,25 @@ def test_plain_jobs_take_the_short_way() -> None:
     for _ in traffic.entries(80):
         sizes.update(len(traffic.store.jobs.row_of(job_id)) for job_id in traffic.store.jobs)
     assert sizes == {IS_WAITING, IS_RUNNING, HAS_SUCCEEDED, len(Job._fields)}
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_plain_jobs_are_evicted_as_they_are(is_packed: bool, monkeypatch) -> None:
+    """A cluster that has run for a while evicts one for each new job."""
+    lone = LoneStore(Limits(max_jobs=3, succeeded_ttl_ms=1000), careful=False, level=NEWEST)
+    worker = lone.worker(slots=3)
+    first, *_ = lone.enqueue(*[NewJob("send", b"x")] * 3)
+    lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
+    if is_packed:
+        lone.store.index.update()
+    with monkeypatch.context() as patched:
+        patched.delattr(job_table, "in_full")
+        (new,) = lone.enqueue(NewJob("send", b"x"))
+        assert lone.store.outcome.evicted == [first]
+        lone.advance(1000)
+        lone.do(c.ExpireRecords())
+    assert [*lone.store.jobs] == [new]
+    check_store(lone.store)
 
 
 @pytest.mark.parametrize("level", RULES)

@@ -228,14 +228,6 @@ def test_large_results_that_overtake_new_jobs_go_one_by_one(session: ClientSessi
     assert [len(group) // GROUP_BYTES_MAX for group in groups] == [1, 1]
 
 
-def test_abandoned_command_is_still_sent(session: ClientSession) -> None:
-    outcomes = submit(session)
-    session.abandon(1)
-    assert group_of(session)[2] == [1]
-    session.on_reply(1, (0, 1))
-    assert outcomes == []
-
-
 def test_idle_session_renews_itself_at_a_third_of_its_ttl(session: ClientSession) -> None:
     session.tick(TTL_MS // 3 - 1)
     assert session.take_group() is None

@@ -220,6 +220,7 @@ class LogStorage:
         hard_state = persist.hard_state or promised
         if (
             self._sealed
+            or self._claimed != self._level
             or persist.truncate_from is not None
             or persist.snapshot is not None
             or hard_state.forgotten is not promised.forgotten

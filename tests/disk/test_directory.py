@@ -14,6 +14,7 @@ from itertools import groupby
 from pathlib import Path
 
 import pytest
+import trio
 from tests.disk.witness import Witness
 
 from quorker_core.errors import ConfigurationError, CorruptionError, IdentityMismatch, StorageFailed
@@ -23,7 +24,7 @@ from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.disk.identity import Identity
 from quorker_core.wire.disk.storage import StorageSettings
 from quorker_sim.disks.storage_ledger import held_by
-from quorker_transport.directory.disk import SYNCED_BYTES, Disk, lock_directory
+from quorker_transport.directory.disk import LARGE_BYTES, SYNCED_BYTES, Disk, lock_directory
 
 MEMBERS = ConfState((1, 2, 3))
 SMALL = StorageSettings(segment_bytes=65536, reserve_bytes=65536)
@@ -496,3 +497,22 @@ def test_a_new_file_is_synced_in_pieces(data_dir: Path, monkeypatch: pytest.Monk
     files.shutdown()
     assert sum(calls) == 16 << 20
     assert max(sum(run) for _, run in groupby(calls, bool)) < 2 * SYNCED_BYTES
+
+
+@pytest.mark.parametrize("other_use", [None, "reader", "name"])
+def test_a_large_file_is_freed_in_pieces_unless_it_is_in_use(data_dir: Path, monkeypatch, other_use) -> None:
+    """An fsync of the log would wait until the disk has discarded all of it."""
+    files, calls, old = lock_directory(str(data_dir)), [], data_dir / "old"
+    old.write_bytes(bytes(LARGE_BYTES))
+    if other_use == "reader":
+        files.open("old")
+    if other_use == "name":
+        os.link(old, data_dir / "kept")
+    with old.open("rb") as watched:
+        monkeypatch.setattr(files, "fsync_dir", calls.append)
+        monkeypatch.setattr(os, "fsync", lambda _: calls.append(os.fstat(watched.fileno()).st_size))
+        monkeypatch.setattr(trio.lowlevel, "start_thread_soon", lambda work, *_: work())
+        files.unlink("old")
+    files.shutdown()
+    assert not old.exists()
+    assert calls == ["", *([] if other_use else range(0, LARGE_BYTES, SYNCED_BYTES)[::-1])]

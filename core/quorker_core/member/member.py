@@ -18,9 +18,9 @@ from quorker_core.member.absences import Absences
 from quorker_core.member.changes import ClusterView, due_promotion, table_in
 from quorker_core.member.clocks import ClockWatch
 from quorker_core.member.effects import Applied, Refused, ReplicaEffect
-from quorker_core.member.reads import Wait, Waits
+from quorker_core.member.reads import NEVER, Wait, Waits
 from quorker_core.member.replica import Replica
-from quorker_core.member.upgrade import NEVER, Upgrade
+from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft.effects import DropReason, LeaderChanged, ReadFailed, ReadReady
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.quorum import VoteResult, joint_vote_result

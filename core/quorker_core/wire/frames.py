@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hmac
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 from zlib import crc32
@@ -81,8 +81,9 @@ class FrameWriter:
         self.limit = limit
         self._tag = FrameTag(tag_key) if tag_key is not None else None
 
-    def join(self, frames: Sequence[Outgoing]) -> bytes:
+    def join(self, frames: Iterable[Outgoing]) -> bytes:
         """All frames as one piece. Raises `InvalidInput`, and tags none, if one is too large."""
+        frames = [*frames]
         for kind, payload in frames:
             if len(payload) > self.limit:
                 raise InvalidInput(

@@ -10,6 +10,8 @@ import fcntl
 import os
 import socket
 import stat
+import threading
+import time
 import weakref
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
@@ -37,7 +39,8 @@ PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
 _NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
 """Errors of a parent directory that this user may not read, or that cannot be synced."""
-LARGE_BYTES: Final = 32 << 20
+LARGE_BYTES: Final = 8 << 20
+FREE_PAUSE_SECONDS: Final = 0.001
 SYNCED_BYTES: Final = 1 << 20
 _ZEROS: Final = bytes(1 << 18)  # Linux caches a file in pieces as written, and fsync visits a whole piece
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
@@ -127,6 +130,7 @@ class RealFileSystem:
         self._former = former
         self._spares = SpareDescriptors(root)
         self._handles: set[int] = set()
+        self._freeing = threading.Lock()  # one file at a time
         self.notes: tuple[str, ...] = ()
         _open_here.add(self)
 
@@ -216,15 +220,34 @@ class RealFileSystem:
 
     def unlink(self, path: str) -> None:
         """A large file is freed by a thread, as that takes long. Not if its space may be needed."""
-        name, held = self._path(path), -1
+        name, held = self._path(path), None
         if LARGE_BYTES <= os.stat(name).st_size <= self.free_bytes() // 4:
             with suppress(OSError):  # no descriptor is left
-                held = os.open(name, os.O_RDONLY)
+                held = os.open(name, os.O_WRONLY | os.O_CLOEXEC)
+        if held is None:
+            return os.unlink(name)
         try:
             os.unlink(name)
+            self.fsync_dir(os.path.dirname(path))  # or a crash could bring back a part of it
+        except BaseException:
+            os.close(held)
+            raise
+        return trio.lowlevel.start_thread_soon(partial(self._free, held), lambda _: None, "quorker-free")
+
+    def _free(self, handle: int) -> None:
+        """In pieces, as an fsync of the log waits until the disk has discarded what was freed. Not
+        if the file has a reader here, or another name."""
+        try:
+            with self._freeing:
+                found = os.fstat(handle)
+                if found.st_nlink or any(os.path.sameopenfile(handle, each) for each in [*self._handles]):
+                    return
+                for size in reversed(range(0, found.st_size, SYNCED_BYTES)):
+                    os.ftruncate(handle, size)
+                    os.fsync(handle)
+                    time.sleep(FREE_PAUSE_SECONDS)
         finally:
-            if held >= 0:
-                trio.lowlevel.start_thread_soon(partial(os.close, held), lambda _: None, "quorker-free")
+            os.close(handle)
 
     def fsync_dir(self, directory: str) -> None:
         path = self._path(directory)

@@ -101,6 +101,19 @@ async def test_snapshots_become_rarer_as_the_store_grows(tmp_path, small_limits)
         assert len(cluster[1].replica.store.jobs) == 2000, "it saved a snapshot when it stopped"
 
 
+async def test_slow_log_gets_a_snapshot_before_it_is_as_large(tmp_path, small_limits, monkeypatch):
+    async with local_cluster(tmp_path, 1, **small_limits) as cluster:
+        await store_jobs(cluster[1], 50)
+        await wait_until(lambda: cluster[1].replica.saving is None, "the snapshot is on disk")
+        await take_snapshot(cluster[1])
+        await store_jobs(cluster[1], 5)
+        raft = cluster[1].replica.raft
+        last = raft.last_index
+        assert raft.snapshot.index <= last - 5
+        monkeypatch.setattr("quorker_transport.directory.snapshots.SPACED_MS_MAX", 100)
+        await wait_until(lambda: raft.snapshot.index >= last, "a snapshot has those jobs")
+
+
 async def test_new_member_catches_up_between_two_distant_snapshots(tmp_path, small_limits):
     async with local_cluster(tmp_path, start=False, **small_limits) as cluster:
         await cluster.start(1, 2)

@@ -34,6 +34,7 @@ WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
 TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
 PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
 STOP_SECONDS: Final = 10.0
+SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
 COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
 CONFIRM_BYTES: Final = 512 << 10
@@ -108,6 +109,7 @@ class SnapshotMover:
         self._sending_to: set[NodeId] = set()
         self._incoming: dict[NodeId, _Incoming] = {}
         self._follows_size = follows_size
+        self._spaced_ms = 0
         self.space_out()
 
     # ------------------------------------------------------------------ own state machine
@@ -116,8 +118,14 @@ class SnapshotMover:
         """Let as much log pass as the last snapshot has bytes, so that snapshots at most double
         what is written. Less if the disk has no room for it."""
         if self._follows_size and self._disk.snapshots:
-            size = self._disk.snapshots[-1].size
+            size, self._spaced_ms = self._disk.snapshots[-1].size, monotonic_ms()
             self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))
+
+    def tick(self, now_ms: int) -> None:
+        """A log that grows slowly need not get as large, as a start after a crash applies it."""
+        usual = self._replica.config.snapshot_after_bytes
+        if now_ms >= self._spaced_ms + SPACED_MS_MAX and self._replica.snapshots.log_bytes_min > usual:
+            self._replica.space_snapshots(usual)
 
     async def save_before_stop(self) -> None:
         """Spare the next start a long log."""

@@ -290,6 +290,7 @@ class Node:
 
     def tick(self, now_ms: int) -> None:
         self.own.tick(now_ms)
+        self.snapshots.tick(now_ms)
         self.submit_kept()
         raft = self.replica.raft
         if len(raft.configuration.members()) > 1:  # else it elects itself at each start

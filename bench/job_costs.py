@@ -34,7 +34,7 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2332, 2420),
+        "calls": (2288, 2375),
         "task switches": (10.2, 11),
         "messages": (4, 4.3),
         "bytes sent": (272, 290),
@@ -43,7 +43,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "fsyncs": (2, 2),
     },
     (1, "follower"): {
-        "calls": (476, 495),
+        "calls": (446, 465),
         "task switches": (2, 2.3),
         "messages": (2, 2.2),
         "bytes sent": (46, 50),
@@ -55,7 +55,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "bytes sent": (54, 60),
         "bytes written": (30, 34),
     },
-    (300, "follower"): {"calls": (19, 27)},
+    (300, "follower"): {"calls": (12, 20)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""

@@ -54,10 +54,11 @@ def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
 def next_slot_due(tables: Tables) -> int | None:
     """The earliest wall time at which `due_steps` has something, or None. A recurring job without
     room for its jobs waits for a change of the store, not for a time."""
+    is_full = tables.recurring_plan.head is not None and no_room(tables, 1) is not None
     for next_wt, recurring_id in tables.recurring_plan:
         if next_wt == NOT_PLANNED:
             return next_wt
-        if no_room(tables, 1) is not None:
+        if is_full:
             return None
         if has_room(tables, tables.recurring[recurring_id], 1):
             return next_wt

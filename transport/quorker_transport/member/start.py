@@ -72,6 +72,7 @@ ANNOUNCE_SECONDS: Final = 3600.0
 ANSWER_SECONDS: Final = 5.0
 KEEP_BYTES: Final = 4 << 20  # of the applied log in memory, for followers that lag
 APPLY_BYTES: Final = 128 << 10  # of a long log, before other tasks run
+INFLIGHT_BYTES: Final = 2 << 20  # for a follower that catches up, so much is encoded in one go
 GOODBYE_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
 Found: TypeAlias = list[tuple[DurableState, JobStore]]
@@ -225,6 +226,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         heartbeat_interval=timing.heartbeat_ms,
         seed=int.from_bytes(INSTANCE, "big"),
         incarnation=incarnation,
+        max_inflight_bytes=INFLIGHT_BYTES,
         max_committed_bytes_per_apply=APPLY_BYTES,
         lazy_commit=True,
     )

@@ -42,19 +42,18 @@ class ClockWatch:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self.look_at_ms = 0
+        self._look_at_ms = 0
         self._sent: tuple[int, int, int] | None = None  # session, sequence, wall time
         self._was_wrong = False
 
     def on_submit(self, group: bytes) -> None:
-        """Call it from `look_at_ms` on."""
         replica = self._replica
-        if not replica.store.follows_clock:
+        if replica.now_ms < self._look_at_ms or not replica.store.follows_clock:
             return
         session, seqs = group_names(group)
         if session and seqs:
             self._sent = session, seqs[-1], replica.wall_ms
-            self.look_at_ms = replica.now_ms + LOOK_MS
+            self._look_at_ms = replica.now_ms + LOOK_MS
 
     def on_replies(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
         if self._sent is None:
@@ -71,7 +70,7 @@ class ClockWatch:
         if abs(ahead_ms) <= CLOCK_ERROR_MS:
             ahead_ms = 0
         if ahead_ms and not self._was_wrong:
-            self._was_wrong, self.look_at_ms = True, 0
+            self._was_wrong, self._look_at_ms = True, 0
             return
         self._was_wrong = bool(ahead_ms)
         known_ms = clock_differences(self._replica.store).get(self._replica.node_id, 0)

@@ -18,7 +18,7 @@ from quorker_core.member.absences import Absences
 from quorker_core.member.changes import ClusterView, due_promotion, table_in
 from quorker_core.member.clocks import ClockWatch
 from quorker_core.member.effects import Applied, Refused, ReplicaEffect
-from quorker_core.member.reads import NEVER, Wait, Waits
+from quorker_core.member.reads import Wait, Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft.effects import DropReason, LeaderChanged, ReadFailed, ReadReady
@@ -112,14 +112,13 @@ class Member(Generic[ClientT]):
 
     def submit(self, client: ClientT, group: bytes) -> None:
         """Append a group of commands to the log. This client gets the replies of its session."""
-        if self.replica.now_ms >= self.clocks.look_at_ms:
-            self.clocks.on_submit(group)
+        self.clocks.on_submit(group)
         session_id = session_of(group)
         if session_id:
             self._by_session[session_id] = client
         else:
             self._by_nonce.update(dict.fromkeys(group_names(group)[1], client))
-        self.replica.submit(group, self.replica.raft.node_id)
+        self.replica.submit(group, self.replica.node_id)
 
     def attach(self, client: ClientT, session_id: int) -> None:
         """A client resumes its session: repeat what may not have reached it."""
@@ -258,13 +257,10 @@ class Member(Generic[ClientT]):
         return effects
 
     def _on_applied(self, effect: Applied) -> None:
-        outcome = effect.outcome
-        if self.upgrade.look_at_ms != NEVER:
-            self.upgrade.on_applied()
-        self.clocks.on_replies(outcome.replies)
-        self._tell(outcome)
-        if outcome.finished:
-            self.waits.on_finished(outcome.finished)
+        self.upgrade.on_applied()
+        self.clocks.on_replies(effect.outcome.replies)
+        self._tell(effect.outcome)
+        self.waits.on_finished(effect.outcome.finished)
 
     def _tell(self, outcome: ApplyResult) -> None:
         """Replies to one client are one effect, unless a notice comes between them."""

@@ -60,9 +60,8 @@ class Upgrade:
         self.others.pop(peer, None)
 
     def on_applied(self) -> None:
-        """While a look is planned: check at once, so that a new cluster is raised before its first
-        job."""
-        if not self._replica.store.jobs:
+        """Check at once, so that a new cluster is raised before its first job."""
+        if self.look_at_ms != NEVER and not self._replica.store.jobs:
             self.look_at_ms = 0
 
     def look(self) -> None:

@@ -275,19 +275,24 @@ def _take(raft: RaftState, entries: Sequence[Entry]) -> bool:
 
 
 def _answer(raft: RaftState, message: AppendEntries, index: int) -> None:
-    me, to, term, commit = raft.node_id, message.sender, raft.term, raft.commit_index
-    session, life, flight = message.session, raft.rejoin_name, message.flight
-    raft.hold(AppendResponse(me, to, term, index, False, 0, 0, commit, session, life, flight))
+    _respond(raft, message, index, False, (0, 0))
 
 
 def _reject(raft: RaftState, message: AppendEntries) -> None:
     """Hint where the logs may match: our last entry whose term is at most the leader's."""
     log, previous = raft.log, message.previous_index
     hint = log.find_conflict_by_term(min(previous, log.last_index), message.previous_term)
-    names = message.session, raft.rejoin_name, message.flight
+    _respond(raft, message, previous, True, hint)
+
+
+def _respond(
+    raft: RaftState, message: AppendEntries, index: int, rejected: bool, hint: tuple[int, int]
+) -> None:
+    me, term, commit = raft.node_id, raft.term, raft.commit_index
+    life, flight = raft.rejoin_name, message.flight
     raft.hold(
         AppendResponse(
-            raft.node_id, message.sender, raft.term, previous, True, *hint, raft.commit_index, *names
+            me, message.sender, term, index, rejected, *hint, commit, message.session, life, flight
         )
     )
 

@@ -213,7 +213,7 @@ class Tables:
             self.set_journal(job.id, None)
 
     def remove_succeeded(self, job_id: str, row: JobRow) -> None:
-        """`remove_job` in a quarter of the time, for a plain job that is in `index.retention`."""
+        """`remove_job` without making a `Job`, for a plain job that is in `index.retention`."""
         self.jobs.drop_succeeded(job_id, row)
         self.bytes -= size_of_plain(row)
         self.index.move(job_id, row)

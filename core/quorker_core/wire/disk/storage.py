@@ -214,8 +214,8 @@ class LogStorage:
             self._write_slots()  # only the slots store it
 
     def _append(self, persist: Persist) -> bool:
-        """The usual write, in half the time: the next entries, with nothing else, in the segment
-        that was written last. False, without effect, for any other."""
+        """The usual write, without a copy of the shape: the next entries, with nothing else, in the
+        segment that was written last. False, without effect, for any other."""
         entries, shape, promised = persist.entries, self._shape, self._hard_state
         hard_state = persist.hard_state or promised
         if (

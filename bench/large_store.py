@@ -6,7 +6,7 @@ Each round stores the jobs on two of three members. While callers enqueue 1,000 
 second, it takes snapshots, backs up the leader, restarts the follower, and starts the third member,
 which gets a snapshot.
 
-Exit code 1: in the median, an event loop was late by 50 ms or more during a snapshot or backup. Or
+Exit code 1: in any round, an event loop was late by 50 ms or more during a snapshot or backup. Or
 a backup took more memory than its bound: 64 MiB in the command, and in the leader 8 MiB and 100
 bytes a job.
 Measure on a quiet machine with Linux and glibc.
@@ -34,6 +34,13 @@ LOAD_SECONDS = 5.0
 POLL_SECONDS = 0.05
 PATIENCE_SECONDS = 300.0
 LATE_MS_GOAL = 50.0
+PHASES_WITH_GOAL = (
+    "snapshot, leader",
+    "snapshot, follower",
+    "backup, leader",
+    "install, leader",
+    "install, receiver",
+)
 COMMAND_MIB_MAX = 64.0
 LEADER_MIB_MAX = 8.0  # pieces under way, and the load
 LEADER_BYTES_PER_JOB_MAX = 100
@@ -164,13 +171,10 @@ def measure_install(cluster: Cluster, leader: int, jobs: int) -> dict[str, Figur
 
 def missed(rounds: list[dict[str, Figures]]) -> list[str]:
     """A line for each member whose event loop was too late."""
-    found = {
-        (work, name): statistics.median(each[f"{work}, {name}"]["late_max_ms"] for each in rounds)
-        for work, name in (("snapshot", "leader"), ("snapshot", "follower"), ("backup", "leader"))
-    }
+    found = {phase: max(each[phase]["late_max_ms"] for each in rounds) for phase in PHASES_WITH_GOAL}
     return [
-        f"missed: the loop of the {name} was {late_ms:.0f} ms late during a {work}; the goal is less than {LATE_MS_GOAL:g} ms"
-        for (work, name), late_ms in found.items()
+        f"missed: {phase}: the loop was {late_ms:.0f} ms late; the goal is less than {LATE_MS_GOAL:g} ms"
+        for phase, late_ms in found.items()
         if late_ms >= LATE_MS_GOAL
     ]
 

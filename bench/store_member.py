@@ -1,7 +1,7 @@
 """A quorker member that measures how late its event loop is: how much longer a sleep of 5 ms takes.
 
 `busy_max_ms` is the CPU time of the loop's thread during a sleep: the part of the delay that other
-programs did not cause.
+programs did not cause. `call_max_ms` is the longest enqueue of the load.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ class Sampler:
 
     late: list[float] = field(default_factory=list[float])
     busy: list[float] = field(default_factory=list[float])
+    call_max: float = 0.0
 
     async def run(self) -> None:
         while True:
@@ -52,11 +53,12 @@ class Sampler:
 
     def take(self) -> dict[str, float]:
         late, busy = sorted(self.late), sorted(self.busy)
-        self.late, self.busy = [], []
+        calls = {"call_max_ms": self.call_max} if self.call_max else {}
+        self.late, self.busy, self.call_max = [], [], 0.0
         if not late:
             return {"late_p99_ms": 0.0, "late_max_ms": 0.0, "busy_max_ms": 0.0}
         p99 = late[int(len(late) * 0.99)]
-        return {"late_p99_ms": p99, "late_max_ms": late[-1], "busy_max_ms": busy[-1]}
+        return {"late_p99_ms": p99, "late_max_ms": late[-1], "busy_max_ms": busy[-1], **calls}
 
 
 def peak_mib() -> float:
@@ -139,7 +141,9 @@ class Bench:
         """Enqueues one job after another, until the process is killed."""
         due = trio.current_time()
         while True:
+            start = time.perf_counter()
             await self.node.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),)), timeout=120)
+            self.sampler.call_max = max(self.sampler.call_max, (time.perf_counter() - start) * 1000)
             due += LOAD_EVERY_SECONDS
             await trio.sleep_until(due)
 

@@ -28,11 +28,11 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
 @pytest.mark.parametrize(
     ("late_ms", "code", "line"),
     [
-        ([20.0, 49.0, 500.0], 0, ""),
+        ([20.0, 49.0, 10.0], 0, ""),
         (
-            [20.0, 120.0, 500.0],
+            [20.0, 120.0, 10.0],
             1,
-            "missed: the loop of the follower was 120 ms late during a snapshot; the goal is less than 50 ms",
+            "missed: snapshot, follower: the loop was 120 ms late; the goal is less than 50 ms",
         ),
     ],
 )
@@ -47,7 +47,7 @@ def test_late_loops_during_snapshots_fail_the_benchmark(
     left = iter(late_ms)
 
     def measure_round(*_: Any) -> dict[str, dict[str, float]]:
-        quiet = {key: {"late_max_ms": 10.0} for key in ("snapshot, leader", "backup, leader")}
+        quiet = {key: {"late_max_ms": 10.0} for key in large_store.PHASES_WITH_GOAL}
         small = {"leader_extra_mib": 20.0, "command_peak_mib": 40.0}
         return {**quiet, "backup": small, "snapshot, follower": {"late_max_ms": next(left)}}
 

@@ -18,6 +18,7 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_core.wire.disk.filesystem import DiskFull
+from quorker_transport.directory.errands import Errands
 from quorker_transport.member import driver as driver_module
 from quorker_transport.member.driver import Driver
 
@@ -49,6 +50,8 @@ class Disk:
 
 class Elsewhere:
     """Links and snapshots that do nothing."""
+
+    errands = Errands()
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         return _ignore

@@ -112,6 +112,11 @@ class Disk(LogStorage):
         with errors_naming(self._files.root):
             super().bootstrap(meta, chunks)
 
+    @property
+    def is_freeing(self) -> bool:
+        """Whether the space of removed files is still being freed."""
+        return bool(self._files.removed)
+
     def close(self) -> None:
         """Seal, close all files and release the lock. After a failure, do not seal."""
         try:
@@ -131,6 +136,7 @@ class RealFileSystem:
         self._spares = SpareDescriptors(root)
         self._handles: set[int] = set()
         self._freeing = threading.Lock()  # one file at a time
+        self.removed: set[int] = set()  # handles of those that are not freed yet
         self.notes: tuple[str, ...] = ()
         _open_here.add(self)
 
@@ -232,6 +238,7 @@ class RealFileSystem:
         except BaseException:
             os.close(held)
             raise
+        self.removed.add(held)
         return trio.lowlevel.start_thread_soon(partial(self._free, held), lambda _: None, "quorker-free")
 
     def _free(self, handle: int) -> None:
@@ -247,6 +254,7 @@ class RealFileSystem:
                     os.fsync(handle)
                     time.sleep(FREE_PAUSE_SECONDS)
         finally:
+            self.removed.discard(handle)
             os.close(handle)
 
     def fsync_dir(self, directory: str) -> None:

@@ -6,7 +6,9 @@ The leader sends the file on its disk. The receiver verifies all of it before Ra
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
 from typing import Final, Protocol
@@ -22,21 +24,25 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.disk.snapshot_files import SnapshotWriter
-from quorker_core.wire.disk.storage import LogStorage
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
 from quorker_transport.clock import monotonic_ms
+from quorker_transport.directory.disk import Disk
+from quorker_transport.directory.errands import Errands, run_beside
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
 from quorker_transport.news import telling_if_slow
 from quorker_transport.threads import in_thread
 
 SLICE_MS: Final = 2  # of work before other tasks run
 WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
+WAITING_BYTES_MAX: Final = 8 * WINDOW_BYTES  # received and not yet written
+PIECE_BYTES: Final = 256  # of memory for a piece, without its data
 TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
 PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
 STOP_SECONDS: Final = 10.0
 SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
 COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
+ERRAND_BYTES: Final = 512 << 10  # written at once, as each errand costs two switches of threads
 CONFIRM_BYTES: Final = 512 << 10
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
 
@@ -57,14 +63,32 @@ class _Outgoing:
     progress: trio.Event | None = None
 
 
-@dataclass(slots=True, eq=False)
 class _Incoming:
-    transfer: int
-    message: InstallSnapshot
-    writer: SnapshotWriter
-    received: int = 0
-    confirmed: int = 0
-    level: int = 0
+    """`waiting`: the pieces that are not written yet."""
+
+    def __init__(self, begin: SnapshotBegin) -> None:
+        self.begin = begin
+        self.scope = trio.CancelScope()
+        self.arrived = trio.lowlevel.ParkingLot()
+        self.waiting = deque[SnapshotChunk | SnapshotEnd]()
+        self.waiting_bytes = 0
+
+    async def take(self) -> SnapshotChunk | SnapshotEnd:
+        if self.waiting:
+            await trio.lowlevel.checkpoint()
+        else:
+            await self.arrived.park()
+        self.waiting_bytes -= _weight(self.waiting[0])
+        return self.waiting.popleft()
+
+
+def _weight(piece: SnapshotChunk | SnapshotEnd) -> int:
+    return PIECE_BYTES + (len(piece.data) if isinstance(piece, SnapshotChunk) else 0)
+
+
+def _move(chunks: list[bytes], writer: SnapshotWriter) -> None:
+    while chunks:
+        writer.add(chunks.pop(0))
 
 
 class TimeSlice:
@@ -85,7 +109,7 @@ class SnapshotMover:
     def __init__(
         self,
         replica: Replica,
-        disk: LogStorage,
+        disk: Disk,
         channel: Channel,
         start: Callable[[Callable[[], Awaitable[None]]], None],
         wake: Callable[[], None],
@@ -97,6 +121,7 @@ class SnapshotMover:
         """`on_saved` gets its size in bytes, and the ms that it took. `follows_size`: see
         `space_out`."""
         self.save_seconds = Histogram(SLOW)
+        self.errands = Errands()
         self._replica = replica
         self._disk = disk
         self._channel = channel
@@ -162,22 +187,38 @@ class SnapshotMover:
 
     async def _compact(self, keep_from: int) -> None:
         """One file at a time: removing a large one takes milliseconds."""
-        for start in self._disk.segment_starts:
-            await trio.sleep(COMPACT_PAUSE_SECONDS)
-            self._disk.compact(min(start, keep_from))
+        with self.errands.needed():
+            for start in self._disk.segment_starts:
+                await trio.sleep(COMPACT_PAUSE_SECONDS)
+                await self.errands.run(self._disk.compact, min(start, keep_from))
+            while self._disk.is_freeing:  # noqa: ASYNC110  # threads do it
+                await trio.sleep(POLL_SECONDS)
         self.space_out()
 
     async def _write_out(self, effect: SaveSnapshot) -> int:
         """Its bytes; 0 if there is a newer one."""
-        writer, time_slice, size = self._disk.snapshot_writer(effect.meta), TimeSlice(), 0
-        try:
+        time_slice, size, chunks = TimeSlice(), 0, list[bytes]()
+        async with self._writing(self._disk.snapshot_writer, effect.meta) as writer:
             for chunk in effect.view.chunks():
-                writer.add(chunk)
+                chunks.append(chunk)
                 size += len(chunk)
+                if sum(map(len, chunks)) >= ERRAND_BYTES:
+                    await run_beside(_move, chunks, writer)
                 await time_slice.checkpoint()
-            return size if writer.finish() else 0
-        finally:
-            writer.abort()
+            await run_beside(_move, chunks, writer)
+            return size if await self.errands.run(writer.finish) else 0
+
+    @asynccontextmanager
+    async def _writing(
+        self, begin: Callable[[SnapshotMeta], SnapshotWriter], meta: SnapshotMeta
+    ) -> AsyncGenerator[SnapshotWriter]:
+        """The file is removed at the end, unless it is finished."""
+        with self.errands.needed():
+            writer = await self.errands.run(begin, meta)
+            try:
+                yield writer
+            finally:
+                await run_beside(writer.abort)
 
     def load(self, effect: LoadSnapshot) -> None:
         self._start(lambda: self._load(effect.meta))
@@ -295,64 +336,60 @@ class SnapshotMover:
         if self._replica.loading is not None:
             self._refuse(sender, begin.transfer, "another snapshot is being loaded")
             return
-        try:
-            writer = self._disk.receive_snapshot(begin.message.snapshot)
-        except DiskFull as error:
-            self._refuse(sender, begin.transfer, str(error))
-            return
-        self._incoming[sender] = _Incoming(begin.transfer, begin.message, writer)
+        incoming = self._incoming[sender] = _Incoming(begin)
+        self._start(lambda: self._receive(sender, incoming))
 
-    def on_chunk(self, sender: NodeId, chunk: SnapshotChunk) -> None:
-        incoming = self._incoming_of(sender, chunk.transfer)
-        if incoming is None:
-            return
-        if chunk.offset != incoming.received:
-            why = f"a chunk at {chunk.offset} arrived after byte {incoming.received}"
-            self._give_up(sender, chunk.transfer, why)
-            return
-        if not chunk.offset:
-            incoming.level = level_of(chunk.data)
-        try:
-            incoming.writer.add(chunk.data)
-        except DiskFull as error:
-            self._give_up(sender, chunk.transfer, str(error))
-            return
-        incoming.received += len(chunk.data)
-        if incoming.received - incoming.confirmed >= CONFIRM_BYTES:
-            incoming.confirmed = incoming.received
-            self._channel.say(sender, SnapshotResult(chunk.transfer, False, True, incoming.received, ""))
-
-    def on_end(self, sender: NodeId, end: SnapshotEnd) -> None:
-        incoming = self._incoming_of(sender, end.transfer)
-        if incoming is None:
-            return
-        try:
-            incoming.writer.finish(end.sha256)
-        except (ProtocolError, DiskFull) as error:
-            self._give_up(sender, end.transfer, str(error))
-            return
-        del self._incoming[sender]
-        self._channel.say(sender, SnapshotResult(end.transfer, True, True, incoming.received, ""))
-        self._replica.need_level(incoming.level)
-        self._replica.receive(incoming.message)
-        self._wake()
-
-    def _incoming_of(self, sender: NodeId, transfer: int) -> _Incoming | None:
+    def on_piece(self, sender: NodeId, piece: SnapshotChunk | SnapshotEnd) -> None:
         incoming = self._incoming.get(sender)
-        if incoming is not None and incoming.transfer == transfer:
-            return incoming
-        self._refuse(sender, transfer, "it did not begin here, or was given up")
-        return None
+        if incoming is None or incoming.begin.transfer != piece.transfer:
+            self._refuse(sender, piece.transfer, "it did not begin here, or was given up")
+            return
+        incoming.waiting_bytes += _weight(piece)
+        if incoming.waiting_bytes > WAITING_BYTES_MAX:
+            self.forget(sender)
+            self._refuse(sender, piece.transfer, f"more than {WAITING_BYTES_MAX} bytes were not confirmed")
+            return
+        incoming.waiting.append(piece)
+        incoming.arrived.unpark()
 
-    def _give_up(self, sender: NodeId, transfer: int, why: str) -> None:
-        self.forget(sender)
-        self._refuse(sender, transfer, why)
+    async def _receive(self, sender: NodeId, incoming: _Incoming) -> None:
+        transfer, message = incoming.begin.transfer, incoming.begin.message
+        try:
+            async with self._writing(self._disk.receive_snapshot, message.snapshot) as writer:
+                with incoming.scope:
+                    size, level = await self._write_pieces(sender, incoming, writer)
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                    self._channel.say(sender, SnapshotResult(transfer, True, True, size, ""))
+                    self._replica.need_level(level)
+                    self._replica.receive(message)
+                    self._wake()
+        except (ProtocolError, DiskFull) as error:
+            self._refuse(sender, transfer, str(error))
+        if self._incoming.get(sender) is incoming:
+            del self._incoming[sender]
+
+    async def _write_pieces(
+        self, sender: NodeId, incoming: _Incoming, writer: SnapshotWriter
+    ) -> tuple[int, int]:
+        """The bytes of the snapshot, and the level that it needs."""
+        size = confirmed = level = 0
+        while isinstance(piece := await incoming.take(), SnapshotChunk):
+            if piece.offset != size:
+                raise ProtocolError(f"a chunk at {piece.offset} arrived after byte {size}")
+            level = level if size else level_of(piece.data)
+            await run_beside(writer.add, piece.data)
+            size += len(piece.data)
+            if size - confirmed >= CONFIRM_BYTES:
+                confirmed = size
+                self._channel.say(sender, SnapshotResult(piece.transfer, False, True, size, ""))
+        await self.errands.run(writer.finish, piece.sha256)
+        return size, level
 
     def forget(self, sender: NodeId) -> None:
         """Drop the unfinished transfer of this member, if any."""
         incoming = self._incoming.pop(sender, None)
         if incoming is not None:
-            incoming.writer.abort()
+            incoming.scope.cancel()
 
     def _refuse(self, sender: NodeId, transfer: int, why: str) -> None:
         self._channel.say(sender, SnapshotResult(transfer, True, False, 0, why))

@@ -46,6 +46,7 @@ from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
+from quorker_transport.directory.errands import POLL_SECONDS, Errand, Errands
 from quorker_transport.member.history import SLOW_SECONDS, History
 from quorker_transport.threads import in_thread
 
@@ -95,6 +96,8 @@ class Links(Protocol):
 
 class Snapshots(Protocol):
     """Moves snapshots in the background."""
+
+    errands: Errands
 
     def save(self, effect: SaveSnapshot) -> None: ...
 
@@ -182,6 +185,8 @@ class Driver:
         self._timed_index = 0  # the last entry of that write, 0 for none
         self._timed_at = 0.0
         self._snapshots = snapshots
+        self._errands = snapshots.errands
+        self._late: tuple[Errand[None], list[Persist], float] | None = None  # a write, and its start
         self._woken = False
         self._failure: Exception | None = None
         self._parked: trio.lowlevel.Task | None = None
@@ -277,7 +282,8 @@ class Driver:
         self.links.forward(effect.to, effect.group)
 
     def _need_level(self, effect: LevelNeeded) -> None:
-        self.disk.need_level(effect.level)
+        with self._errands.turn:
+            self.disk.need_level(effect.level)
         self.owner.on_level_needed(effect.level)
 
     def _hurry_notices(self, effect: Applied) -> None:
@@ -343,10 +349,14 @@ class Driver:
             await self._pump_when_woken()
         finally:
             self._context = None
+            if self._late is not None:
+                await self._late[0].wait()
 
     async def _pump_when_woken(self) -> None:
         while True:
-            if not self._woken:
+            if self._late is not None:
+                await trio.sleep(POLL_SECONDS)
+            elif not self._woken:
                 self._parked = trio.lowlevel.current_task()
                 await trio.lowlevel.wait_task_rescheduled(self._unpark)
             if self._failure is not None:
@@ -375,6 +385,10 @@ class Driver:
 
     async def run_timer(self) -> None:
         """Wake the loop when something is due, and seal the log when it is idle."""
+        async with trio.open_nursery() as nursery:
+            await self._keep_time(nursery)
+
+    async def _keep_time(self, nursery: trio.Nursery) -> None:
         while True:
             now = monotonic_ms()
             wait = max(1, min(TICK_MS_MAX, self.member.next_deadline() - now))
@@ -389,9 +403,12 @@ class Driver:
                 for peer in self.replica.raft.peers:
                     self.replica.announce_commit(peer)
             self.links.flush_late()
-            if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS:
+            if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS and self._late is None:
                 self._sealed = True
-                self.disk.seal()
+                if self._errands.users or after < self._errands.needed_until_ms:
+                    nursery.start_soon(self._errands.run, self.disk.seal)
+                else:
+                    self.disk.seal()
             if self.disk.wants_prepare and after >= self._prepare_at_ms:
                 await self._prepare_segment()
                 self._look_at_space(after)
@@ -477,15 +494,26 @@ class Driver:
     def _write_lane(self) -> bool:
         """Make all writes durable with one fsync, then send what waited (rule 1 of `raft.effects`).
 
-        False if it was not tried, because the disk was full a moment ago. Each pump calls this: a
+        False if the write is late, or the disk was full a moment ago. Each pump calls this: a
         replica whose writes all wait has no effects, so only the clock triggers a retry.
         """
-        if self.replica.now_ms < self._write_at_ms:
+        now_ms, errands = self.replica.now_ms, self._errands
+        if now_ms < self._write_at_ms:
             return False
-        lane = self._lane[:]
-        began = perf_counter()
+        errand, lane, began = self._late or (None, self._lane[:], perf_counter())
+        if errand is None and (errands.users or now_ms < errands.needed_until_ms):
+            errand = errands.begin(self.disk.write, lane)
+        if errand is not None and not errand.is_over():
+            self._late = errand, lane, began
+            self.replica.disk_latency(round((perf_counter() - began) * 1000))
+            self.wake()
+            return False
+        self._late = None
         try:
-            self.disk.write(lane)
+            if errand is None:
+                self.disk.write(lane)
+            else:
+                errand.result()
         except DiskFull:
             self._on_disk_full()
             return True  # the replica may have new effects
@@ -500,7 +528,7 @@ class Driver:
         is_leader = self.replica.is_leader
         if is_leader and not self._timed_index:
             self._timed_index, self._timed_at = self.replica.raft.last_index, began
-        self._lane.clear()
+        del self._lane[: len(lane)]
         self._full_since_ms = 0
         if self.disk.segment != self._segment:  # a fast writer can fill a disk between two checks
             self._segment = self.disk.segment

@@ -58,6 +58,7 @@ from quorker_transport.network.reachability import explained
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
 NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyond that
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
+COPY_WRITTEN_MS: Final = 1_000  # a client may write the piece of a copy to our disk
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
 
@@ -110,10 +111,8 @@ class Gateway:
                     self._node.member.on_refused(message)
                 case SnapshotBegin():
                     self.mover.on_begin(peer, message)
-                case SnapshotChunk():
-                    self.mover.on_chunk(peer, message)
-                case SnapshotEnd():
-                    self.mover.on_end(peer, message)
+                case SnapshotChunk() | SnapshotEnd():
+                    self.mover.on_piece(peer, message)
                 case SnapshotResult():
                     self.mover.on_result(message)
                 case ForwardRead():
@@ -240,6 +239,7 @@ class ConnectedClient:
         if self._copied is None:
             raise Rejected("copy_lost", "the connection to the member that made the copy ended: begin again")
         index, pieces = self._copied
+        self._node.snapshots.errands.needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
         return Answer(asked.request, index, 0, next(pieces, b""))
 
     async def _broadcast(self, asked: Broadcast) -> Answer:

@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from quorker_core.errors import ConfigurationError, MemberRemoved, OperationError, QuorkerError
+from quorker_core.errors import ConfigurationError, MemberRemoved, OperationError, QuorkerError, StorageFailed
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.changes import table_in
@@ -417,11 +417,12 @@ async def _run_parts(
 
 
 def _sole(error: BaseException) -> BaseException:
-    """The error inside trio's groups, if there is only one."""
+    """The error inside trio's groups, if there is only one. All users of a failed disk fail."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
-    return _sole(group.exceptions[0]) if len(group.exceptions) == 1 else group
+    first = _sole(group.exceptions[0])
+    return first if len(group.exceptions) == 1 or isinstance(first, StorageFailed) else group
 
 
 async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -> None:

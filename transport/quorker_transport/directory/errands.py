@@ -1,0 +1,84 @@
+"""Calls of the disk that hold up the event loop for `PATIENCE_SECONDS` at most (decision 16).
+
+The loop blocks for that long, because a thread beside a busy loop hardly ever gets the GIL.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final, Generic, TypeVar, TypeVarTuple
+
+import trio
+
+PATIENCE_SECONDS: Final = 0.005
+LOOK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
+POLL_SECONDS: Final = 0.001
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+
+class Errand(Generic[T]):
+    """One call in a thread. Returns when it is over, or late."""
+
+    def __init__(self, call: Callable[[], T]) -> None:
+        self.result: Callable[[], T]  # once it is over: returns or raises what the call did
+        self._over = threading.Event()
+
+        def deliver(result: Callable[[], T]) -> None:
+            self.result = result
+            self._over.set()
+
+        trio.lowlevel.start_thread_soon(call, lambda outcome: deliver(outcome.unwrap), "quorker-disk")
+        self._over.wait(PATIENCE_SECONDS)
+
+    def is_over(self) -> bool:
+        return self._over.wait(LOOK_SECONDS)
+
+    async def wait(self) -> None:
+        """Cannot be cancelled: no file may be closed during the call."""
+        while not self.is_over():
+            with trio.CancelScope(shield=True):
+                await trio.sleep(POLL_SECONDS)
+
+
+class Errands:
+    """Those of one disk, one at a time.
+
+    While there are `users`, and until `needed_until_ms`, the log too is written by errands.
+    """
+
+    def __init__(self) -> None:
+        self.users = self.needed_until_ms = 0
+        self.turn = threading.Lock()  # held by whoever changes the log while there are errands
+
+    @contextmanager
+    def needed(self) -> Generator[None]:
+        """For the time of much writing, when an fsync of the log may take long."""
+        self.users += 1
+        try:
+            yield
+        finally:
+            self.users -= 1
+
+    def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> Errand[T]:
+        def in_turn() -> T:
+            with self.turn:
+                return function(*args)
+
+        return Errand(in_turn)
+
+    async def run(self, function: Callable[[*Arguments], T], *args: *Arguments) -> T:
+        with self.needed():
+            errand = self.begin(function, *args)
+            await errand.wait()
+        return errand.result()
+
+
+async def run_beside(function: Callable[[*Arguments], T], *args: *Arguments) -> T:
+    """An errand that does not touch the log, and so needs no turn."""
+    errand = Errand(partial(function, *args))
+    await errand.wait()
+    return errand.result()

@@ -29,7 +29,6 @@ BULK = 250
 FILLERS = 4
 SAMPLE_SECONDS = 0.005
 PATIENCE_SECONDS = 300.0
-COMPACT_SECONDS = 1.0  # after a snapshot, old files are removed
 LOAD_CALLERS = 20
 LOAD_EVERY_SECONDS = 0.02  # together 1,000 jobs a second
 
@@ -95,6 +94,7 @@ class Bench:
                 return await self._snapshot()
             case "saved":
                 await self._wait_saved()
+                await self._wait_freed()
                 return {}
             case "lateness":
                 return self.sampler.take()
@@ -152,6 +152,11 @@ class Bench:
             lambda: self.node.replica.saving is None, "no snapshot is under way", PATIENCE_SECONDS
         )
 
+    async def _wait_freed(self) -> None:
+        await wait_until(
+            lambda: not self.node.snapshots.errands.users, "old files are freed", PATIENCE_SECONDS
+        )
+
     async def _snapshot(self) -> dict[str, float]:
         replica = self.node.replica
         await self._wait_saved()
@@ -161,7 +166,7 @@ class Bench:
         self.node.driver.wake()
         await self._wait_saved()
         seconds = time.perf_counter() - start
-        await trio.sleep(COMPACT_SECONDS)
+        await self._wait_freed()
         return {"seconds": seconds, "mib": self._status()["snapshot_mib"], **self.sampler.take()}
 
 

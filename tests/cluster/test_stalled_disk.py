@@ -17,9 +17,8 @@ from quorker_jepsen_like.calls import enqueue
 from quorker_jepsen_like.local_cluster import local_cluster
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
-from quorker_transport.directory import disk, snapshots
+from quorker_transport.directory import disk, errands, snapshots
 from quorker_transport.directory.disk import RealFileSystem
-from quorker_transport.member import gateway
 
 pytestmark = pytest.mark.trio
 
@@ -112,7 +111,7 @@ async def test_leader_steps_down_and_the_others_go_on(tmp_path, monkeypatch):
 
 
 async def test_member_that_stops_waits_for_the_write(tmp_path, monkeypatch):
-    monkeypatch.setattr(gateway, "COPY_WRITTEN_MS", 3_600_000)
+    monkeypatch.setattr(errands, "COPY_WRITTEN_MS", 3_600_000)
     async with local_cluster(tmp_path, 1) as cluster, trio.open_nursery() as nursery:
         node = await cluster.wait_leader()
         await fill(node)

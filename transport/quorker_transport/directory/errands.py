@@ -13,9 +13,12 @@ from typing import Final, Generic, TypeVar, TypeVarTuple
 
 import trio
 
+from quorker_transport.clock import monotonic_ms
+
 PATIENCE_SECONDS: Final = 0.005
 LOOK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
 POLL_SECONDS: Final = 0.001
+COPY_WRITTEN_MS: Final = 10_000  # a member also writes the log since its snapshot
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
@@ -62,6 +65,10 @@ class Errands:
             yield
         finally:
             self.users -= 1
+
+    def on_copy_sent(self) -> None:
+        """A piece of the store was sent. Its receiver may write to our disk for a while."""
+        self.needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
 
     def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> Errand[T]:
         def in_turn() -> T:

@@ -224,9 +224,11 @@ class SnapshotMover:
         self._start(lambda: self._load(effect.meta))
 
     async def _load(self, meta: SnapshotMeta) -> None:
-        """Rebuild the state machine in a thread. Nothing is applied meanwhile."""
+        """Rebuild the state machine in a thread. Nothing is applied meanwhile, but the log since
+        the snapshot is written."""
+        telling = telling_if_slow("node %s: loading a snapshot", self._replica.node_id)
         try:
-            with short_turns(), telling_if_slow("node %s: loading a snapshot", self._replica.node_id):
+            with self.errands.needed(), short_turns(), telling:
                 store = await in_thread(self._rebuild, meta)
         except InvalidInput:
             if self._replica.loading == meta:
@@ -279,6 +281,7 @@ class SnapshotMover:
         for chunk in chunks:
             if not await self._send_piece(outgoing, SnapshotChunk(number, size, chunk)):
                 return False
+            self.errands.on_copy_sent()
             digest.update(chunk)
             size += len(chunk)
             await time_slice.checkpoint()

@@ -58,7 +58,6 @@ from quorker_transport.network.reachability import explained
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
 NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyond that
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
-COPY_WRITTEN_MS: Final = 1_000  # a client may write the piece of a copy to our disk
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
 
@@ -239,7 +238,7 @@ class ConnectedClient:
         if self._copied is None:
             raise Rejected("copy_lost", "the connection to the member that made the copy ended: begin again")
         index, pieces = self._copied
-        self._node.snapshots.errands.needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
+        self._node.snapshots.errands.on_copy_sent()
         return Answer(asked.request, index, 0, next(pieces, b""))
 
     async def _broadcast(self, asked: Broadcast) -> Answer:

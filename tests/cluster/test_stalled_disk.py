@@ -12,12 +12,13 @@ import trio
 from quorker_core.errors import OperationError, StorageFailed
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.raft.messages import InstallSnapshot, SnapshotMeta
+from quorker_core.wire.disk.snapshot_files import CHUNK_BYTES_MAX
 from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk
 from quorker_jepsen_like.calls import enqueue
 from quorker_jepsen_like.local_cluster import local_cluster
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
-from quorker_transport.directory import disk, errands, snapshots
+from quorker_transport.directory import disk, errands, snapshot_receiver
 from quorker_transport.directory.disk import RealFileSystem
 
 pytestmark = pytest.mark.trio
@@ -170,12 +171,26 @@ async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch
         monkeypatch.setattr(node.links, "say", lambda _, record: said.append(record))
         term, piece = node.replica.raft.term, bytes(1 << 20)
         with Syncs(cluster, 1, monkeypatch) as syncs:
-            node.snapshots.on_begin(2, SnapshotBegin(1, InstallSnapshot(2, 1, term, SnapshotMeta(99, term))))
-            node.snapshots.on_piece(2, SnapshotChunk(1, 0, piece))
+            node.snapshots.receiver.on_begin(
+                2, SnapshotBegin(1, InstallSnapshot(2, 1, term, SnapshotMeta(99, term)))
+            )
+            node.snapshots.receiver.on_piece(2, SnapshotChunk(1, 0, piece))
             await wait_until(lambda: syncs.waiting > 0, "the snapshot waits for the disk")
-            for offset in range(len(piece), snapshots.WAITING_BYTES_MAX + 1, len(piece)):
+            for offset in range(len(piece), snapshot_receiver.WAITING_BYTES_MAX + 1, len(piece)):
                 assert not said
-                node.snapshots.on_piece(2, SnapshotChunk(1, offset, piece))
+                node.snapshots.receiver.on_piece(2, SnapshotChunk(1, offset, piece))
             assert [(each.done, each.ok) for each in said] == [(True, False)]
         await wait_until(lambda: not node.snapshots.errands.users, "the transfer is given up")
         assert not [*tmp_path.glob("*/snap/*.tmp")]
+
+
+async def test_chunk_that_is_too_large_ends_only_its_transfer(tmp_path, monkeypatch):
+    async with local_cluster(tmp_path, 1) as cluster:
+        node, said = await cluster.wait_leader(), []
+        monkeypatch.setattr(node.links, "say", lambda _, record: said.append(record))
+        term, receiver = node.replica.raft.term, node.snapshots.receiver
+        receiver.on_begin(2, SnapshotBegin(1, InstallSnapshot(2, 1, term, SnapshotMeta(99, term))))
+        receiver.on_piece(2, SnapshotChunk(1, 0, bytes(CHUNK_BYTES_MAX + 1)))
+        await wait_until(lambda: bool(said), "it is refused")
+        assert (said[0].done, said[0].ok) == (True, False)
+        await enqueue(node)

@@ -6,13 +6,15 @@ The loop blocks for that long, because a thread beside a busy loop hardly ever g
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Final, Generic, TypeVar, TypeVarTuple
 
 import trio
 
+from quorker_core.raft.messages import SnapshotMeta
+from quorker_core.wire.disk.snapshot_files import SnapshotWriter
 from quorker_transport.clock import monotonic_ms
 
 PATIENCE_SECONDS: Final = 0.005
@@ -82,6 +84,18 @@ class Errands:
             errand = self.begin(function, *args)
             await errand.wait()
         return errand.result()
+
+    @asynccontextmanager
+    async def writing(
+        self, begin: Callable[[SnapshotMeta], SnapshotWriter], meta: SnapshotMeta
+    ) -> AsyncGenerator[SnapshotWriter]:
+        """The file of a snapshot. It is removed at the end, unless it is finished."""
+        with self.needed():
+            writer = await self.run(begin, meta)
+            try:
+                yield writer
+            finally:
+                await run_beside(writer.abort)
 
 
 async def run_beside(function: Callable[[*Arguments], T], *args: *Arguments) -> T:

@@ -1,41 +1,34 @@
-"""Saves, loads, sends and receives snapshots, in small pieces, so that no heartbeat waits.
-
-The leader sends the file on its disk. The receiver verifies all of it before Raft gets the message.
-"""
+"""Saves and loads a member's snapshots, and sends them: the leader sends the file on its disk."""
 
 from __future__ import annotations
 
 import hashlib
-from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import count
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from quorker_core.counts import SLOW, Histogram
-from quorker_core.errors import InvalidInput, ProtocolError
-from quorker_core.jobs.snapshot import level_of
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import LoadSnapshot, SaveSnapshot
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.disk.snapshot_files import SnapshotWriter
-from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
+from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk import Disk
 from quorker_transport.directory.errands import Errands, run_beside
+from quorker_transport.directory.snapshot_receiver import Channel, SnapshotReceiver
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
 from quorker_transport.news import telling_if_slow
 from quorker_transport.threads import in_thread
 
 SLICE_MS: Final = 2  # of work before other tasks run
 WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
-WAITING_BYTES_MAX: Final = 8 * WINDOW_BYTES  # received and not yet written
-PIECE_BYTES: Final = 256  # of memory for a piece, without its data
 TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
 PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
 STOP_SECONDS: Final = 10.0
@@ -43,16 +36,7 @@ SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a
 COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
 ERRAND_BYTES: Final = 512 << 10  # written at once, as each errand costs two switches of threads
-CONFIRM_BYTES: Final = 512 << 10
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
-
-
-class Channel(Protocol):
-    """Sends records to members, and reports what it cannot send."""
-
-    def say(self, to: NodeId, record: PeerMessage) -> bool: ...
-
-    async def wait_room(self, to: NodeId) -> bool: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -61,29 +45,6 @@ class _Outgoing:
     confirmed: int = 0
     result: SnapshotResult | None = None
     progress: trio.Event | None = None
-
-
-class _Incoming:
-    """`waiting`: the pieces that are not written yet."""
-
-    def __init__(self, begin: SnapshotBegin) -> None:
-        self.begin = begin
-        self.scope = trio.CancelScope()
-        self.arrived = trio.lowlevel.ParkingLot()
-        self.waiting = deque[SnapshotChunk | SnapshotEnd]()
-        self.waiting_bytes = 0
-
-    async def take(self) -> SnapshotChunk | SnapshotEnd:
-        if self.waiting:
-            await trio.lowlevel.checkpoint()
-        else:
-            await self.arrived.park()
-        self.waiting_bytes -= _weight(self.waiting[0])
-        return self.waiting.popleft()
-
-
-def _weight(piece: SnapshotChunk | SnapshotEnd) -> int:
-    return PIECE_BYTES + (len(piece.data) if isinstance(piece, SnapshotChunk) else 0)
 
 
 def _move(chunks: list[bytes], writer: SnapshotWriter) -> None:
@@ -122,6 +83,7 @@ class SnapshotMover:
         `space_out`."""
         self.save_seconds = Histogram(SLOW)
         self.errands = Errands()
+        self.receiver = SnapshotReceiver(replica, disk, self.errands, channel, start, wake)
         self._replica = replica
         self._disk = disk
         self._channel = channel
@@ -132,7 +94,6 @@ class SnapshotMover:
         self._numbers = count(1)
         self._outgoing: dict[int, _Outgoing] = {}
         self._sending_to: set[NodeId] = set()
-        self._incoming: dict[NodeId, _Incoming] = {}
         self._follows_size = follows_size
         self._spaced_ms = 0
         self.space_out()
@@ -198,7 +159,7 @@ class SnapshotMover:
     async def _write_out(self, effect: SaveSnapshot) -> int:
         """Its bytes; 0 if there is a newer one."""
         time_slice, size, chunks = TimeSlice(), 0, list[bytes]()
-        async with self._writing(self._disk.snapshot_writer, effect.meta) as writer:
+        async with self.errands.writing(self._disk.snapshot_writer, effect.meta) as writer:
             for chunk in effect.view.chunks():
                 chunks.append(chunk)
                 size += len(chunk)
@@ -207,18 +168,6 @@ class SnapshotMover:
                 await time_slice.checkpoint()
             await run_beside(_move, chunks, writer)
             return size if await self.errands.run(writer.finish) else 0
-
-    @asynccontextmanager
-    async def _writing(
-        self, begin: Callable[[SnapshotMeta], SnapshotWriter], meta: SnapshotMeta
-    ) -> AsyncGenerator[SnapshotWriter]:
-        """The file is removed at the end, unless it is finished."""
-        with self.errands.needed():
-            writer = await self.errands.run(begin, meta)
-            try:
-                yield writer
-            finally:
-                await run_beside(writer.abort)
 
     def load(self, effect: LoadSnapshot) -> None:
         self._start(lambda: self._load(effect.meta))
@@ -325,74 +274,3 @@ class SnapshotMover:
         for number, outgoing in self._outgoing.items():
             if outgoing.to == peer:
                 self.on_result(SnapshotResult(number, True, False, 0, "the connection was lost"))
-
-    # ------------------------------------------------------------------ receiving
-
-    def on_begin(self, sender: NodeId, begin: SnapshotBegin) -> None:
-        """A new transfer replaces an unfinished one, of this member or of a former leader."""
-        self.forget(sender)
-        if begin.message.term < self._replica.raft.term:
-            self._refuse(sender, begin.transfer, "there is a newer leader")
-            return
-        for former in list(self._incoming):
-            self.forget(former)
-        if self._replica.loading is not None:
-            self._refuse(sender, begin.transfer, "another snapshot is being loaded")
-            return
-        incoming = self._incoming[sender] = _Incoming(begin)
-        self._start(lambda: self._receive(sender, incoming))
-
-    def on_piece(self, sender: NodeId, piece: SnapshotChunk | SnapshotEnd) -> None:
-        incoming = self._incoming.get(sender)
-        if incoming is None or incoming.begin.transfer != piece.transfer:
-            self._refuse(sender, piece.transfer, "it did not begin here, or was given up")
-            return
-        incoming.waiting_bytes += _weight(piece)
-        if incoming.waiting_bytes > WAITING_BYTES_MAX:
-            self.forget(sender)
-            self._refuse(sender, piece.transfer, f"more than {WAITING_BYTES_MAX} bytes were not confirmed")
-            return
-        incoming.waiting.append(piece)
-        incoming.arrived.unpark()
-
-    async def _receive(self, sender: NodeId, incoming: _Incoming) -> None:
-        transfer, message = incoming.begin.transfer, incoming.begin.message
-        try:
-            async with self._writing(self._disk.receive_snapshot, message.snapshot) as writer:
-                with incoming.scope:
-                    size, level = await self._write_pieces(sender, incoming, writer)
-                    await trio.lowlevel.checkpoint_if_cancelled()
-                    self._channel.say(sender, SnapshotResult(transfer, True, True, size, ""))
-                    self._replica.need_level(level)
-                    self._replica.receive(message)
-                    self._wake()
-        except (ProtocolError, DiskFull) as error:
-            self._refuse(sender, transfer, str(error))
-        if self._incoming.get(sender) is incoming:
-            del self._incoming[sender]
-
-    async def _write_pieces(
-        self, sender: NodeId, incoming: _Incoming, writer: SnapshotWriter
-    ) -> tuple[int, int]:
-        """The bytes of the snapshot, and the level that it needs."""
-        size = confirmed = level = 0
-        while isinstance(piece := await incoming.take(), SnapshotChunk):
-            if piece.offset != size:
-                raise ProtocolError(f"a chunk at {piece.offset} arrived after byte {size}")
-            level = level if size else level_of(piece.data)
-            await run_beside(writer.add, piece.data)
-            size += len(piece.data)
-            if size - confirmed >= CONFIRM_BYTES:
-                confirmed = size
-                self._channel.say(sender, SnapshotResult(piece.transfer, False, True, size, ""))
-        await self.errands.run(writer.finish, piece.sha256)
-        return size, level
-
-    def forget(self, sender: NodeId) -> None:
-        """Drop the unfinished transfer of this member, if any."""
-        incoming = self._incoming.pop(sender, None)
-        if incoming is not None:
-            incoming.scope.cancel()
-
-    def _refuse(self, sender: NodeId, transfer: int, why: str) -> None:
-        self._channel.say(sender, SnapshotResult(transfer, True, False, 0, why))

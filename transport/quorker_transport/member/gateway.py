@@ -109,9 +109,9 @@ class Gateway:
                 case ProposeRefused():
                     self._node.member.on_refused(message)
                 case SnapshotBegin():
-                    self.mover.on_begin(peer, message)
+                    self.mover.receiver.on_begin(peer, message)
                 case SnapshotChunk() | SnapshotEnd():
-                    self.mover.on_piece(peer, message)
+                    self.mover.receiver.on_piece(peer, message)
                 case SnapshotResult():
                     self.mover.on_result(message)
                 case ForwardRead():

@@ -1,0 +1,144 @@
+"""Receives the leader's snapshot, and verifies all of it before Raft gets the message."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol
+
+import trio
+
+from quorker_core.errors import InvalidInput, ProtocolError
+from quorker_core.jobs.snapshot import level_of
+from quorker_core.member.replica import Replica
+from quorker_core.raft.messages import NodeId
+from quorker_core.wire.disk.filesystem import DiskFull
+from quorker_core.wire.disk.snapshot_files import SnapshotWriter
+from quorker_core.wire.disk.storage import LogStorage
+from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
+from quorker_transport.directory.errands import Errands, run_beside
+
+WAITING_BYTES_MAX: Final = 16 << 20  # received and not yet written; a leader sends 2 MiB ahead
+PIECE_BYTES: Final = 256  # of memory for a piece, without its data
+CONFIRM_BYTES: Final = 512 << 10
+
+
+class Channel(Protocol):
+    """Sends records to members, and reports what it cannot send."""
+
+    def say(self, to: NodeId, record: PeerMessage) -> bool: ...
+
+    async def wait_room(self, to: NodeId) -> bool: ...
+
+
+class _Incoming:
+    """`waiting`: the pieces that are not written yet."""
+
+    def __init__(self, begin: SnapshotBegin) -> None:
+        self.begin = begin
+        self.scope = trio.CancelScope()
+        self.arrived = trio.lowlevel.ParkingLot()
+        self.waiting = deque[SnapshotChunk | SnapshotEnd]()
+        self.waiting_bytes = 0
+
+    async def take(self) -> SnapshotChunk | SnapshotEnd:
+        if self.waiting:
+            await trio.lowlevel.checkpoint()
+        else:
+            await self.arrived.park()
+        self.waiting_bytes -= _weight(self.waiting[0])
+        return self.waiting.popleft()
+
+
+def _weight(piece: SnapshotChunk | SnapshotEnd) -> int:
+    return PIECE_BYTES + (len(piece.data) if isinstance(piece, SnapshotChunk) else 0)
+
+
+class SnapshotReceiver:
+    """`start` runs a coroutine function in the node's nursery."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        disk: LogStorage,
+        errands: Errands,
+        channel: Channel,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+        wake: Callable[[], None],
+    ) -> None:
+        self._replica = replica
+        self._disk = disk
+        self._errands = errands
+        self._channel = channel
+        self._start = start
+        self._wake = wake
+        self._incoming: dict[NodeId, _Incoming] = {}
+
+    def on_begin(self, sender: NodeId, begin: SnapshotBegin) -> None:
+        """A new transfer replaces an unfinished one, of this member or of a former leader."""
+        self.forget(sender)
+        if begin.message.term < self._replica.raft.term:
+            self._refuse(sender, begin.transfer, "there is a newer leader")
+            return
+        for former in list(self._incoming):
+            self.forget(former)
+        if self._replica.loading is not None:
+            self._refuse(sender, begin.transfer, "another snapshot is being loaded")
+            return
+        incoming = self._incoming[sender] = _Incoming(begin)
+        self._start(lambda: self._receive(sender, incoming))
+
+    def on_piece(self, sender: NodeId, piece: SnapshotChunk | SnapshotEnd) -> None:
+        incoming = self._incoming.get(sender)
+        if incoming is None or incoming.begin.transfer != piece.transfer:
+            self._refuse(sender, piece.transfer, "it did not begin here, or was given up")
+            return
+        incoming.waiting_bytes += _weight(piece)
+        if incoming.waiting_bytes > WAITING_BYTES_MAX:
+            self.forget(sender)
+            self._refuse(sender, piece.transfer, f"more than {WAITING_BYTES_MAX} bytes were not confirmed")
+            return
+        incoming.waiting.append(piece)
+        incoming.arrived.unpark()
+
+    async def _receive(self, sender: NodeId, incoming: _Incoming) -> None:
+        transfer, message = incoming.begin.transfer, incoming.begin.message
+        try:
+            async with self._errands.writing(self._disk.receive_snapshot, message.snapshot) as writer:
+                with incoming.scope:
+                    size, level = await self._write_pieces(sender, incoming, writer)
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                    self._channel.say(sender, SnapshotResult(transfer, True, True, size, ""))
+                    self._replica.need_level(level)
+                    self._replica.receive(message)
+                    self._wake()
+        except (ProtocolError, InvalidInput, DiskFull) as error:
+            self._refuse(sender, transfer, str(error))
+        if self._incoming.get(sender) is incoming:
+            del self._incoming[sender]
+
+    async def _write_pieces(
+        self, sender: NodeId, incoming: _Incoming, writer: SnapshotWriter
+    ) -> tuple[int, int]:
+        """The bytes of the snapshot, and the level that it needs."""
+        size = confirmed = level = 0
+        while isinstance(piece := await incoming.take(), SnapshotChunk):
+            if piece.offset != size:
+                raise ProtocolError(f"a chunk at {piece.offset} arrived after byte {size}")
+            level = level if size else level_of(piece.data)
+            await run_beside(writer.add, piece.data)
+            size += len(piece.data)
+            if size - confirmed >= CONFIRM_BYTES:
+                confirmed = size
+                self._channel.say(sender, SnapshotResult(piece.transfer, False, True, size, ""))
+        await self._errands.run(writer.finish, piece.sha256)
+        return size, level
+
+    def forget(self, sender: NodeId) -> None:
+        """Drop the unfinished transfer of this member, if any."""
+        incoming = self._incoming.pop(sender, None)
+        if incoming is not None:
+            incoming.scope.cancel()
+
+    def _refuse(self, sender: NodeId, transfer: int, why: str) -> None:
+        self._channel.say(sender, SnapshotResult(transfer, True, False, 0, why))

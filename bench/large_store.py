@@ -161,8 +161,11 @@ def measure_install(cluster: Cluster, leader: int, jobs: int) -> dict[str, Figur
     cluster.ask(leader, "lateness")
     start = time.monotonic()
     cluster.start(3)
+    cluster.ask(3, "status")
+    starting = cluster.ask(leader, "lateness")
     cluster.wait_caught_up(3, jobs)
     return {
+        "before install, leader": starting,
         "install": {"caught_up_s": time.monotonic() - start},
         "install, leader": cluster.ask(leader, "lateness"),
         "install, receiver": cluster.ask(3, "lateness"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from quorker_jepsen_like.calls import enqueue
 from quorker_jepsen_like.local_cluster import LocalCluster, local_cluster
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.directory import snapshots
+from quorker_transport.directory.disk import RealFileSystem
 from quorker_transport.member.gateway import Gateway
 from quorker_transport.member.node import Node
 
@@ -84,6 +86,22 @@ async def test_restarted_receiver_gets_the_snapshot_again_at_once(
     await cluster.start(3)
     await cluster.wait_leader()
     await cluster.wait_equal()
+
+
+async def test_snapshot_is_not_read_on_the_event_loop(cluster, monkeypatch):
+    readers, pread = set(), RealFileSystem.pread
+
+    def noting(files, *where):
+        if files.root == str(cluster.configs[1].data_dir):
+            readers.add(threading.current_thread())
+        return pread(files, *where)
+
+    monkeypatch.setattr(RealFileSystem, "pread", noting)
+    await cluster.start(3)
+    await cluster.wait_leader()
+    await cluster.wait_equal()
+    assert readers
+    assert threading.current_thread() not in readers
 
 
 async def test_stalled_transfer_is_repeated(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:

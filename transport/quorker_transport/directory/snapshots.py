@@ -227,10 +227,10 @@ class SnapshotMover:
         if not self._channel.say(message.to, SnapshotBegin(number, message)):
             return False
         digest, size, time_slice = hashlib.sha256(), 0, TimeSlice()
-        for chunk in chunks:
+        while (chunk := await run_beside(lambda: next(chunks, None))) is not None:
+            self.errands.on_copy_sent()
             if not await self._send_piece(outgoing, SnapshotChunk(number, size, chunk)):
                 return False
-            self.errands.on_copy_sent()
             digest.update(chunk)
             size += len(chunk)
             await time_slice.checkpoint()

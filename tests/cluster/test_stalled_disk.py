@@ -1,4 +1,4 @@
-"""A disk that stalls during a snapshot or a backup does not stop the member's event loop."""
+"""A disk that stalls during a snapshot, a backup or an allocation does not stop the member's clock."""
 
 from __future__ import annotations
 
@@ -163,6 +163,26 @@ async def test_log_is_written_by_errands_until_old_files_are_freed(tmp_path, mon
         finally:
             freed.set()
         await wait_until(lambda: not node.snapshots.errands.users, "the loop writes the log again")
+
+
+async def test_calls_end_in_time_while_the_next_segment_is_allocated(tmp_path, monkeypatch):
+    go, begun = threading.Event(), []
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(1)
+        node = cluster[1]
+        monkeypatch.setattr(type(node.disk), "wants_prepare", property(lambda asked: asked is node.disk))
+        monkeypatch.setattr(node.disk, "prepare", lambda: begun.append(1) or go.wait())
+        try:
+            await wait_until(lambda: bool(begun), "the allocation waits for the disk")
+            await enqueue(node)
+            await cluster.stop(2)
+            await cluster.stop(3)
+            with trio.fail_after(30):
+                await times_out(node)
+                await wait_until(lambda: not node.is_leader, "node 1 notices that it is alone")
+            assert len(begun) == 1
+        finally:
+            go.set()
 
 
 async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch):

@@ -53,7 +53,7 @@ from quorker_transport.threads import in_thread
 log = logging.getLogger("quorker.transport.driver")
 
 SEAL_AFTER_MS: Final = 50
-FULL_DISK_PAUSE_MS: Final = 1_000
+FULL_DISK_PAUSE_SECONDS: Final = 1.0
 FULL_DISK_RETRY_MS: Final = 100
 SPACE_LOOK_MS: Final = 500
 TICK_MS_MAX: Final = 25
@@ -194,8 +194,8 @@ class Driver:
         self._told: list[Tell[Client]] = []
         self._told_ms = self._written_ms = self._hurried_until_ms = 0
         self._full_since_ms = self._write_at_ms = self._deferred_bytes = 0
-        self._prepare_at_ms = self._space_looked_ms = self._segment = 0
-        self._is_low = False
+        self._space_looked_ms = self._segment = 0
+        self._is_low = self._is_preparing = False
         self._sealed = True
         self._told_one = self._is_reading = False
         self._context: Context | None = None  # of `run`, while it runs
@@ -409,10 +409,10 @@ class Driver:
                     nursery.start_soon(self._errands.run, self.disk.seal)
                 else:
                     self.disk.seal()
-            if self.disk.wants_prepare and after >= self._prepare_at_ms:
-                await self._prepare_segment()
-                self._look_at_space(after)
-            elif after - self._space_looked_ms >= SPACE_LOOK_MS:
+            if not self._is_preparing and self.disk.wants_prepare:
+                self._is_preparing = True
+                nursery.start_soon(self._prepare_segment)
+            if after - self._space_looked_ms >= SPACE_LOOK_MS:
                 self._look_at_space(after)
             self.wake()
 
@@ -420,8 +420,10 @@ class Driver:
         """Allocate the next log file in a thread, as zeroing it takes too long for the loop."""
         try:
             await in_thread(self.disk.prepare)
-        except DiskFull:  # try again later, without delaying the timers
-            self._prepare_at_ms = monotonic_ms() + FULL_DISK_PAUSE_MS
+        except DiskFull:
+            await trio.sleep(FULL_DISK_PAUSE_SECONDS)
+        self._is_preparing = False
+        self._look_at_space(monotonic_ms())
 
     def _look_at_space(self, now_ms: int) -> None:
         self._space_looked_ms = now_ms

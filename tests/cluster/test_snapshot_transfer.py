@@ -18,7 +18,7 @@ from quorker_core.wire.requests import PeerMessage, SnapshotChunk
 from quorker_jepsen_like.calls import enqueue
 from quorker_jepsen_like.local_cluster import LocalCluster, local_cluster
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport.directory import snapshots
+from quorker_transport.directory import snapshot_sender
 from quorker_transport.directory.disk import RealFileSystem
 from quorker_transport.member.gateway import Gateway
 from quorker_transport.member.node import Node
@@ -77,7 +77,7 @@ async def test_next_leader_restarts_the_transfer(
 async def test_restarted_receiver_gets_the_snapshot_again_at_once(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshots, "TRANSFER_SECONDS", 1_000)
+    monkeypatch.setattr(snapshot_sender, "TRANSFER_SECONDS", 1_000)
     lossy = Lossy(cluster[1], monkeypatch)
     await cluster.start(3)
     await lossy.losing.wait()
@@ -105,7 +105,7 @@ async def test_snapshot_is_not_read_on_the_event_loop(cluster, monkeypatch):
 
 
 async def test_stalled_transfer_is_repeated(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshots, "TRANSFER_SECONDS", 0.2)
+    monkeypatch.setattr(snapshot_sender, "TRANSFER_SECONDS", 0.2)
     lossy = Lossy(cluster[1], monkeypatch)
     await cluster.start(3)
     await lossy.losing.wait()

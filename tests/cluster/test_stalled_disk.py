@@ -1,4 +1,4 @@
-"""A disk that stalls during a snapshot, a backup or an allocation does not stop the member's clock."""
+"""A disk that stalls during a snapshot, a backup or an allocation does not stop the member."""
 
 from __future__ import annotations
 

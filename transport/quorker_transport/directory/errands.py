@@ -20,9 +20,22 @@ from quorker_transport.clock import monotonic_ms
 PATIENCE_SECONDS: Final = 0.005
 LOOK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
 POLL_SECONDS: Final = 0.001
+SLICE_MS: Final = 2  # of work before other tasks run
 COPY_WRITTEN_MS: Final = 10_000  # a member also writes the log since its snapshot
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
+
+
+class TimeSlice:
+    """Yields to the event loop after each time slice: an errand that ends in time does not."""
+
+    def __init__(self) -> None:
+        self._until = monotonic_ms() + SLICE_MS
+
+    async def checkpoint(self) -> None:
+        if monotonic_ms() >= self._until:
+            await trio.lowlevel.checkpoint()
+            self._until = monotonic_ms() + SLICE_MS
 
 
 class Errand(Generic[T]):
@@ -50,14 +63,15 @@ class Errand(Generic[T]):
 
 
 class Errands:
-    """Those of one disk, one at a time.
-
-    While there are `users`, and until `needed_until_ms`, the log too is written by errands.
-    """
+    """Those of one disk, one at a time."""
 
     def __init__(self) -> None:
-        self.users = self.needed_until_ms = 0
+        self.users = self._needed_until_ms = 0
         self.turn = threading.Lock()  # held by whoever changes the log while there are errands
+
+    def are_needed(self, now_ms: int) -> bool:
+        """Whether the log too is written by errands."""
+        return self.users > 0 or now_ms < self._needed_until_ms
 
     @contextmanager
     def needed(self) -> Generator[None]:
@@ -70,20 +84,18 @@ class Errands:
 
     def on_copy_sent(self) -> None:
         """A piece of the store was sent. Its receiver may write to our disk for a while."""
-        self.needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
+        self._needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
 
     def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> Errand[T]:
-        def in_turn() -> T:
-            with self.turn:
-                return function(*args)
-
-        return Errand(in_turn)
+        return Errand(partial(self._in_turn, partial(function, *args)))
 
     async def run(self, function: Callable[[*Arguments], T], *args: *Arguments) -> T:
         with self.needed():
-            errand = self.begin(function, *args)
-            await errand.wait()
-        return errand.result()
+            return await run_beside(self._in_turn, partial(function, *args))
+
+    def _in_turn(self, call: Callable[[], T]) -> T:
+        with self.turn:
+            return call()
 
     @asynccontextmanager
     async def writing(

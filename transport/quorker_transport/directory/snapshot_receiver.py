@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
@@ -15,26 +15,20 @@ from quorker_core.raft.messages import NodeId
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.disk.snapshot_files import SnapshotWriter
 from quorker_core.wire.disk.storage import LogStorage
-from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
+from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
 from quorker_transport.directory.errands import Errands, run_beside
+from quorker_transport.directory.snapshot_sender import Channel
 
 WAITING_BYTES_MAX: Final = 16 << 20  # received and not yet written; a leader sends 2 MiB ahead
 PIECE_BYTES: Final = 256  # of memory for a piece, without its data
 CONFIRM_BYTES: Final = 512 << 10
 
 
-class Channel(Protocol):
-    """Sends records to members, and reports what it cannot send."""
-
-    def say(self, to: NodeId, record: PeerMessage) -> bool: ...
-
-    async def wait_room(self, to: NodeId) -> bool: ...
-
-
 class _Incoming:
     """`waiting`: the pieces that are not written yet."""
 
-    def __init__(self, begin: SnapshotBegin) -> None:
+    def __init__(self, sender: NodeId, begin: SnapshotBegin) -> None:
+        self.sender = sender
         self.begin = begin
         self.scope = trio.CancelScope()
         self.arrived = trio.lowlevel.ParkingLot()
@@ -72,25 +66,25 @@ class SnapshotReceiver:
         self._channel = channel
         self._start = start
         self._wake = wake
-        self._incoming: dict[NodeId, _Incoming] = {}
+        self._incoming: _Incoming | None = None
 
     def on_begin(self, sender: NodeId, begin: SnapshotBegin) -> None:
         """A new transfer replaces an unfinished one, of this member or of a former leader."""
-        self.forget(sender)
         if begin.message.term < self._replica.raft.term:
+            self.forget(sender)
             self._refuse(sender, begin.transfer, "there is a newer leader")
             return
-        for former in list(self._incoming):
-            self.forget(former)
+        if self._incoming is not None:
+            self.forget(self._incoming.sender)
         if self._replica.loading is not None:
             self._refuse(sender, begin.transfer, "another snapshot is being loaded")
             return
-        incoming = self._incoming[sender] = _Incoming(begin)
-        self._start(lambda: self._receive(sender, incoming))
+        incoming = self._incoming = _Incoming(sender, begin)
+        self._start(lambda: self._receive(incoming))
 
     def on_piece(self, sender: NodeId, piece: SnapshotChunk | SnapshotEnd) -> None:
-        incoming = self._incoming.get(sender)
-        if incoming is None or incoming.begin.transfer != piece.transfer:
+        incoming = self._incoming
+        if incoming is None or (incoming.sender, incoming.begin.transfer) != (sender, piece.transfer):
             self._refuse(sender, piece.transfer, "it did not begin here, or was given up")
             return
         incoming.waiting_bytes += _weight(piece)
@@ -101,12 +95,12 @@ class SnapshotReceiver:
         incoming.waiting.append(piece)
         incoming.arrived.unpark()
 
-    async def _receive(self, sender: NodeId, incoming: _Incoming) -> None:
-        transfer, message = incoming.begin.transfer, incoming.begin.message
+    async def _receive(self, incoming: _Incoming) -> None:
+        sender, transfer, message = incoming.sender, incoming.begin.transfer, incoming.begin.message
         try:
             async with self._errands.writing(self._disk.receive_snapshot, message.snapshot) as writer:
                 with incoming.scope:
-                    size, level = await self._write_pieces(sender, incoming, writer)
+                    size, level = await self._write_pieces(incoming, writer)
                     await trio.lowlevel.checkpoint_if_cancelled()
                     self._channel.say(sender, SnapshotResult(transfer, True, True, size, ""))
                     self._replica.need_level(level)
@@ -114,12 +108,10 @@ class SnapshotReceiver:
                     self._wake()
         except (ProtocolError, InvalidInput, DiskFull) as error:
             self._refuse(sender, transfer, str(error))
-        if self._incoming.get(sender) is incoming:
-            del self._incoming[sender]
+        if self._incoming is incoming:
+            self._incoming = None
 
-    async def _write_pieces(
-        self, sender: NodeId, incoming: _Incoming, writer: SnapshotWriter
-    ) -> tuple[int, int]:
+    async def _write_pieces(self, incoming: _Incoming, writer: SnapshotWriter) -> tuple[int, int]:
         """The bytes of the snapshot, and the level that it needs."""
         size = confirmed = level = 0
         while isinstance(piece := await incoming.take(), SnapshotChunk):
@@ -130,15 +122,15 @@ class SnapshotReceiver:
             size += len(piece.data)
             if size - confirmed >= CONFIRM_BYTES:
                 confirmed = size
-                self._channel.say(sender, SnapshotResult(piece.transfer, False, True, size, ""))
+                self._channel.say(incoming.sender, SnapshotResult(piece.transfer, False, True, size, ""))
         await self._errands.run(writer.finish, piece.sha256)
         return size, level
 
     def forget(self, sender: NodeId) -> None:
         """Drop the unfinished transfer of this member, if any."""
-        incoming = self._incoming.pop(sender, None)
-        if incoming is not None:
-            incoming.scope.cancel()
+        if self._incoming is not None and self._incoming.sender == sender:
+            self._incoming.scope.cancel()
+            self._incoming = None
 
     def _refuse(self, sender: NodeId, transfer: int, why: str) -> None:
         self._channel.say(sender, SnapshotResult(transfer, True, False, 0, why))

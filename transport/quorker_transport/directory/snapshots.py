@@ -1,11 +1,8 @@
-"""Saves and loads a member's snapshots, and sends them: the leader sends the file on its disk."""
+"""Saves and loads a member's snapshots, and removes the log that they replace."""
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from itertools import count
 from typing import Final
 
 import trio
@@ -15,22 +12,18 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import LoadSnapshot, SaveSnapshot
 from quorker_core.member.replica import Replica
-from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta
+from quorker_core.raft.messages import InstallSnapshot, SnapshotMeta
 from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.disk.snapshot_files import SnapshotWriter
-from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk import Disk
-from quorker_transport.directory.errands import Errands, run_beside
-from quorker_transport.directory.snapshot_receiver import Channel, SnapshotReceiver
+from quorker_transport.directory.errands import Errands, TimeSlice, run_beside
+from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
+from quorker_transport.directory.snapshot_sender import Channel, SnapshotSender
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
 from quorker_transport.news import telling_if_slow
 from quorker_transport.threads import in_thread
 
-SLICE_MS: Final = 2  # of work before other tasks run
-WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
-TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
-PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
 STOP_SECONDS: Final = 10.0
 SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
 COMPACT_PAUSE_SECONDS: Final = 0.001
@@ -39,29 +32,9 @@ ERRAND_BYTES: Final = 512 << 10  # written at once, as each errand costs two swi
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
 
 
-@dataclass(slots=True, eq=False)
-class _Outgoing:
-    to: NodeId
-    confirmed: int = 0
-    result: SnapshotResult | None = None
-    progress: trio.Event | None = None
-
-
-def _move(chunks: list[bytes], writer: SnapshotWriter) -> None:
+def _write_and_clear(chunks: list[bytes], writer: SnapshotWriter) -> None:
     while chunks:
         writer.add(chunks.pop(0))
-
-
-class TimeSlice:
-    """Yields to the event loop after each time slice."""
-
-    def __init__(self) -> None:
-        self._until = monotonic_ms() + SLICE_MS
-
-    async def checkpoint(self) -> None:
-        if monotonic_ms() >= self._until:
-            await trio.lowlevel.checkpoint()
-            self._until = monotonic_ms() + SLICE_MS
 
 
 class SnapshotMover:
@@ -84,21 +57,16 @@ class SnapshotMover:
         self.save_seconds = Histogram(SLOW)
         self.errands = Errands()
         self.receiver = SnapshotReceiver(replica, disk, self.errands, channel, start, wake)
+        self.sender = SnapshotSender(replica, disk, self.errands, channel, start, wake)
         self._replica = replica
         self._disk = disk
-        self._channel = channel
         self._start = start
         self._wake = wake
         self._on_state_replaced = on_state_replaced
         self._on_saved = on_saved
-        self._numbers = count(1)
-        self._outgoing: dict[int, _Outgoing] = {}
-        self._sending_to: set[NodeId] = set()
         self._follows_size = follows_size
         self._spaced_ms = 0
         self.space_out()
-
-    # ------------------------------------------------------------------ own state machine
 
     def space_out(self) -> None:
         """Let as much log pass as the last snapshot has bytes, so that snapshots at most double
@@ -164,9 +132,9 @@ class SnapshotMover:
                 chunks.append(chunk)
                 size += len(chunk)
                 if sum(map(len, chunks)) >= ERRAND_BYTES:
-                    await run_beside(_move, chunks, writer)
+                    await run_beside(_write_and_clear, chunks, writer)
                 await time_slice.checkpoint()
-            await run_beside(_move, chunks, writer)
+            await run_beside(_write_and_clear, chunks, writer)
             return size if await self.errands.run(writer.finish) else 0
 
     def load(self, effect: LoadSnapshot) -> None:
@@ -196,81 +164,5 @@ class SnapshotMover:
         chunks = freeze_along(self._disk.open_snapshot(meta))
         return JobStore.restore(chunks, self._replica.store.wanted)
 
-    # ------------------------------------------------------------------ sending
-
     def send(self, message: InstallSnapshot) -> None:
-        """Send the snapshot that Raft names; one transfer per member at a time."""
-        if message.to not in self._sending_to:
-            self._sending_to.add(message.to)
-            self._start(lambda: self._send(message))
-
-    async def _send(self, message: InstallSnapshot) -> None:
-        number, outgoing = next(self._numbers), _Outgoing(message.to)
-        self._outgoing[number] = outgoing
-        try:
-            who = self._replica.node_id, message.to
-            with telling_if_slow("node %s: sending a snapshot to node %s", *who):
-                arrived = await self._stream(number, outgoing, message)
-            if not arrived:
-                await trio.sleep(PAUSE_SECONDS)
-        finally:
-            del self._outgoing[number]
-            self._sending_to.discard(message.to)
-        self._replica.snapshot_status(message.to, ok=arrived)
-        self._wake()
-
-    async def _stream(self, number: int, outgoing: _Outgoing, message: InstallSnapshot) -> bool:
-        try:
-            chunks = self._disk.open_snapshot(message.snapshot)
-        except InvalidInput:
-            return False  # a newer one replaced it, which Raft sends next
-        if not self._channel.say(message.to, SnapshotBegin(number, message)):
-            return False
-        digest, size, time_slice = hashlib.sha256(), 0, TimeSlice()
-        while (chunk := await run_beside(lambda: next(chunks, None))) is not None:
-            self.errands.on_copy_sent()
-            if not await self._send_piece(outgoing, SnapshotChunk(number, size, chunk)):
-                return False
-            digest.update(chunk)
-            size += len(chunk)
-            await time_slice.checkpoint()
-        if not await self._send_piece(outgoing, SnapshotEnd(number, size, digest.digest())):
-            return False
-        await self._progress(outgoing, lambda: outgoing.result is not None)
-        return outgoing.result is not None and outgoing.result.ok
-
-    async def _send_piece(self, outgoing: _Outgoing, record: SnapshotChunk | SnapshotEnd) -> bool:
-        """False if the receiver refused, disconnected or makes no progress."""
-        position = record.offset if isinstance(record, SnapshotChunk) else record.size
-
-        def has_room() -> bool:
-            return outgoing.result is not None or position - outgoing.confirmed < WINDOW_BYTES
-
-        await self._progress(outgoing, has_room)
-        if outgoing.result is not None or not has_room():
-            return False
-        return await self._channel.wait_room(outgoing.to) and self._channel.say(outgoing.to, record)
-
-    async def _progress(self, outgoing: _Outgoing, reached: Callable[[], bool]) -> None:
-        while not reached():
-            outgoing.progress = trio.Event()
-            with trio.move_on_after(TRANSFER_SECONDS) as scope:
-                await outgoing.progress.wait()
-            if scope.cancelled_caught:
-                return
-
-    def on_result(self, result: SnapshotResult) -> None:
-        outgoing = self._outgoing.get(result.transfer)
-        if outgoing is None:
-            return
-        outgoing.confirmed = max(outgoing.confirmed, result.received)
-        if result.done:
-            outgoing.result = result
-        if outgoing.progress is not None:
-            outgoing.progress.set()
-
-    def on_peer_down(self, peer: NodeId) -> None:
-        """End the transfers to this member: their last pieces may be lost."""
-        for number, outgoing in self._outgoing.items():
-            if outgoing.to == peer:
-                self.on_result(SnapshotResult(number, True, False, 0, "the connection was lost"))
+        self.sender.send(message)

@@ -405,7 +405,7 @@ class Driver:
             self.links.flush_late()
             if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS and self._late is None:
                 self._sealed = True
-                if self._errands.users or after < self._errands.needed_until_ms:
+                if self._errands.are_needed(after):
                     nursery.start_soon(self._errands.run, self.disk.seal)
                 else:
                     self.disk.seal()
@@ -494,7 +494,7 @@ class Driver:
         self._told.clear()
 
     def _write_lane(self) -> bool:
-        """Make all writes durable with one fsync, then send what waited (rule 1 of `raft.effects`).
+        """Make all writes durable with one fsync.
 
         False if the write is late, or the disk was full a moment ago. Each pump calls this: a
         replica whose writes all wait has no effects, so only the clock triggers a retry.
@@ -503,7 +503,7 @@ class Driver:
         if now_ms < self._write_at_ms:
             return False
         errand, lane, began = self._late or (None, self._lane[:], perf_counter())
-        if errand is None and (errands.users or now_ms < errands.needed_until_ms):
+        if errand is None and errands.are_needed(now_ms):
             errand = errands.begin(self.disk.write, lane)
         if errand is not None and not errand.is_over():
             self._late = errand, lane, began
@@ -519,6 +519,11 @@ class Driver:
         except DiskFull:
             self._on_disk_full()
             return True  # the replica may have new effects
+        self._on_written(lane, began)
+        return True
+
+    def _on_written(self, lane: list[Persist], began: float) -> None:
+        """Send what waited for these writes (rule 1 of `raft.effects`)."""
         took = perf_counter() - began
         for persist in lane:
             for send in persist.then:
@@ -541,7 +546,6 @@ class Driver:
             self._is_reading = True
             self.owner.read_peers()
             self._is_reading = False
-        return True
 
     def _time_commit(self) -> None:
         """The timed write is committed, or this member no longer leads."""

@@ -83,7 +83,7 @@ class Gateway:
     def on_peer_down(self, peer: NodeId) -> None:
         self._node.member.peer_unreachable(peer)
         self._node.driver.history.add("lost", node=peer)
-        self.mover.on_peer_down(peer)
+        self.mover.sender.on_peer_down(peer)
         self._node.wake()
 
     def on_peer_refused(self, peer: NodeId, refusal: Refusal) -> None:
@@ -113,7 +113,7 @@ class Gateway:
                 case SnapshotChunk() | SnapshotEnd():
                     self.mover.receiver.on_piece(peer, message)
                 case SnapshotResult():
-                    self.mover.on_result(message)
+                    self.mover.sender.on_result(message)
                 case ForwardRead():
                     self._node.driver.hurry(peer)
                     replica.receive(message)

@@ -143,7 +143,10 @@ STRICT_ORDER: Final = SlotAllocation()
 
 @record
 class FetchJobs(Command):
-    """Take up to `limit` jobs now. Value: a tuple of grants in the wire form of `grant_to_wire`."""
+    """Take up to `limit` jobs now. Value: a tuple of grants in the wire form of `grant_to_wire`.
+
+    They reach a client in one frame: keep `limit` times the largest arguments below 16 MiB.
+    """
 
     OP: ClassVar[int] = 69
     queues: SomeQueueNames

@@ -2,7 +2,8 @@
 
 One job runs at a time, in the order in which the store grants them; the next one starts when all
 running jobs wait. When nothing runs and something sleeps, the clock moves to the earliest alarm of
-the event loop and the store, if the event loop has a manual clock.
+the event loop and the store, if the event loop has a manual clock. While a job waits for a thread,
+it moves no faster than real time.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import trio
-from trio.testing import MockClock, wait_all_tasks_blocked
+from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
 from quorker.connection_context import Attachable
 from quorker.context import JobContext, enter_job
@@ -34,6 +35,7 @@ from quorker_transport.member.memory import MemoryStore
 
 SLOTS_MAX: Final = 20
 DAY_MS: Final = 24 * 3600 * 1000
+THREAD_STEP_MS: Final = 5
 NAPS_MAX: Final = 1_000  # of one drain: enough for any work, too many for a loop that waits forever
 
 
@@ -121,16 +123,27 @@ class Draining:
         if self._clock is None:  # an external event or real time wakes them
             await self._memory.wait_applied(self._memory.store.applied_index + 1)
             return
+        if active_thread_count():
+            await self._give_threads_time(self._clock)
+            return
         step = self._ms_to_next_alarm()
         self._naps += 1
         if step is None or self._naps > NAPS_MAX:
             self._stop(_why_stuck(server.running))
             await trio.sleep_forever()
         assert step is not None
-        self._clock.jump(step / 1000)
-        await wait_all_tasks_blocked()  # the worker's own timeout comes before the store's
-        self._memory.advance(step)
+        await self._move_clock(self._clock, step)
         self._executor.start_anew()
+
+    async def _give_threads_time(self, clock: MockClock) -> None:
+        await wait_all_tasks_blocked(THREAD_STEP_MS / 1000)  # in real time
+        if active_thread_count():
+            await self._move_clock(clock, THREAD_STEP_MS)
+
+    async def _move_clock(self, clock: MockClock, ms: int) -> None:
+        clock.jump(ms / 1000)
+        await wait_all_tasks_blocked()  # the worker's own timeout comes before the store's
+        self._memory.advance(ms)
 
     def _ms_to_next_alarm(self) -> int | None:
         """The time until the next alarm of the event loop or the store. If only the store has one,

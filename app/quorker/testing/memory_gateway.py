@@ -40,6 +40,14 @@ def as_received(ask: Ask) -> Ask:
     return ask_from_wire(ask_to_wire(ask)) if _is_in_process.get() else ask
 
 
+def _is_thread_of_trio() -> bool:
+    """Whether `trio.to_thread` runs this code, for a loop that has not ended."""
+    try:
+        return trio.from_thread.run_sync(lambda: True)
+    except RuntimeError:
+        return False
+
+
 class Drains(Protocol):
     """Runs jobs while a call waits for one of them."""
 
@@ -81,6 +89,8 @@ class MemoryGateway:
     def request_blocking(self, ask: Ask) -> Any:
         ask = as_received(ask)
         if not isinstance(ask, WaitFinished):
+            if self._drains.is_draining and _is_thread_of_trio():  # its event loop uses the store too
+                return trio.from_thread.run_sync(self._answer, ask)
             return self._answer(ask)
         if not self._drains.is_draining:
             self._drains.drain()

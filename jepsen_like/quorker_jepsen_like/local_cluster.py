@@ -142,6 +142,13 @@ class LocalCluster:
 
     # ------------------------------------------------------------------ what they hold
 
+    async def wait_compacted(self) -> None:
+        """Until no member saves a snapshot, or removes the files that one has replaced."""
+        await wait_until(
+            lambda: not any(node.replica.saving or node.snapshots.errands.users for node in self.nodes),
+            "snapshots are saved and old files removed",
+        )
+
     async def wait_equal(self) -> int:
         """The index that all members have applied. Checks that their states are equal."""
 

@@ -40,6 +40,7 @@ class Damaged:
         await wait_until(
             lambda: all(node.replica.raft.first_index > 10 for node in self.cluster.nodes), "logs are trimmed"
         )
+        await self.cluster.wait_compacted()
 
     def directory(self, number: int) -> Path:
         return self.cluster.configs[number].data_dir

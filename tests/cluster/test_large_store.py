@@ -120,7 +120,7 @@ async def test_new_member_catches_up_between_two_distant_snapshots(tmp_path, sma
         leader = await cluster.elect(1)
         await store_jobs(leader, 10)
         await take_snapshot(leader)
-        await trio.sleep(0.1)
+        await cluster.wait_compacted()
         leader.replica.space_snapshots(1 << 30)
         await store_jobs(leader, 100)
         assert leader.replica.raft.first_index > leader.replica.raft.snapshot.index + 1

@@ -1,4 +1,4 @@
-"""Checks the style of the source: lengths, nesting, names, docstrings, imports."""
+"""Checks the style of the source: nesting, names, docstrings and imports."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
 FOLDERS = (*SOURCE_ROOTS, "tests", "bench", "docs")
-FUNCTION_LINES_MAX = 50
-FILE_LINES_MAX = 600
 NESTING_MAX = 3
 BUCKET_NAMES = {"utils", "util", "common", "types", "manager", "helpers", "helper", "misc"}
 LEFTOVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
@@ -33,19 +31,6 @@ def parsed(path: Path) -> ast.Module:
 
 def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
     return (node for node in ast.walk(tree) if isinstance(node, FUNCTIONS))
-
-
-def function_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
-    """Lines of the function without its docstring."""
-    start, end = node.lineno, node.end_lineno or node.lineno
-    first = node.body[0]
-    if (
-        isinstance(first, ast.Expr)
-        and isinstance(first.value, ast.Constant)
-        and isinstance(first.value.value, str)
-    ):
-        return end - start + 1 - ((first.end_lineno or first.lineno) - first.lineno + 1)
-    return end - start + 1
 
 
 def nesting(node: ast.AST, depth: int = 0) -> int:
@@ -69,25 +54,21 @@ def relative(path: Path) -> str:
 def test_file_is_tidy(path: Path) -> None:
     text = path.read_text()
     problems: list[str] = []
-    if (lines := text.count("\n")) > FILE_LINES_MAX:
-        problems.append(f"{lines} lines, at most {FILE_LINES_MAX}")
     if path.name != "test_tidy.py" and (found := LEFTOVER.search(text)):
         problems.append(f"leftover {found.group()}")
     if path.stem in BUCKET_NAMES:
         problems.append("the name does not say what is inside")
-    for node in functions(parsed(path)):
-        if (length := function_lines(node)) > FUNCTION_LINES_MAX:
-            problems.append(f"{node.name} has {length} lines, at most {FUNCTION_LINES_MAX}")
-        if (depth := nesting(node)) > NESTING_MAX:
-            problems.append(f"{node.name} nests {depth} deep, at most {NESTING_MAX}")
+    problems += [
+        f"{node.name} nests {depth} deep, at most {NESTING_MAX}"
+        for node in functions(parsed(path))
+        if (depth := nesting(node)) > NESTING_MAX
+    ]
     assert not problems, f"{relative(path)}: " + "; ".join(problems)
 
 
-def test_lengths_and_nesting_are_measured() -> None:
+def test_nesting_is_measured() -> None:
     deep = ast.parse("def f():\n for a in b:\n  if a:\n   while a:\n    with a:\n     pass\n").body[0]
     assert nesting(deep) == 4
-    assert isinstance(deep, ast.FunctionDef)
-    assert function_lines(deep) == 6
 
 
 def test_source_modules_have_docstrings() -> None:

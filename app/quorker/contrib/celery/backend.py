@@ -19,6 +19,7 @@ from quorker.contrib.broker.results import Stored, read_results, wake_waiters
 from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery.chords import STORE_SECONDS, Chord
 from quorker.contrib.celery.messages import tags_of
+from quorker.contrib.celery.options import warn_about_backend_settings
 from quorker.contrib.celery.pools import refuse_pools
 from quorker.contrib.celery.results import ResultConsumer
 from quorker.gateway import RunThere
@@ -51,6 +52,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def __init__(self, *args: Any, url: str = "", **kwargs: Any) -> None:
         super().__init__(*args, url=url, **kwargs)
         self._settings = read_urls(url.split(";"))
+        warn_about_backend_settings(self.app.conf)
         self.result_consumer = ResultConsumer(
             self, self.app, self.accept, self._pending_results, self._pending_messages
         )

@@ -64,6 +64,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
+        self._prefix: str = connection.prefix
         self._prefetch = 0
         self._reader: QueueReader | None = None
         self._passing: dict[str, bool] = {}  # queues that end with their consumer: are they durable
@@ -76,12 +77,16 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         client: ClusterClient = self.connection.cluster
         return client
 
+    def _stored(self, queue: str) -> str:
+        """Return the name that a queue of kombu has in the store."""
+        return stored_queue(self._prefix + queue)
+
     # ------------------------------------------------------------------ sending
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
         """One command for all queues. Returns when it is on the disks of a majority."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
-        jobs = [job_of(message, stored_queue(queue)) for queue in self._queues_for(exchange, routing_key)]
+        jobs = [job_of(message, self._stored(queue)) for queue in self._queues_for(exchange, routing_key)]
         is_task, kind = "task" in message["headers"], self._type_of(exchange)
         if is_task and not jobs and kind != "fanout":
             raise OperationalError(
@@ -91,7 +96,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
             self._submit(EnqueueJobs(tuple(jobs[start : start + JOBS_PER_COMMAND_MAX])))
         if kind == "fanout" or (kind == "topic" and not is_task) or exchange.endswith(OF_REMOTE_CONTROL):
-            _as_kombu(self.cluster.broadcast, topic_of(exchange, routing_key), mail_of(message))
+            topic = topic_of(self._prefix + exchange, routing_key)
+            _as_kombu(self.cluster.broadcast, topic, mail_of(message))
 
     def _submit(self, command: Command) -> Any:
         return _as_kombu(self.cluster.submit, command)
@@ -120,7 +126,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         is_passing = queue in self._passing and (kind == "fanout" or not self._passing[queue])
         if exchange.endswith(OF_REMOTE_CONTROL) or (is_passing and kind != "direct"):
             mailboxes = self._mailboxes = self._mailboxes or self.connection.open_mailboxes(self)
-            mailboxes.bind(queue, binding_of(exchange, kind, routing_key))
+            mailboxes.bind(queue, binding_of(self._prefix + exchange, kind, routing_key))
         else:
             super().queue_bind(queue, exchange, routing_key, arguments, **kwargs)
 
@@ -133,12 +139,12 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
             super().queue_delete(queue, if_unused, if_empty, **kwargs)
 
     def _size(self, queue: str) -> int:
-        waiting, _ = self.cluster.query("queue_counts", queue=stored_queue(queue))
+        waiting, _ = self.cluster.query("queue_counts", queue=self._stored(queue))
         return int(waiting)
 
     def _purge(self, queue: str) -> int:
         """Value: how many messages were deleted. Those that wait for their ETA stay."""
-        return self.cluster.run(purge_matches(waiting_search(stored_queue(queue), ENQUEUED, "")))
+        return self.cluster.run(purge_matches(waiting_search(self._stored(queue), ENQUEUED, "")))
 
     # ------------------------------------------------------------------ receiving
 
@@ -165,7 +171,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
     def _follow(self) -> None:
         """Read the queues that are consumed now."""
         consumed = [each.queue for each in self._consuming.values()]
-        queues = tuple(dict.fromkeys(stored_queue(each) for each in consumed if not self._is_mailbox(each)))
+        queues = tuple(dict.fromkeys(self._stored(each) for each in consumed if not self._is_mailbox(each)))
         slots = self._slots if queues else 0
         if self._reader is not None:
             self._reader.change(queues, slots)
@@ -179,7 +185,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         """Called where the connection is drained, like `deliver_mail`."""
         if self._reader is None or self._reader.has_lost(grant):
             return
-        readers = (each for each in self._consuming.values() if stored_queue(each.queue) == grant.queue)
+        readers = (each for each in self._consuming.values() if self._stored(each.queue) == grant.queue)
         if (consumer := next(readers, None)) is None:  # it was cancelled meanwhile
             self._report_read(grant, ReleaseJob(grant.job_id, grant.token))
         elif (message := self._take(grant, self._report_read, consumer.no_ack)) is not None:
@@ -192,7 +198,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """The next message, or None."""
-        for wire in self._submit(FetchJobs((stored_queue(queue),), 1)):
+        for wire in self._submit(FetchJobs((self._stored(queue),), 1)):
             return self._take(grant_from_wire(wire), self._report_fetched, no_ack)
         return None
 

@@ -19,6 +19,7 @@ from quorker.contrib.celery.channel import Channel as QuorkerChannel
 from quorker.contrib.celery.failures import on_task_failure
 from quorker.contrib.celery.inbox import Inbox
 from quorker.contrib.celery.mailboxes import Mail, Mailboxes
+from quorker.contrib.celery.options import name_prefix, warn_about_broker_settings
 from quorker.contrib.celery.pools import refuse_pools
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import JobGrant
@@ -51,6 +52,8 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         refuse_pools()
         super().__init__(client, **kwargs)
         self._settings = read_urls(client.alt or [client.hostname])
+        self.prefix = name_prefix(client.transport_options)
+        warn_about_broker_settings(client)
         self._inbox: Inbox[Arrival] | None = None
 
     def driver_version(self) -> str:

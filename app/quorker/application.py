@@ -442,10 +442,11 @@ class App(WorkerHooks):
         import_the_rest()
         from pathlib import Path
 
+        from quorker.home import expand_home
         from quorker_transport.member.config import NodeConfig
 
         config = NodeConfig(
-            data_dir=Path(data_dir) if data_dir is not None else Path(f".quorker/n{node_id}"),
+            data_dir=expand_home(data_dir) if data_dir is not None else Path(f".quorker/n{node_id}"),
             node_id=node_id,
             listen=listen,
             members=dict(mapping_of("members", members or {})),
@@ -457,7 +458,7 @@ class App(WorkerHooks):
             profile=profile,
             election_timeout=election_timeout,
             snapshot_mib=snapshot_mib,
-            record=Path(record) if record is not None else None,
+            record=expand_home(record) if record is not None else None,
             rejoin=rejoin,
             shared=shared,
         )

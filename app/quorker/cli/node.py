@@ -14,6 +14,7 @@ from cyclopts import Parameter
 from cyclopts.config import Env
 
 from quorker.application import App
+from quorker.cli.config_file import Table
 from quorker.cli.dashboard import ServePages, pages_at
 from quorker.cli.first_process import continue_in_child
 from quorker.cli.options import (
@@ -27,7 +28,6 @@ from quorker.cli.options import (
     SecretFile,
     ShutdownOption,
     StopAtEofOption,
-    Table,
     TlsAuthority,
     TlsCertificate,
     TlsKey,
@@ -37,6 +37,7 @@ from quorker.cli.values import LevelOption, LogFormatOption, option, read_member
 from quorker.closed_output import ignore_closed_output
 from quorker.connection_context import OpenConnection
 from quorker.environment import tls_paths
+from quorker.home import expand_home
 from quorker.task_logging import log_tasks
 from quorker_core.errors import ConfigurationError
 from quorker_transport.member.config import Profile
@@ -112,7 +113,7 @@ class NodeOptions:
 
     @property
     def data_dir(self) -> Path:
-        return self.data or Path(f".quorker/n{self.node_id}")
+        return expand_home(self.data) if self.data else Path(f".quorker/n{self.node_id}")
 
 
 node_program = Program(

@@ -8,44 +8,27 @@ forgotten variable can widen a `delete`.
 from __future__ import annotations
 
 import math
-import os
-import tomllib
-from collections.abc import Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Final, TypeAlias, cast, get_type_hints
+from typing import Annotated, Final, TypeAlias
 
 from cyclopts import App as Program
-from cyclopts import ArgumentCollection, Group, Parameter
-from cyclopts.config import Dict
+from cyclopts import Group, Parameter
 
+from quorker.cli.config_file import Table
 from quorker.cli.output import Format
-from quorker.cli.values import WAIT_SECONDS_MIN, option, suggestion, waiting_time
+from quorker.cli.values import WAIT_SECONDS_MIN, option, waiting_time
 from quorker.connection_context import client_name
 from quorker.environment import tls_paths
-from quorker_core.errors import ConfigurationError
 from quorker_transport.client.client import Client, open_client
-from quorker_transport.network.endpoint import unix_beside
 
 PARAMETERS: Final = "Parameters"
 CONNECTION: Final = Group("Connection and output", sort_key=1)
 DEFAULT_ADDRESS: Final = "127.0.0.1:7701"
 WAIT_SECONDS: Final = 10.0
 DESERTED_SECONDS: Final = 1.0
-FILE_NAME: Final = "quorker.toml"
 VARIABLE_PREFIX: Final = "QUORKER_"
-TABLES: Final = ("client", "node", "worker")
-PATHS: Final = (
-    "secret_file",
-    "tls_certificate",
-    "tls_key",
-    "tls_authority",
-    "data",
-    "record",
-    "dashboard_token_file",
-)
-ADDRESSES: Final = ("address", "listen")
 
 
 def shared(name: str, text: str, *names: str) -> Parameter:
@@ -160,82 +143,6 @@ class ChangeOptions(ClientOptions):
     yes: Annotated[bool, option("Change all matches without asking.", "--yes", "-y", group=PARAMETERS)] = (
         False
     )
-
-
-# quorker.toml -----------------------------------------------------------------------------------
-
-
-class Table:
-    """Sets options from `[name]` in quorker.toml, unless line or environment did."""
-
-    def __init__(self, name: str, options: type[Any]) -> None:
-        self.name = name
-        hints = get_type_hints(options, include_extras=True)
-        self.keys = ("app", *(_key_of(each.name, hints[each.name]) for each in fields(options)))
-
-    def __call__(self, app: Program, commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
-        given = arguments["--config"].tokens
-        path = Path(given[-1].value) if given else _found_above()
-        if path is None:
-            return
-        values = {key: _beside(path, key, value) for key, value in self._checked(path, _read(path)).items()}
-        source = Dict(data=values, source=str(path), use_commands_as_keys=False, allow_unknown=True)
-        source(app, commands, arguments)
-
-    def _checked(self, path: Path, document: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Our table. A misspelt name is an error, or it would silently have no effect."""
-        _refuse_unknown(path, "table", document, TABLES)
-        table = document.get(self.name, {})
-        if not isinstance(table, dict):
-            raise ConfigurationError(f"{path}: {self.name} must be a table: write [{self.name}]")
-        values = {key.replace("-", "_"): value for key, value in cast("dict[str, Any]", table).items()}
-        _refuse_unknown(path, f"key in [{self.name}]", values, [key for key in self.keys if key != "config"])
-        return values
-
-
-def _beside(file: Path, key: str, value: Any) -> Any:
-    """Paths in the file are relative to it."""
-    if isinstance(value, list):
-        items: list[Any] = value  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
-        return [_beside(file, key, each) for each in items]
-    if not isinstance(value, str):
-        return value
-    if key in ADDRESSES:
-        return unix_beside(value, file.parent)
-    return str(file.parent / value) if key in PATHS else value
-
-
-def _key_of(name: str, hint: Any) -> str:
-    """The key of an option: as it is written on the line, with underscores."""
-    written = (
-        [next(iter(each.name)) for each in hint.__metadata__ if each.name]
-        if hasattr(hint, "__metadata__")
-        else []
-    )
-    return written[0].removeprefix("--").replace("-", "_") if written else name
-
-
-def _refuse_unknown(path: Path, what: str, given: Iterable[str], known: Iterable[str]) -> None:
-    for name in given:
-        if name not in known:
-            raise ConfigurationError(f"{path}: there is no {what} named {name!r}. {suggestion(name, known)}")
-
-
-def _found_above() -> Path | None:
-    """The file is optional: a directory that is gone, or that this user cannot read, has none."""
-    try:
-        directory = Path.cwd()
-    except FileNotFoundError:
-        return None
-    candidates = (each / FILE_NAME for each in (directory, *directory.parents))
-    return next((path for path in candidates if os.path.exists(path)), None)  # Path.exists may raise
-
-
-def _read(path: Path) -> Mapping[str, Any]:
-    try:
-        return tomllib.loads(path.read_bytes().decode("utf-8-sig"))
-    except (OSError, ValueError) as error:  # not TOML, or not UTF-8
-        raise ConfigurationError(f"cannot read the configuration file {path}: {error}") from None
 
 
 def client_program(name: str, text: str | None = None) -> Program:

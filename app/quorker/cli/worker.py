@@ -13,6 +13,7 @@ from cyclopts import Parameter
 from cyclopts.config import Env
 
 from quorker.application import App
+from quorker.cli.config_file import Table
 from quorker.cli.first_process import continue_in_child
 from quorker.cli.options import (
     DEFAULT_ADDRESS,
@@ -25,7 +26,6 @@ from quorker.cli.options import (
     SecretFile,
     ShutdownOption,
     StopAtEofOption,
-    Table,
     TlsAuthority,
     TlsCertificate,
     TlsKey,

@@ -1,0 +1,140 @@
+"""Reads the options of a command from quorker.toml.
+
+Every setting in the command's table is either used or refused. Cyclopts skips what it cannot match
+to an option, so this module checks the names and the shapes of the values before it passes them on.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import tomllib
+from collections.abc import Iterable, Mapping
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, Final, cast, get_type_hints
+
+from cyclopts import App as Program
+from cyclopts import ArgumentCollection
+from cyclopts.config import Dict
+
+from quorker.cli.values import suggestion
+from quorker.home import expand_home
+from quorker_core.errors import ConfigurationError
+from quorker_transport.network.endpoint import unix_beside
+
+FILE_NAME: Final = "quorker.toml"
+TABLES: Final = ("client", "node", "worker")
+PATHS: Final = (
+    "secret_file",
+    "tls_certificate",
+    "tls_key",
+    "tls_authority",
+    "data",
+    "record",
+    "dashboard_token_file",
+)
+ADDRESSES: Final = ("address", "listen")
+PAIRS: Final = ("members", "workers", "queues")
+"""The options that the command line writes as `a=1,b=2`. In the file they can be tables."""
+
+
+class Table:
+    """Sets the options that are in `[name]` of the file, unless the command line or the environment
+    has set them."""
+
+    def __init__(self, name: str, options: type[Any]) -> None:
+        self.name = name
+        hints = get_type_hints(options, include_extras=True)
+        self.keys = ("app", *(_key_of(each.name, hints[each.name]) for each in fields(options)))
+
+    def __call__(self, app: Program, commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
+        given = arguments["--config"].tokens
+        path = expand_home(given[-1].value) if given else _find_file()
+        if path is None:
+            return
+        values = {key: self._option_value(path, key, value) for key, value in self._settings(path).items()}
+        # At the top level, cyclopts would drop a setting that is named like a command: `dashboard`.
+        for command in reversed(commands):
+            values = {command: values}
+        Dict(data=values, source=str(path), allow_unknown=True)(app, commands, arguments)
+
+    def _settings(self, path: Path) -> Mapping[str, Any]:
+        """Return the settings of this table. Raises `ConfigurationError` for a misspelt name."""
+        document = _read(path)
+        _refuse_unknown(path, "table", document, TABLES)
+        table = document.get(self.name, {})
+        if not isinstance(table, dict):
+            raise ConfigurationError(f"{path}: {self.name} must be a table: write [{self.name}]")
+        settings: dict[str, Any] = {}
+        for written, value in cast("dict[str, Any]", table).items():
+            key = written.replace("-", "_")
+            if key in settings:
+                raise ConfigurationError(f"{path}: [{self.name}] sets {key} twice: remove {written}")
+            settings[key] = value
+        known = [key for key in self.keys if key != "config"]
+        _refuse_unknown(path, f"key in [{self.name}]", settings, known)
+        return settings
+
+    def _option_value(self, path: Path, key: str, value: Any) -> Any:
+        """Return the value as the command line would give it, with paths relative to the file."""
+        is_pairs = key in PAIRS and isinstance(value, dict)
+        items: list[Any] = [*value.values()] if is_pairs else value if isinstance(value, list) else [value]
+        if value == {} or any(isinstance(each, dict | list) for each in items):
+            forms = "a value, a list of values or a table of values" if key in PAIRS else "a value"
+            raise ConfigurationError(f"{path}: {key} in [{self.name}] is {value!r}: write {forms}")
+        if is_pairs:
+            return ",".join(f"{name}={each}" for name, each in value.items())
+        resolved = [_resolve(path, key, each) for each in items]
+        return resolved if isinstance(value, list) else resolved[0]
+
+
+def _resolve(file: Path, key: str, value: Any) -> Any:
+    if not isinstance(value, str):
+        return value
+    if key in ADDRESSES:
+        return unix_beside(value, file.parent)
+    return str(expand_home(value, file.parent)) if key in PATHS else value
+
+
+def _key_of(name: str, hint: Any) -> str:
+    """Return the key of an option: its name on the command line, with underscores."""
+    written = (
+        [next(iter(each.name)) for each in hint.__metadata__ if each.name]
+        if hasattr(hint, "__metadata__")
+        else []
+    )
+    return written[0].removeprefix("--").replace("-", "_") if written else name
+
+
+def _refuse_unknown(path: Path, what: str, given: Iterable[str], known: Iterable[str]) -> None:
+    for name in given:
+        if name not in known:
+            raise ConfigurationError(f"{path}: there is no {what} named {name!r}. {suggestion(name, known)}")
+
+
+def _find_file() -> Path | None:
+    """Return the nearest file, in the working directory or above.
+
+    The file is optional, so a directory that is gone or that this user cannot read has none.
+    """
+    try:
+        directory = Path.cwd()
+    except FileNotFoundError:
+        return None
+    candidates = (each / FILE_NAME for each in (directory, *directory.parents))
+    return next((path for path in candidates if os.path.exists(path)), None)  # Path.exists may raise
+
+
+def _read(path: Path) -> Mapping[str, Any]:
+    try:
+        data = path.read_bytes()
+        is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell saves it
+        return tomllib.loads(data.decode("utf-16" if is_utf16 else "utf-8-sig"))
+    except UnicodeDecodeError as error:
+        why = f"byte {error.start} is not valid {error.encoding.upper()}: save the file as UTF-8"
+    except RecursionError:
+        why = "its values are nested too deeply: no setting needs more than one list or table"
+    except (OSError, ValueError) as error:
+        why = str(error)
+    raise ConfigurationError(f"cannot read the configuration file {path}: {why}")

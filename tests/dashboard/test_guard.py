@@ -7,7 +7,8 @@ import time
 import pytest
 
 from quorker.cli import main
-from quorker.dashboard.guard import COOKIE, Access, is_this_machine, read_token
+from quorker.dashboard.guard import COOKIE, Access, read_token
+from quorker.dashboard.local_requests import is_this_machine
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
 

@@ -38,6 +38,7 @@ def dashboard(
             opener.open()
         asked = PlainRequest(
             method=request.method or "",
+            protocol=_protocol_of(request),
             scheme=request.scheme or "",
             path=request.path,
             below=below,
@@ -55,6 +56,13 @@ def dashboard(
 
     view = csrf_exempt(show)  # the dashboard checks where a request comes from
     return [path("", view), path("<path:below>", view)]
+
+
+def _protocol_of(request: HttpRequest) -> str:
+    """Return the protocol of the request, such as "HTTP/1.1". Under ASGI it is not in `META`."""
+    if isinstance(request, ASGIRequest):
+        return f"HTTP/{request.scope.get('http_version', '1.1')}"
+    return str(request.META.get("SERVER_PROTOCOL", "HTTP/1.1"))
 
 
 def _user_of(request: HttpRequest) -> str:

@@ -52,6 +52,7 @@ def dashboard(app: App, *, allow: PlainAllow | None = None) -> Blueprint:
     def show(below: str) -> Response:
         asked = PlainRequest(
             method=request.method,
+            protocol=request.environ.get("SERVER_PROTOCOL", "HTTP/1.1"),
             scheme=request.scheme,
             path=request.script_root + request.path,
             below=below,

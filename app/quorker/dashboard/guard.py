@@ -1,7 +1,6 @@
 """Who may use the dashboard: checks each request before any page sees it.
 
-Without a token only browsers on this machine may use it, so the `Host` must name this machine:
-otherwise any web page could point its own name here and read the answers.
+Without a token or an `allow` function, only requests that were made on this machine are served.
 """
 
 from __future__ import annotations
@@ -20,12 +19,16 @@ from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from quorker.dashboard.api_errors import error_answer
+from quorker.dashboard.local_requests import why_not_local
 from quorker_core.errors import ConfigurationError
-from quorker_transport.network.endpoint import Endpoint
 
 COOKIE: Final = "quorker_dashboard"
 LOGIN_SECONDS: Final = 12 * 3600
 TOKEN_CHARS_MIN: Final = 16
+TOKEN_REMEDY: Final = (
+    "To use the dashboard through a proxy or from another machine, give it a token: "
+    "`quorker dashboard --token-file FILE` or `quorker node --dashboard-token-file FILE`."
+)
 ROLE: Final = "quorker.role"
 """In the scope of a request that the app around a mounted dashboard allows: one of `ROLES`."""
 ROLES: Final = ("read", "act", "administer")
@@ -104,10 +107,10 @@ class Guard:
     def _refusal(self, request: Request) -> Response | None:
         root, path = request.scope.get("root_path", ""), request.scope["path"]
         path = path.removeprefix(root)
-        is_api = path.startswith("/api/")
-        host = request.headers.get("host", "")
-        if ROLE not in request.scope and not self._access.token and not is_this_machine(host):
-            return refused(f"The dashboard answers only to names of this machine, not to {host!r}.", is_api)
+        is_api = is_api_request(request)
+        is_protected = ROLE in request.scope or bool(self._access.token)
+        if not is_protected and (refusal := refuse_unless_local(request, TOKEN_REMEDY)):
+            return refusal
         if request.method not in ("GET", "HEAD"):
             if not is_same_site(request) and (is_browser(request) or not is_api):
                 why = "This request came from another site. Use the buttons of the dashboard."
@@ -134,13 +137,19 @@ def bearer_token(request: Request) -> str:
     return token if scheme.lower() == "bearer" else ""
 
 
-def is_this_machine(host: str) -> bool:
-    """Whether a `Host` header names a loopback address."""
-    try:
-        name = urlsplit(f"//{host}").hostname
-    except ValueError:
-        return False
-    return name is not None and Endpoint(name, 0).is_loopback
+def is_api_request(request: Request) -> bool:
+    """Return whether the request is for the HTTP API, whose errors are JSON."""
+    path: str = request.scope["path"]
+    return path.removeprefix(request.scope.get("root_path", "")).startswith("/api/")
+
+
+def refuse_unless_local(request: Request, remedy: str) -> Response | None:
+    """Return a refusal that ends with `remedy`, unless the request was made on this machine."""
+    why = why_not_local(request)
+    if not why:
+        return None
+    text = f"This dashboard serves only requests from its own machine. This request is refused because {why}."
+    return refused(f"{text} {remedy}", is_api_request(request))
 
 
 def is_same_site(request: Request) -> bool:

@@ -19,19 +19,21 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocketClose
 
 from quorker.application import App
-from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refused
+from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refuse_unless_local, refused
 from quorker.dashboard.site import make_site
 from quorker.errors import NotConnected
 from quorker.gateway import LoopGateway, RunThere, wait_for
 from quorker_core.errors import InvalidInput
-from quorker_transport.network.endpoint import Endpoint
 
 Role: TypeAlias = Literal["read", "act", "administer"]
 Allowed: TypeAlias = Role | tuple[Role, str] | None
 """A role, perhaps with the name of the user."""
 Allow: TypeAlias = Callable[[Request], Allowed | Awaitable[Allowed]]
 
-PROXY_HEADERS: Final = ("forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip")
+ALLOW_REMEDY: Final = (
+    "To use the dashboard through a proxy or from another machine, pass an `allow` function where "
+    "the web app mounts it."
+)
 
 
 class MountedDashboard:
@@ -116,16 +118,8 @@ def admit(scope: Scope, allowed: Allowed, user: str) -> Response | None:
 
 
 def refuse_strangers(scope: Scope) -> Response | None:
-    """Without `allow`."""
-    if is_from_this_machine(Request(scope)):
-        return None
-    return refused("Only browsers on this machine may use the dashboard: its app has no `allow`.")
-
-
-def is_from_this_machine(request: Request) -> bool:
-    """Whether a browser here sent it, and not a proxy that says that it forwards for others."""
-    is_near = request.client is not None and Endpoint(request.client.host, 0).is_loopback
-    return is_near and not any(name in request.headers for name in PROXY_HEADERS)
+    """Return the refusal of a dashboard without `allow`, unless the request is local."""
+    return refuse_unless_local(Request(scope), ALLOW_REMEDY)
 
 
 def _user_in(scope: Scope) -> str:

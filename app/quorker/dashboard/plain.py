@@ -32,6 +32,7 @@ class PlainRequest:
     many bytes of the body, and none at its end. `user`: for the audit, as far as it is known."""
 
     method: str
+    protocol: str
     scheme: str
     path: str
     below: str
@@ -47,7 +48,7 @@ class PlainRequest:
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.4"},
-            "http_version": "1.1",
+            "http_version": self.protocol.removeprefix("HTTP/"),
             "method": self.method,
             "scheme": self.scheme,
             "path": self.path,

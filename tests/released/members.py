@@ -10,7 +10,15 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-QUORKER = (sys.executable, "-c", "import sys; from quorker.app.cli import main; sys.exit(main())")
+PROGRAM = """
+import os, sys, time
+shift, seconds, nanoseconds = int(os.environ.get("RELEASED_CLOCK_SHIFT", "0")), time.time, time.time_ns
+time.time, time.time_ns = lambda: seconds() + shift, lambda: nanoseconds() + shift * 10**9
+from quorker.app.cli import main
+sys.exit(main())
+"""
+"""The `quorker` command, with a wall clock that is moved by RELEASED_CLOCK_SHIFT seconds."""
+QUORKER = (sys.executable, "-c", PROGRAM)
 SHAPES = {"one": (1,), "three": (1, 2, 3)}
 
 

@@ -8,9 +8,12 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
+CHECKS_OF_0_1_0 = ("api.py", "check.py one", "check.py three")
+CHECKS_OF_0_2_0 = (*CHECKS_OF_0_1_0, "check.py backup", "check.py recent")
 
 
-@pytest.mark.parametrize("command", ["api.py", "check.py one", "check.py three"])
+@pytest.mark.slow
+@pytest.mark.parametrize("command", [*CHECKS_OF_0_1_0, *(f"0.2.0/{each}" for each in CHECKS_OF_0_2_0)])
 def test_released_version_continues(command, tmp_path):
     (tmp_path / "web_settings.py").write_text("SECRET_KEY = 'tests'")
     settings = {

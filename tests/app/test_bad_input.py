@@ -33,16 +33,26 @@ from quorker_transport.directory.disk import Disk
 
 pytestmark = pytest.mark.trio
 
-# import everything before the change of user, who may lack read access
+# Python and this clone may be in root's home, which other users cannot read. So the process keeps
+# root as its saved user id, and becomes root again for the duration of each import.
 PROGRAM = """
-import os, sys
+import importlib._bootstrap as machinery, os, sys
 from quorker.cli import main
-import quorker.cli.program, quorker.cli.node, quorker_transport.member.start, quorker_jepsen_like.recorded_tasks
+
+def import_as_root(*arguments, find_and_load=machinery._find_and_load):
+    before = os.geteuid()
+    os.seteuid(0)
+    try:
+        return find_and_load(*arguments)
+    finally:
+        os.seteuid(before)
+
 user = int(sys.argv[1])
 if user:
+    machinery._find_and_load = import_as_root
     os.setgroups([])
     os.setgid(user)
-    os.setuid(user)
+    os.setresuid(user, user, 0)
 raise SystemExit(main(sys.argv[2:]))
 """
 ROOT = 0

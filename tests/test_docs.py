@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import re
+import subprocess
 import tomllib
 from pathlib import Path
 from types import ModuleType
@@ -29,6 +30,17 @@ def test_named_tests_exist(page: Path) -> None:
     for file, name in set(NAMED_TEST.findall(page.read_text())):
         text = (ROOT / file).read_text()
         assert f"def {name}(" in text if name else "def test_" in text or "TestCase" in text, (file, name)
+
+
+def test_no_page_is_empty():
+    assert [page.name for page in DOCUMENTS if not page.read_text().startswith("# ")] == []
+
+
+def test_make_help_describes_every_target():
+    helpers = {"python", "slow-pytest"}
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)) - helpers
+    shown = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert set(re.findall(r"^  ([a-z-]+) +[A-Z]", shown, re.MULTILINE)) == targets
 
 
 def test_prose_wraps_at_100_columns():
@@ -85,7 +97,7 @@ def test_readme_starts_with_demo_and_test() -> None:
     for command in ("demo", "test"):
         assert f"make {command} " in first_screen
         assert f"\n{command}: " in makefile
-    assert "make PY=" in (ROOT / ".ci/run").read_text()
+    assert "\nmake test\nmake test-slow\n" in (ROOT / ".ci/run").read_text()
 
 
 def test_changelog_has_the_next_release() -> None:

@@ -10,9 +10,12 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parent.parent
 SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
 FOLDERS = (*SOURCE_ROOTS, "tests", "bench", "docs")
+AS_RELEASED = ROOT / "tests/released/0.2.0"
 NESTING_MAX = 3
 BUCKET_NAMES = {"utils", "util", "common", "types", "manager", "helpers", "helper", "misc"}
 LEFTOVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
@@ -50,20 +53,19 @@ def relative(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-@pytest.mark.parametrize("path", python_files(), ids=relative)
-def test_file_is_tidy(path: Path) -> None:
-    text = path.read_text()
-    problems: list[str] = []
-    if path.name != "test_tidy.py" and (found := LEFTOVER.search(text)):
-        problems.append(f"leftover {found.group()}")
+def style_problems(path: Path) -> Iterator[str]:
+    if path.name != "test_tidy.py" and (found := LEFTOVER.search(path.read_text())):
+        yield f"leftover {found.group()}"
     if path.stem in BUCKET_NAMES:
-        problems.append("the name does not say what is inside")
-    problems += [
-        f"{node.name} nests {depth} deep, at most {NESTING_MAX}"
-        for node in functions(parsed(path))
-        if (depth := nesting(node)) > NESTING_MAX
-    ]
-    assert not problems, f"{relative(path)}: " + "; ".join(problems)
+        yield "the name does not say what is inside"
+    for node in functions(parsed(path)):
+        if (depth := nesting(node)) > NESTING_MAX:
+            yield f"{node.name} nests {depth} deep, at most {NESTING_MAX}"
+
+
+def test_files_are_tidy() -> None:
+    files = [path for path in python_files() if not path.is_relative_to(AS_RELEASED)]
+    assert [f"{relative(path)}: {problem}" for path in files for problem in style_problems(path)] == []
 
 
 def test_nesting_is_measured() -> None:

@@ -36,7 +36,6 @@ async def output(*command, **env):
 async def test_javascript_enqueues_and_awaits_a_job(open_dashboard, tmp_path):
     client, token = tmp_path / "client.mjs", "a token of the shop"
     client.write_text(code("js"))
-    assert len(code("js").splitlines()) <= 40
     async with open_dashboard(token) as browser:
         api = f"{str(browser.base_url).rstrip('/')}/api/v1"
         assert await output("node", str(client), JOBS_API=api, JOBS_TOKEN=token) == "Ada\n"

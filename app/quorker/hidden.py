@@ -58,26 +58,6 @@ def without_hidden(
     )
 
 
-def with_hidden(
-    args: Sequence[Any],
-    kwargs: Mapping[str, Any],
-    before: tuple[Sequence[Any], Mapping[str, Any]],
-    hidden: frozenset[str],
-) -> tuple[list[Any], dict[str, Any]]:
-    """The reverse, for an edited call: `<hidden>` becomes the value that was there before."""
-    old_args, old = before
-    return (
-        [
-            old_args[place] if value == SHOWN and str(place) in hidden and place < len(old_args) else value
-            for place, value in enumerate(args)
-        ],
-        {
-            name: old[name] if value == SHOWN and name in hidden & old.keys() else value
-            for name, value in kwargs.items()
-        },
-    )
-
-
 def shown_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any] | None]:
     """`call_values` for people."""
     args, kwargs = call_values(row)

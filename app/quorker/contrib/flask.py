@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import TYPE_CHECKING, Final
 
 from flask import Blueprint, Flask, Response, request
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from quorker.dashboard.plain import PlainAllow
 
 EXTENSION: Final = "quorker"
+CACHED_BODY_BYTES_MAX: Final = 1 << 20  # more than any form or API request; only recordings are larger
 
 
 def init_flask(
@@ -47,6 +49,13 @@ def dashboard(app: App, *, allow: PlainAllow | None = None) -> Blueprint:
     pages = PlainDashboard(app, allow)
     blueprint = Blueprint("quorker", __name__)
 
+    @blueprint.url_value_preprocessor
+    def cache_body(endpoint: str | None, values: object) -> None:
+        """Werkzeug discards the body when it parses a form, unless the body was cached first. Flask
+        calls this function before any `before_request` function can read `request.form`."""
+        if _is_body_cached():
+            request.get_data()
+
     @blueprint.route("/", defaults={"below": ""}, methods=METHODS)
     @blueprint.route("/<path:below>", methods=METHODS)
     def show(below: str) -> Response:
@@ -59,9 +68,14 @@ def dashboard(app: App, *, allow: PlainAllow | None = None) -> Blueprint:
             query=request.query_string.decode("latin-1"),
             headers=list(request.headers.items()),
             client=request.remote_addr or "",
-            read=request.stream.read,
+            read=BytesIO(request.get_data()).read if _is_body_cached() else request.stream.read,
         )
         status, headers, body = pages.answer(request, asked)
         return Response(body.pieces() if isinstance(body, Body) else body, status, headers)
 
     return blueprint
+
+
+def _is_body_cached() -> bool:
+    """Large bodies are not cached, because `allow` has not yet decided about the request."""
+    return 0 < (request.content_length or 0) <= CACHED_BODY_BYTES_MAX

@@ -116,10 +116,8 @@ class Api:
     async def edit(self, request: Request) -> Response:
         """Give a waiting job other arguments."""
         body = read_object(await read_body(request, BODY_BYTES_MAX, "body"), ("args", "kwargs"), "a call")
-        args, kwargs = (
-            value_of_field(body, "args", list, "a list"),
-            value_of_field(body, "kwargs", dict, "an object"),
-        )
+        args = value_of_field(body, "args", list, "a list") if "args" in body else None
+        kwargs = value_of_field(body, "kwargs", dict, "an object") if "kwargs" in body else None
         (job_id,) = JOBS.checked([request.path_params["job_id"]])
         await edit_job(request, self.pages.connection, job_id, args, kwargs)
         return json_answer({"id": job_id, "changed": True})

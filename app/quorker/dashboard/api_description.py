@@ -85,6 +85,7 @@ SCHEMAS: Final[Schema] = {
     "Error": _object(error=_object(code=TEXT, message=TEXT)),
     "NewJob": NEW_JOB,
     "NewArguments": {
+        "description": "Replaces all arguments. A field may be left out only if it is empty in the job.",
         "type": "object",
         "additionalProperties": False,
         "properties": {"args": _list({}), "kwargs": {"type": "object"}},

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
@@ -12,7 +11,7 @@ from starlette.requests import Request
 from quorker.cli.enqueueing import EnqueueOptions, is_known, new_job
 from quorker.cli.resources import read_back
 from quorker.cli.values import suggestion
-from quorker.dashboard.forms import read_body
+from quorker.dashboard.forms import exact_json, read_body
 from quorker.payload import PAYLOAD_BYTES_MAX, call_values
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
@@ -54,7 +53,9 @@ def read_object(body: bytes, known: Sequence[str], what: str) -> Mapping[str, An
     """The fields of a JSON object, without those that are null. Raises `InvalidInput`, also for a
     field that `what` does not have."""
     try:
-        found = json.loads(body)
+        found = exact_json(body)
+    except InvalidInput:
+        raise
     except ValueError as error:
         raise InvalidInput(f"the body is not JSON: {error}") from None
     except RecursionError:
@@ -81,7 +82,7 @@ def _read_job(body: Mapping[str, Any], key: str | None) -> NewJob:
 def value_of_field(body: Mapping[str, Any], name: str, kind: type[Any], advice: str) -> Any:
     """The value of a field; an empty one if it is left out."""
     value = body.get(name, kind())
-    if not isinstance(value, kind):
+    if type(value) is not kind:
         raise InvalidInput(f"{name} is {value!r}: write {advice}")
     return value
 

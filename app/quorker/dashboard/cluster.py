@@ -99,7 +99,7 @@ class ClusterPages:
     async def change(self, request: Request) -> Response:
         """Raises `Rejected` with the reason of the leader."""
         name, form = _step_name(request), await read_form(request)
-        node, address_of_node = read_node(form.get("member", "")), form.get("address", "").strip()
+        node, address_of_node = read_node(form["member"]), form.get("address", "").strip()
         asked = MemberChange(STEPS[name], node, address_of_node)
         await make_change(request, self.pages.connection, asked)
         return RedirectResponse(address(root_of(request), "/cluster", done=name, member=node), 303)

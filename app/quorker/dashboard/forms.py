@@ -1,41 +1,100 @@
-"""Reads what a form of the dashboard sends."""
+"""Reads the bodies of requests: forms, files and JSON."""
 
 from __future__ import annotations
 
+import json
+import math
 import re
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import aclosing
-from typing import Final
+from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl
 
+import trio
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
+from quorker.dashboard.paging import whole_number
+from quorker_core.errors import InvalidInput
+
+T = TypeVar("T")
+
+BODY_WAIT_SECONDS: Final = 30.0
+CONSUMED_BODY_REMEDY: Final = (
+    "Nothing was changed. If the dashboard is mounted in a web app, middleware has probably read the "
+    "request body without passing it on: make that middleware skip the paths of the dashboard."
+)
 FORM_BYTES_MAX: Final = 16 * 1024
 FIELDS_MAX: Final = 20
 BOUNDARY: Final = re.compile(r'multipart/form-data;.*boundary[=]"?([^";]{1,70})')
 FILE_NAME: Final = re.compile(rb'; filename="([^"\r\n]*)"')
 
 
+class Form(dict[str, str]):
+    """The fields of a form. `form[name]` raises `InvalidInput` if the field is missing."""
+
+    def __missing__(self, name: str) -> str:
+        raise InvalidInput(f"the field {name!r} is missing from the form: reload the page and try again")
+
+
 async def read_body(request: Request, bytes_max: int, what: str) -> bytes:
-    """All of the body. Raises `HTTPException` when it is too large, without reading the rest."""
+    """Return the whole body. Raises `HTTPException` if the body is too large or incomplete.
+
+    A body can be read only once. If middleware of the web app has read it, the dashboard either
+    gets fewer bytes than `Content-Length` announces, or waits for bytes that never arrive.
+    """
     body = bytearray()
     async with aclosing(request.stream()) as pieces:
-        async for piece in pieces:
+        while (piece := await _next_piece(pieces, what)) is not None:
             body += piece
             if len(body) > bytes_max:
                 raise HTTPException(413, f"The {what} has more than {bytes_max} bytes.")
+    announced = whole_number(request.headers.get("content-length", "")) or 0
+    if len(body) < announced and "content-encoding" not in request.headers:
+        why = f"Only {len(body)} of the {announced} bytes of the {what} arrived."
+        raise HTTPException(400, f"{why} {CONSUMED_BODY_REMEDY}")
     return bytes(body)
 
 
-async def read_form(request: Request, bytes_max: int = FORM_BYTES_MAX) -> Mapping[str, str]:
-    """The fields by name. Raises `HTTPException` for a form that is too large."""
+async def _next_piece(pieces: AsyncIterator[bytes], what: str) -> bytes | None:
+    with trio.move_on_after(BODY_WAIT_SECONDS):
+        return await anext(pieces, None)
+    why = f"No data of the {what} arrived for {BODY_WAIT_SECONDS:g} seconds."
+    raise HTTPException(408, f"{why} {CONSUMED_BODY_REMEDY}")
+
+
+async def read_form(request: Request, bytes_max: int = FORM_BYTES_MAX) -> Form:
+    """Return the fields of a form. Raises `HTTPException` and `InvalidInput`."""
     body = await read_body(request, bytes_max, "form")
     try:
-        text = body.decode(errors="replace")
-        return dict(parse_qsl(text, keep_blank_values=True, max_num_fields=FIELDS_MAX))
+        fields = parse_qsl(body.decode(), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
+    except UnicodeDecodeError:
+        raise InvalidInput("the form is not valid text: send it in UTF-8") from None
     except ValueError:
         raise HTTPException(413, f"The form has more than {FIELDS_MAX} fields.") from None
+    return Form(without_duplicates(fields))
+
+
+def without_duplicates(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
+    """Return the pairs as a dictionary. Raises `InvalidInput` if a name occurs twice."""
+    found: dict[str, T] = {}
+    for name, value in pairs:
+        if name in found:
+            raise InvalidInput(f"{name[:100]!r} is given twice: give it once")
+        found[name] = value
+    return found
+
+
+def exact_json(text: str | bytes) -> Any:
+    """Parse JSON like `json.loads`, but raise `InvalidInput` where that would silently drop a
+    duplicate key or turn a number into infinity."""
+    return json.loads(text, object_pairs_hook=without_duplicates, parse_float=_finite_float)
+
+
+def _finite_float(text: str) -> float:
+    if math.isinf(number := float(text)):
+        raise InvalidInput(f"the number {text[:40]} is too large for a float: pass it as a string")
+    return number
 
 
 async def read_files(request: Request, bytes_max: int) -> Mapping[str, bytes]:

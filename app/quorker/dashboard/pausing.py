@@ -45,13 +45,13 @@ class Pausing:
     async def pause(self, request: Request) -> Response:
         """Raises `InvalidInput`, and the error of the resource for an unknown name."""
         form = await read_form(request)
-        name = form.get("name", "")
+        name = form["name"]
         await self.change(request, name, True, form.get("reason", "").strip())
         return back(request, self.path, name)
 
     async def resume(self, request: Request) -> Response:
         """Raises like `pause`."""
-        name = (await read_form(request)).get("name", "")
+        name = (await read_form(request))["name"]
         await self.change(request, name, False)
         return back(request, self.path, name)
 

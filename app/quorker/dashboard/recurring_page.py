@@ -69,7 +69,7 @@ class RecurringPages:
 
     async def trigger(self, request: Request) -> Response:
         """Raises `RecurringNotFound`."""
-        name = (await read_form(request)).get("name", "")
+        name = (await read_form(request))["name"]
         await self.enqueue_now(request, name)
         return back(request, "/recurring", name, "trigger")
 
@@ -90,7 +90,7 @@ class RecurringPages:
 
     async def remove(self, request: Request) -> Response:
         """Raises `RecurringNotFound`."""
-        name = (await read_form(request)).get("name", "")
+        name = (await read_form(request))["name"]
         await self.take_away(request, name)
         return back(request, "/recurring", name, "remove")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
 from quorker.errors import BadPayload
@@ -115,6 +115,11 @@ class JobSearch:
     changed_from: int | None = None
     changed_until: int | None = None
     where: tuple[Condition, ...] = ()
+
+    def unchanged_since(self, wall_ms: int) -> JobSearch:
+        """Return this search without the jobs that entered their state after `wall_ms`."""
+        until = wall_ms + 1 if self.changed_until is None else min(wall_ms + 1, self.changed_until)
+        return replace(self, changed_until=until)
 
     def question(self) -> dict[str, Any]:
         """The arguments of the query."""

@@ -7,6 +7,7 @@ import pytest
 from quorker.dashboard import matching_jobs
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
+FORM = {"q": "", "at": "5", "ids": ""}
 
 
 def form_of(page):
@@ -89,7 +90,7 @@ async def test_state_is_asked_for_where_it_matters(shop, open_dashboard, see):
         assert "Requeue which jobs? Deleted 1" in asked.text
         (choice,) = [link for link in asked.links() if "state" in link and "/jobs/*" in link]
         assert "Requeue 1 job" in see((await browser.get(choice)).text).text
-        refused = await browser.post("/jobs/*/requeue", data={"q": "task:welcome", "at": "5"}, headers=OWN)
+        refused = await browser.post("/jobs/*/requeue", data={**FORM, "q": "task:welcome"}, headers=OWN)
         assert refused.status_code == 400
         assert "say in which state" in refused.text
 
@@ -105,5 +106,5 @@ async def test_wrong_requests_change_nothing(open_dashboard):
             ("cancel", {"ids": "a*b"}, 400, "job id"),
             ("cancel", {"after": "x"}, 400, "no page begins after"),
         ):
-            answer = await browser.post(f"/jobs/*/{path}", data=fields, headers=OWN)
+            answer = await browser.post(f"/jobs/*/{path}", data=FORM | fields, headers=OWN)
             assert (answer.status_code, text in answer.text) == (status, True), answer.text

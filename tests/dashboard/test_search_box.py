@@ -23,6 +23,8 @@ def test_terms_become_a_search():
 
 def test_word_alone_is_a_part_of_the_task():
     assert read_search("receipt", NOW).task == "*receipt*"
+    assert read_search('"-mail"', NOW).task == "*-mail*"
+    assert read_search("state:failed not", NOW).task == "*not*"
 
 
 def test_arguments_have_paths():
@@ -62,6 +64,12 @@ def test_times_are_ages_or_instants_in_utc(value, at):
         ("since:2h after:13:30", "after: twice"),
         ("task:a task:b", "twice"),
         ("bank is closed", 'write error:"timed out"'),
+        ("-mail", "no negation"),
+        ("-queue:mail", "no negation"),
+        ("NOT state:failed", "no negation"),
+        ("state:failed or state:deleted", "no operators"),
+        ("state:failed queue:", "queue: has no value"),
+        ("argsuser:1", "no 'argsuser' to search by"),
         ("x" * 2000, "at most 1000"),
     ],
 )

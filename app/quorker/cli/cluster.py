@@ -86,7 +86,7 @@ queue_program = QUEUES.program()
 async def purge(
     queue: str,
     *,
-    task: Annotated[str, option("Only jobs of this task, or of a pattern: 'send_*'.")] = "",
+    task: Annotated[str | None, option("Only jobs of this task, or of a pattern: 'send_*'.")] = None,
     state: StateOption = (),
     client: ChangeOptions = ChangeOptions(),
 ) -> None:
@@ -95,10 +95,16 @@ async def purge(
     --state scheduled deletes those that wait for their time, --state awaiting those that wait for
     another job.
     """
-    search = waiting_search(queue, state, task, "--state")
+    if task == "":  # probably a shell variable that is not set
+        raise InvalidInput(
+            "--task is empty: name a task, or leave out --task to delete the jobs of all tasks"
+        )
+    search = waiting_search(queue, state, task or "", "--state")
     async with client.connect() as connection:
         rows, count = list[Row](), 0
         if client.dry_run or not client.yes:
+            clock = await connection.query("clock", {}, consistency="linearizable")
+            search = search.unchanged_since(clock.value["wt"])  # jobs may arrive while the user decides
             shown = PREVIEW_ROWS if client.output == "table" else EVERYTHING
             rows, count = await ask(connection, _first_and_count(search, shown))
     if not is_confirmed(client, JOBS, "delete", rows, f" of queue {queue}", count):

@@ -26,6 +26,7 @@ LevelChoice: TypeAlias = Literal["debug", "info", "warning", "error"]
 WAIT_SECONDS_MAX: Final = 30 * 86400.0
 WAIT_SECONDS_MIN: Final = 0.01
 NAMES_SHOWN: Final = 10
+DURATION_DIGITS_MAX: Final = 100
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|)")
 _SECONDS: Final = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
@@ -54,6 +55,10 @@ def duration(kind: object, tokens: Sequence[Token]) -> Duration:
     found = _DURATION.fullmatch(text)
     if found is None:
         raise InvalidInput(f"{text!r} is not a duration: write 90, 90s, 250ms, 10m, 2h or 1d")
+    if len(found[1].partition(".")[0]) > DURATION_DIGITS_MAX:  # milliseconds must fit into a float
+        raise InvalidInput(
+            f"the duration {text[:20]}... is too long: write at most {DURATION_DIGITS_MAX} digits"
+        )
     return Duration(float(found[1]) * _SECONDS[found[2]])
 
 

@@ -19,6 +19,7 @@ from quorker.dashboard.api_enqueueing import BODY_BYTES_MAX, enqueue, read_objec
 from quorker.dashboard.api_errors import answer_error, json_answer
 from quorker.dashboard.api_events import stream
 from quorker.dashboard.api_matching import change_matching
+from quorker.dashboard.api_parameters import check_parameters
 from quorker.dashboard.api_resources import ResourceApi
 from quorker.dashboard.audit import record
 from quorker.dashboard.editing import edit_job
@@ -30,7 +31,7 @@ from quorker.dashboard.members import Reporters
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.paging import time_limit
 from quorker.dashboard.rendering import root_of
-from quorker.dashboard.search_box import read_search
+from quorker.dashboard.search_box import current_search
 from quorker.errors import JobCancelled, JobFailed, JobPending
 from quorker.job_counts import count_jobs
 from quorker.job_search import search_page
@@ -38,7 +39,6 @@ from quorker.jobs import JobHandle
 from quorker.plans import ConnectionHost
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.queries.search import COUNTED_BY
-from quorker_transport.clock import wall_ms
 
 COUNT_SECONDS: Final = 0.3
 VALUES_MAX: Final = 20
@@ -62,7 +62,8 @@ class Api:
 
     async def jobs(self, request: Request) -> Response:
         """Search, a page at a time. A page may be short or empty although others follow."""
-        search = read_search(request.query_params.get("q", ""), wall_ms())
+        check_parameters(request, "q", "limit", "after")
+        search = await current_search(self.pages.connection, request.query_params.get("q", ""))
         limit = int(_number(request, "limit", JOBS_PER_PAGE, 1, LIMIT_MAX))
         after = request.query_params.get("after", "")
         plan = search_page(search, limit, after, is_over=time_limit(SEARCH_SECONDS))
@@ -79,11 +80,12 @@ class Api:
 
     async def counts(self, request: Request) -> Response:
         """The most frequent values among the jobs that match a search."""
+        check_parameters(request, "q", "by", "part")
         name, text = request.query_params.get("by", ""), request.query_params.get("q", "")
         if name not in COUNTED_BY:
             raise InvalidInput(f"by is {name!r}: write {', '.join(COUNTED_BY)}")
         part = request.query_params.get("part", "").casefold()
-        plan = count_jobs(read_search(text, wall_ms()), time_limit(COUNT_SECONDS), name)
+        plan = count_jobs(await current_search(self.pages.connection, text), time_limit(COUNT_SECONDS), name)
         found = await ask(self.pages.connection, plan)
         values = [each for each in found.by[name].most_common() if part in each[0].casefold()]
         counts = [{"value": value, "jobs": number} for value, number in values[:VALUES_MAX]]

@@ -9,10 +9,11 @@ from starlette.requests import Request
 
 from quorker.cli.resources import ask
 from quorker.dashboard.api_enqueueing import BODY_BYTES_MAX, read_object, value_of_field
+from quorker.dashboard.api_parameters import check_parameters
 from quorker.dashboard.forms import read_body
 from quorker.dashboard.job_actions import Action
-from quorker.dashboard.matching_jobs import change_matches, changeable, now_wt, record_step
-from quorker.dashboard.paging import whole_number
+from quorker.dashboard.matching_jobs import change_matches, changeable, read_moment, record_step
+from quorker.dashboard.search_box import current_moment
 from quorker.job_counts import count_jobs
 from quorker.job_facts import unknown_page
 from quorker_core.errors import InvalidInput, Rejected
@@ -26,13 +27,16 @@ async def change_matching(request: Request, connection: Connection, action: Acti
 
     Raises `InvalidInput`, and `Rejected` if more jobs match than expected.
     """
+    check_parameters(request)
     body = read_object(await read_body(request, BODY_BYTES_MAX, "body"), FIELDS, "a change")
+    if "q" not in body:
+        raise InvalidInput('q is missing: send the search in every call, or "q": "" to match all jobs')
     text, after = value_of_field(body, "q", str, "a search"), value_of_field(body, "after", str, "text")
     at_text, colon, cursor = after.partition(":")
-    at_wt = whole_number(at_text) if after else await now_wt(connection)
-    if at_wt is None or (after and not colon):
+    at = read_moment(at_text) if after else await current_moment(connection, "linearizable")
+    if at is None or (after and not colon):
         raise unknown_page(after)
-    search, found = changeable(text, action, at_wt), ""
+    search, found = changeable(text, action, at), ""
     if not after:
         at_most = value_of_field(body, "at_most", int, "how many jobs you expect at most")
         if "at_most" not in body:
@@ -47,5 +51,5 @@ async def change_matching(request: Request, connection: Connection, action: Acti
         "changed": step.changed,
         "left_alone": step.left_alone,
         "error": step.error,
-        "next": f"{at_wt}:{step.after}" if step.after or step.error else "",
+        "next": f"{at}:{step.after}" if step.after or step.error else "",
     }

@@ -15,10 +15,10 @@ from starlette.responses import Response, StreamingResponse
 from quorker.cli.jobs import JOBS
 from quorker.cli.output import Row, instant_text, json_text, jsonable
 from quorker.cli.resources import ask
-from quorker.dashboard.search_box import read_search
+from quorker.dashboard.api_parameters import check_parameters
+from quorker.dashboard.search_box import current_search
 from quorker.job_search import search_page
 from quorker_core.jobs.queries.search import ROWS_MAX
-from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 
 COLUMNS: Final = (
@@ -34,7 +34,8 @@ COMPUTED: Final = re.compile(r"[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20]|[\d.,]+(E\d
 async def export(request: Request, connection: Connection) -> Response:
     """A CSV file, or a JSON document a line, as the address ends. Raises `InvalidInput`."""
     kind = request.url.path.rpartition(".")[2]
-    search = read_search(request.query_params.get("q", ""), wall_ms())
+    check_parameters(request, "q")
+    search = await current_search(connection, request.query_params.get("q", ""))
     # Read before the answer begins, because later an error has no status.
     page = await ask(connection, search_page(search, ROWS_MAX))
 

@@ -18,14 +18,13 @@ from quorker.dashboard.job_actions import actions_for, result_text
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.paging import time_limit
 from quorker.dashboard.rendering import address, page, root_of
-from quorker.dashboard.search_box import read_search, search_in_errors, value_of, with_term
+from quorker.dashboard.search_box import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.tracebacks import parts_of
 from quorker.job_search import reached_wt, search_page
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.tables.lifecycle import FAILED
-from quorker_transport.clock import wall_ms
 
 JOBS_PER_PAGE: Final = 50
 SEARCH_SECONDS: Final = 0.5
@@ -62,7 +61,8 @@ class JobPages:
 
         Raises `InvalidInput`.
         """
-        search, connection = read_search(text, wall_ms()), self.pages.connection
+        connection = self.pages.connection
+        search = await current_search(connection, text)
         plan = search_page(search, JOBS_PER_PAGE, after, is_over=time_limit(SEARCH_SECONDS))
         rows, following = await ask(connection, plan)
         is_partial = bool(following) and len(rows) < JOBS_PER_PAGE

@@ -16,13 +16,12 @@ from quorker.cli.jobs import JobVerb, States
 from quorker.cli.resources import ChangeResult, ask, change_all
 from quorker.dashboard.audit import record
 from quorker.dashboard.job_actions import Action
-from quorker.dashboard.paging import time_limit
+from quorker.dashboard.paging import time_limit, whole_number
 from quorker.dashboard.rendering import address
-from quorker.dashboard.search_box import read_search
+from quorker.dashboard.search_box import Moment, read_search
 from quorker.errors import JobNotFound
 from quorker.job_search import JobSearch, search_page
 from quorker_core.errors import InvalidInput
-from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 
 STEP_SECONDS: Final = 1.0
@@ -41,26 +40,32 @@ class Step:
     error: str = ""
 
 
-def changeable(text: str, action: Action, at_wt: int) -> JobSearch:
-    """The jobs that match the text and can be changed so. Later matches do not count: `at_wt`, ms.
+def read_moment(text: str) -> Moment | None:
+    """Parse the text of a `Moment`, or return None. A single number stands for both times."""
+    first, dash, second = text.partition("-")
+    now_wt, stored_wt = whole_number(first, 15), whole_number(second if dash else first, 15)
+    return None if now_wt is None or stored_wt is None else Moment(now_wt, stored_wt)
 
-    Raises `InvalidInput`, also when the text has no state and the action means something else in
-    each.
+
+def changeable(text: str, action: Action, at: Moment) -> JobSearch:
+    """Return the search for the jobs that matched the text at that moment and allow the action.
+
+    The result only narrows the search that the list of jobs makes of the same text. Raises
+    `InvalidInput`, also when the text has no state and the action means something else in each.
     """
-    search, verb = read_search(text, at_wt), action.text.lower()
+    search = read_search(text, at.now_wt)
     if not search.states and not action.verb.states:
+        verb = action.text.lower()
         raise InvalidInput(f"to {verb} all that match, say in which state: add state:failed, for example")
+    return replace(search, states=_states_to_change(search, action)).unchanged_since(at.stored_wt)
+
+
+def _states_to_change(search: JobSearch, action: Action) -> States:
+    """Never returns an empty tuple, which would stand for every state."""
     states = tuple([each for each in search.states or action.states if each in action.states])
     if not states:
-        raise InvalidInput(f"cannot {verb} {search.states[0].lower()} jobs")
-    until = min(at_wt + 1, search.changed_until or at_wt + 1)
-    return replace(search, states=states, changed_until=until)
-
-
-async def now_wt(connection: Connection) -> int:
-    """For `changeable`: no job changed later, even if the clock of this machine is behind."""
-    stored_wt: int = (await connection.query("clock", {})).value["wt"]
-    return max(wall_ms(), stored_wt)
+        raise InvalidInput(f"cannot {action.text.lower()} {search.states[0].lower()} jobs")
+    return states
 
 
 async def record_step(request: Request, connection: Connection, action: Action, text: str, jobs: str) -> None:
@@ -89,9 +94,11 @@ async def change_matches(connection: Connection, verb: JobVerb, search: JobSearc
             return done
 
 
-async def change_selected(connection: Connection, action: Action, ids: Sequence[str]) -> Step:
-    """These jobs, as far as they are in a state of the action."""
-    return await _change(connection, action.verb, dict.fromkeys(ids, action.states))
+async def change_selected(
+    connection: Connection, action: Action, search: JobSearch, ids: Sequence[str]
+) -> Step:
+    """Change the selected jobs, unless they have left the states of the search that listed them."""
+    return await _change(connection, action.verb, dict.fromkeys(ids, _states_to_change(search, action)))
 
 
 async def _change(connection: Connection, verb: JobVerb, expected: dict[str, States]) -> Step:

@@ -20,13 +20,13 @@ from quorker.dashboard.matching_jobs import (
     change_matches,
     change_selected,
     changeable,
-    now_wt,
+    read_moment,
     record_step,
 )
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.paging import time_limit, whole_number
 from quorker.dashboard.rendering import page
-from quorker.dashboard.search_box import read_search
+from quorker.dashboard.search_box import current_moment, read_search
 from quorker.job_counts import count_jobs
 from quorker_core.errors import InvalidInput
 
@@ -46,11 +46,11 @@ class MatchingPages:
     async def confirm(self, request: Request) -> Response:
         """Say how many jobs the button changes, or ask in which state they are meant."""
         action, query = action_of(request), request.query_params
-        text, now = query.get("q", "").strip(), await now_wt(self.pages.connection)
+        text, at = query.get("q", "").strip(), await current_moment(self.pages.connection, "linearizable")
         context: dict[str, Any] = {
             "action": action,
             "name": request.path_params["action"],
-            "at": now,
+            "at": at,
             "ids": "",
             "choices": {},
             "is_complete": True,
@@ -58,8 +58,9 @@ class MatchingPages:
         if "all" not in query:
             ids = JOBS.checked(query.getlist("id"))
             return await self._page(request, {**context, "ids": " ".join(ids), "count": len(ids)}, text)
-        needs_state = not read_search(text, now).states and not action.verb.states
-        search = read_search(text, now) if needs_state else changeable(text, action, now)
+        listed = read_search(text, at.now_wt)
+        needs_state = not listed.states and not action.verb.states
+        search = listed if needs_state else changeable(text, action, at)
         found = await ask(self.pages.connection, count_jobs(search, is_over=time_limit(COUNT_SECONDS)))
         if needs_state:
             context["choices"] = {
@@ -74,20 +75,22 @@ class MatchingPages:
     async def change(self, request: Request) -> Response:
         """Carry out one step, and say how far all of them came."""
         action, form = action_of(request), await read_form(request)
-        text = form.get("q", "")
+        text, at = form["q"], read_moment(form["at"])
+        if at is None:
+            raise InvalidInput(f"at is {form['at']!r}: open the page with the button again")
         connection = self.pages.connection
-        if ids := form.get("ids", "").split():
+        if ids := form["ids"].split():
             ids = JOBS.checked(ids)
             await record(request, connection, f"{action.text}: the selected jobs {', '.join(ids)}")
-            step = await change_selected(connection, action, ids)
+            step = await change_selected(connection, action, read_search(text, at.now_wt), ids)
         else:
-            search, after = changeable(text, action, _number(form, "at")), form.get("after", "")
+            search, after = changeable(text, action, at), form.get("after", "")
             await record_step(request, connection, action, text, "" if after else str(_number(form, "count")))
             step = await change_matches(connection, action.verb, search, after)
         context = {
             "action": action,
             "name": request.path_params["action"],
-            "at": _number(form, "at"),
+            "at": at,
             "count": _number(form, "count"),
             "changed": _number(form, "changed") + step.changed,
             "left_alone": _number(form, "left_alone") + step.left_alone,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, time
 from typing import Any, Final
 
@@ -18,6 +18,8 @@ from quorker.cli.jobs import SearchFilters
 from quorker.cli.values import duration, suggestion
 from quorker.job_search import JobSearch
 from quorker_core.errors import InvalidInput
+from quorker_transport.clock import wall_ms
+from quorker_transport.connection import Connection, Consistency
 
 TERM: Final = re.compile(r'(?:([A-Za-z]+|args[.\[][^\s:"]*):)?("[^"]*"|[^\s"]+)(?=\s|$)')
 TEXTS: Final = ("task", "queue", "tag", "error")
@@ -31,6 +33,34 @@ NAMES: Final = (*TEXTS, "state", *TIMES, "longer")
 NAMED: Final = re.compile(rf"(?<!\S)(?:{'|'.join(NAMES)}|args[.\[]\S*?):\S")
 SEARCH_CHARS_MAX: Final = 1000
 DAY_MS: Final = 86_400_000
+OPERATORS: Final = ("not", "and", "or")
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """When a search was made, as two wall times in milliseconds.
+
+    Terms such as `longer:10m` count back from `now_wt`. `stored_wt` is the time of the cluster's
+    newest log entry. It separates the jobs that the search saw from jobs that change later, even if
+    the clock of this machine is wrong.
+    """
+
+    now_wt: int
+    stored_wt: int
+
+    def __str__(self) -> str:
+        return f"{self.now_wt}-{self.stored_wt}"
+
+
+async def current_moment(connection: Connection, consistency: Consistency = "local") -> Moment:
+    """Return the moment for a search that begins now."""
+    stored_wt: int = (await connection.query("clock", {}, consistency=consistency)).value["wt"]
+    return Moment(max(wall_ms(), stored_wt), stored_wt)
+
+
+async def current_search(connection: Connection, text: str) -> JobSearch:
+    """Parse a search with the clock that bulk actions use too. Raises `InvalidInput`."""
+    return read_search(text, (await current_moment(connection)).now_wt)
 
 
 def read_search(text: str, now_wt: int) -> JobSearch:
@@ -95,6 +125,7 @@ def _terms(text: str) -> Iterator[tuple[str, str]]:
             raise InvalidInput(f'cannot read {text[at:]!r}: write name:value, or name:"two words"')
         name, value = found[1], found[2].strip('"')
         if name is None:
+            _check_word(found[2], is_last=not text[found.end() :].strip())
             if has_word:
                 raise InvalidInput(
                     "only one word can stand alone, as a part of a task's name. "
@@ -102,12 +133,24 @@ def _terms(text: str) -> Iterator[tuple[str, str]]:
                 )
             has_word = True
             name, value = "task", value if "*" in value else f"*{value}*"
-        elif name not in NAMES and not name.startswith("args"):
+        elif name not in NAMES and not re.match(r"args($|[.\[])", name):
             raise InvalidInput(
                 f"jobs have no {name!r} to search by. {suggestion(name, (*NAMES, 'args.NAME'))}"
             )
         yield name, value
         at = found.end()
+
+
+def _check_word(word: str, is_last: bool) -> None:
+    """Refuse a word that was meant as an operator or a filter. It would be taken for a part of a
+    task's name, so that `-mail` would match the very tasks that it was meant to exclude."""
+    if word.startswith(("-", "!")) or (word.lower() in OPERATORS and not is_last):
+        raise InvalidInput(
+            f"cannot read {word!r}: a search has no negation and no operators, and a job must match all "
+            "terms. To search for this text in the names of tasks, put it in double quotes"
+        )
+    if word.endswith(":") and word[:-1] in NAMES:
+        raise InvalidInput(f"{word} has no value: write the value directly after the colon")
 
 
 def search_in_errors(text: str) -> str:

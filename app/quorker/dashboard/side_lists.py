@@ -8,9 +8,8 @@ from typing import Final
 import trio
 
 from quorker.cli.resources import ask
-from quorker.dashboard.search_box import read_search, value_of, with_term
+from quorker.dashboard.search_box import current_search, value_of, with_term
 from quorker.job_counts import JobCounts, count_jobs
-from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 
 FRESH_SECONDS: Final = 5.0
@@ -52,7 +51,8 @@ class SideLists:
         now = trio.current_time()
         counted, found = self._kept.get(text, (0.0, None))
         if found is None or now - counted > FRESH_SECONDS:
-            found = await ask(connection, count_jobs(read_search(text, wall_ms()), lambda: True, *NAMES))
+            search = await current_search(connection, text)
+            found = await ask(connection, count_jobs(search, lambda: True, *NAMES))
             if len(self._kept) >= KEPT_MAX:
                 self._kept.clear()
             self._kept[text] = now, found

@@ -7,6 +7,7 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import BackupEncoder, Origin
+from quorker_core.member.restore import CLOCK_ORIGIN_WT
 
 
 @pytest.fixture
@@ -47,9 +48,10 @@ def test_missing_file_is_named(tmp_path, capsys):
     assert "none" in capsys.readouterr().err
 
 
-def test_restored_directory_is_described_with_its_epoch(file, tmp_path, capsys):
-    assert main(["restore", str(file), str(tmp_path / "n1"), "--epoch", "7"]) == EXIT_OK
+def test_restored_directory_is_described_with_its_epoch(file, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr("quorker.cli.backups.wall_ms", lambda: CLOCK_ORIGIN_WT)
+    assert main(["restore", str(file), str(tmp_path / "n1"), "--epoch", "70"]) == EXIT_OK
     assert main(["wal", str(tmp_path / "n1")]) == EXIT_OK
     told = capsys.readouterr().out
-    assert "restore epoch 7, level " in told
-    assert "entries 3 to 2" in told
+    assert "restore epoch 70, level " in told
+    assert "entries 4 to 3" in told

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from quorker.cli.backup_streams import read_input
 from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
 from quorker_core.errors import IdentityMismatch, InvalidInput, NotApplied, Rejected
@@ -24,7 +25,7 @@ from quorker_jepsen_like.processes import process_cluster
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import Disk
-from quorker_transport.member.backup import new_file, open_backup
+from quorker_transport.member.backup import new_file
 
 pytestmark = pytest.mark.trio
 
@@ -36,8 +37,7 @@ def options(*nodes):
 
 
 def read(path):
-    with open_backup(path) as (origin, chunks):
-        return origin, JobStore.restore(chunks)
+    return read_input(path)[:2]
 
 
 def restore_all(file, configs, **more):

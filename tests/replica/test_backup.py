@@ -12,14 +12,16 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import EPOCH_MAX
-from quorker_core.member.backup import MAGIC, BackupEncoder, Origin, begin_anew, read_backup
+from quorker_core.member.backup import MAGIC, BackupEncoder, Origin, read_backup
 from quorker_core.member.changes import ADDRESSES_KEY, MEMBERS_KEY
+from quorker_core.member.restore import Position, begin_anew, first_position
 from quorker_core.wire.disk.snapshot_files import BLOCK_HEADER_BYTES
 from quorker_sim.bare.lone_store import LoneStore
 from quorker_sim.bare.store_traffic import StoreTraffic
 from quorker_sim.oracles.store_invariants import check_store
 
 ORIGIN = Origin("shop", 1_700_000_000_000)
+FIRST = Position(epoch=7, log_index=1000)
 
 
 def busy_store():
@@ -36,9 +38,9 @@ def backup_of(store, chunk_bytes=4096):
 
 
 def restored(data):
-    origin, chunks = read_backup(lambda size, offset: data[offset : offset + size], "b")
+    origin, store = read_backup(lambda size, offset: data[offset : offset + size], "b")
     assert origin == ORIGIN
-    return JobStore.restore(chunks)
+    return store
 
 
 def test_restored_backup_has_the_same_digest():
@@ -73,14 +75,14 @@ def test_other_files_are_refused():
     with pytest.raises(InvalidInput, match="is not a backup"):
         restored(b"PK\x03\x04 and more")
     with pytest.raises(ConfigurationError, match="newer version"):
-        restored(MAGIC[:6] + b"\x02\n")
+        restored(MAGIC[:6] + b"\x03\n")
 
 
-def test_all_first_members_get_the_same_state():
+def test_first_state_depends_only_on_the_backup_and_the_position():
     data = backup_of(busy_store())
     stores = [restored(data) for _ in range(3)]
     for store in stores:
-        begin_anew(store, 7)
+        begin_anew(store, FIRST)
         check_store(store)
     assert len({store.digest() for store in stores}) == 1
     assert JobStore.restore(stores[0].snapshot().chunks()).digest() == stores[0].digest()
@@ -92,7 +94,7 @@ def test_sessions_and_members_of_the_old_cluster_are_removed():
     for key in (ADDRESSES_KEY, MEMBERS_KEY):
         lone.do(SetRangeInHash(key, (("1", "x"),)))
     assert store.sessions
-    begin_anew(store)
+    begin_anew(store, FIRST)
     assert not store.sessions
     assert not [lock for lock in store.locks.values() if lock.session and not lock.expires_lt]
     assert not store.collections.hashes.entries(ADDRESSES_KEY)
@@ -105,7 +107,7 @@ def test_running_jobs_are_requeued():
     (job_id,) = lone.do(EnqueueJobs((NewJob("send"),)), session)
     lone.do(FetchJobs(("default",), 1), session)
     assert lone.store.jobs[job_id].state == "Processing"
-    begin_anew(lone.store)
+    begin_anew(lone.store, FIRST)
     job = lone.store.jobs[job_id]
     assert (job.state, job.lost) == ("Enqueued", 1)
     assert "restore" in job.current.reason
@@ -119,8 +121,8 @@ def test_tokens_and_job_ids_exceed_all_earlier_ones():
         last = lone.do(OpenSession("late", 60_000))
         (last_id,) = lone.do(EnqueueJobs((NewJob("late"),)), session)
     lone.store, lone.twin = restored(backup), restored(backup)
-    begin_anew(lone.store)
-    begin_anew(lone.twin)
+    begin_anew(lone.store, FIRST)
+    begin_anew(lone.twin, FIRST)
     session = lone.do(OpenSession("b", 60_000))
     assert session > last
     assert lone.do(EnqueueJobs((NewJob("new"),)), session)[0] > last_id
@@ -130,11 +132,11 @@ def test_tokens_and_job_ids_exceed_all_earlier_ones():
 def test_epoch_must_exceed_that_of_the_backup(epoch):
     store = JobStore(epoch=3)
     with pytest.raises(InvalidInput, match=f"give 4 to {EPOCH_MAX}"):
-        begin_anew(store, epoch)
+        first_position(store, 0, 0, epoch)
 
 
-def test_empty_store_starts_at_index_2():
-    """A snapshot at index 1 counts as empty."""
+def test_empty_store_starts_after_the_placeholders():
+    """A snapshot at index 1 counts as empty, and the other members begin at index 2."""
     store = JobStore()
-    begin_anew(store)
-    assert (store.applied_index, store.epoch) == (2, 1)
+    begin_anew(store, first_position(store, 0, 0))
+    assert (store.applied_index, store.epoch) == (3, 32)

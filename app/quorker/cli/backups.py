@@ -3,63 +3,92 @@
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Generator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
+import trio
 from cyclopts import App as Program
 
+from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_output, read_input
 from quorker.cli.members import jobs_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Row, instant_text, print_note, print_one, print_result
 from quorker.cli.values import option, read_members
-from quorker_core.errors import InvalidInput
-from quorker_core.jobs.store import JobStore
-from quorker_core.member.backup import BackupEncoder, Origin, begin_anew
-from quorker_transport.member.backup import Write, new_file, open_backup, write_directory
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.member.backup import BackupEncoder, Origin
+from quorker_core.member.restore import begin_anew, clock_position, first_position, placeholder_for
+from quorker_core.wire.requests import Answer
+from quorker_transport.client.client import Client
+from quorker_transport.clock import wall_ms
+from quorker_transport.member.backup import Write, write_directory
 from quorker_transport.network.endpoint import parse_endpoint
-
-STANDARD_OUTPUT: Final = Path("-")
 
 backup_program = client_program("backup")
 
 
 @backup_program.default
 async def backup(
-    file: Path,
+    file: FileOrDash,
     *,
-    stale: Annotated[bool, option("Copy the state of one member, even without a majority.")] = False,
+    stale: Annotated[
+        bool, option("Copy all that one member has, even without a majority and even if it is not committed.")
+    ] = False,
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """Back up the running cluster to FILE, or to standard output with -.
+    """Back up the running cluster to FILE, to a pipe, or to standard output with -.
 
-    The file contains the arguments and results of all jobs. It gets its name when it is complete.
+    The backup contains the arguments and results of all jobs. A file gets its name when it is
+    complete. In a pipeline, use `set -o pipefail`, or the shell hides a failure of this command.
     """
-    index = size = 0
-    async with client.connect() as connection:
-        encoder = BackupEncoder(Origin((await connection.status()).cluster_id, time.time_ns() // 10**6))
-        with _standard_output() if file == STANDARD_OUTPUT else new_file(file) as write:
-            write(encoder.header)
-            async for piece in connection.copy_store(consistency="local" if stale else "linearizable"):
-                write(encoder.chunk(piece.value))
-                index, size = piece.applied_index, size + len(piece.value)
-                _show_progress(size)
-            write(encoder.footer())
+    uses_standard_output = is_standard_output(file)
+    with open_output(file) as write:  # first, so that the reader of a pipe sees its end if we cannot connect
+        async with client.connect() as connection:
+            index, size = await _copy(connection, write, stale=stale)
     text = f"backup as of log index {index}: {size / 2**20:.1f} MiB"
-    if file == STANDARD_OUTPUT:
+    if uses_standard_output:
         print_note(text)
     else:
         print_result(client.output, {"file": str(file), "index": index, "bytes": size}, text)
 
 
-@contextmanager
-def _standard_output() -> Generator[Write]:
-    if sys.stdout.isatty():
-        raise InvalidInput("a backup is not text: name a file, or redirect standard output")
-    yield sys.stdout.buffer.write
-    sys.stdout.buffer.flush()
+async def _copy(connection: Client, write: Write, *, stale: bool) -> tuple[int, int]:
+    """Write a whole backup. Return its last log index and its size in bytes."""
+    encoder = BackupEncoder(Origin((await connection.status()).cluster_id, wall_ms()), has_log_tail=stale)
+    index = size = 0
+
+    async def send(data: bytes) -> None:
+        # A slow pipe must not block the event loop: the member closes a connection that is silent.
+        await trio.to_thread.run_sync(write, data, abandon_on_cancel=True)
+
+    async def send_pieces(pieces: AsyncIterator[Answer]) -> None:
+        nonlocal index, size
+        async for piece in pieces:
+            await send(encoder.chunk(piece.value))
+            index, size = piece.applied_index, size + len(piece.value)
+            _show_progress(size)
+
+    await send(encoder.header)
+    await send_pieces(connection.copy_store(consistency="local" if stale else "linearizable"))
+    if stale:
+        await send(encoder.end_of_store())
+        await send_pieces(_log_tail(connection))
+    await send(encoder.footer())
+    return index, size
+
+
+async def _log_tail(connection: Client) -> AsyncIterator[Answer]:
+    try:
+        async for piece in connection.copy_log_tail():
+            yield piece
+    except Rejected as error:
+        if error.reason != "unsupported":
+            raise
+        print_note(
+            "warning: this backup may lack acknowledged jobs, because the member runs an older version of "
+            "quorker that cannot send the end of its log. Restart the member with this version and repeat "
+            "the backup"
+        )
 
 
 def _show_progress(size: int) -> None:
@@ -68,12 +97,12 @@ def _show_progress(size: int) -> None:
 
 
 @backup_program.command
-def show(file: Path, *, client: ClientOptions = ClientOptions()) -> None:
-    """Check FILE and show its contents. Needs no cluster.
+def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
+    """Check FILE, or standard input with -, and show its contents. Needs no cluster.
 
     Exit code 3 means damage: the message names the place.
     """
-    origin, store = _read(file)
+    origin, store, size = read_input(file)
     counts: Any = store.query("statistics", {})
     document = {
         "cluster": origin.cluster,
@@ -81,7 +110,7 @@ def show(file: Path, *, client: ClientOptions = ClientOptions()) -> None:
         "epoch": store.epoch,
         "index": store.applied_index,
         "jobs": counts,
-        "bytes": file.stat().st_size,
+        "bytes": size,
     }
     print_one(client.output, document, _fields)
 
@@ -97,17 +126,12 @@ def _fields(found: Row) -> Row:
     }
 
 
-def _read(file: Path) -> tuple[Origin, JobStore]:
-    with open_backup(file) as (origin, chunks):
-        return origin, JobStore.restore(chunks)
-
-
 restore_program = Program(name="restore")
 
 
 @restore_program.default
 def restore(
-    file: Path,
+    file: FileOrDash,
     data: Annotated[Path, option("New data directory.", "--data", "--directory")],
     *,
     id: Annotated[int, option("Id of the member that will use it.")] = 1,  # noqa: A002
@@ -115,19 +139,35 @@ def restore(
         tuple[str, ...],
         option("All members, this one included: 1=host:port,2=host:port. Default: only this one."),
     ] = (),
-    epoch: Annotated[int | None, option("Default: one above that of the backup.")] = None,
+    epoch: Annotated[
+        int | None, option("Lowest epoch of the new cluster. Default: the clock of this machine decides.")
+    ] = None,
 ) -> None:
-    """Make the data directory of a new cluster's member from a backup.
+    """Make the data directory of a new cluster's member from FILE, or from standard input with -.
 
-    Run it for each member with the same FILE, --members and --epoch, then start them with
-    `quorker node`. A second restore of the same backup needs a higher --epoch.
+    Run it for each member with the same FILE and --members, then start them with `quorker node`.
+    The member with the lowest id must be started: the others get the jobs from it. Its clock must
+    be right, because it keeps the new job ids and fencing tokens above all earlier ones.
     """
-    founders = read_members(members)
-    for node, address in founders.items():
+    addresses = read_members(members)
+    for node, address in addresses.items():
         parse_endpoint(address, what=f"address of node {node}")
-    if founders and id not in founders:
+    if addresses and id not in addresses:
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
-    origin, store = _read(file)
-    begin_anew(store, epoch)
-    write_directory(data, origin.cluster, id, founders, store)
-    print(f"member {id} of cluster {origin.cluster}, epoch {store.epoch}: start it with --data {data}")
+    origin, store, _ = read_input(file)
+    now_wt, founder = wall_ms(), min(addresses, default=id)
+    first = first_position(store, origin.made_wt, now_wt, epoch)  # checks --epoch on every member
+    if id != founder:
+        write_directory(data, origin.cluster, id, addresses, placeholder_for(store))
+        print(
+            f"member {id} of cluster {origin.cluster}, filled by member {founder}: start it with --data {data}"
+        )
+        return
+    begin_anew(store, first)
+    write_directory(data, origin.cluster, id, addresses, store)
+    print(f"member {id} of cluster {origin.cluster}, epoch {first.epoch}: start it with --data {data}")
+    if first != clock_position(now_wt):
+        print_note(
+            f"warning: epoch {first.epoch} is ahead of the clock. Give the next restore of this cluster "
+            f"an --epoch above {first.epoch}, or its job ids and tokens may repeat"
+        )

@@ -8,6 +8,7 @@ from typing import Final
 
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.member.replica import Replica
+from quorker_core.member.restore import PLACEHOLDER_INDEX, is_placeholder
 from quorker_core.raft.effects import ReadFailed, ReadReady
 
 UNKNOWN: Final = -1
@@ -97,6 +98,8 @@ class Waits:
 
     def begin(self, wait: Wait) -> bool:
         """Start a wait. True if there is nothing to wait for."""
+        if is_placeholder(self._replica.store):  # it would answer that there are no jobs
+            wait.index = max(wait.index, PLACEHOLDER_INDEX + 1)
         if wait.is_linearizable:
             self._unasked[wait] = None
             self.ask_at_ms = 0

@@ -121,6 +121,9 @@ class PeerIdentity:
     new or restored, so the member does not vote until it has caught up. `state_machine`: the level
     that its data needs. `restore_epoch`: of its data, None without any. `supports`: the highest
     level that it can apply. 0.1.0 sends neither: its epoch is 0, and it supports what it needs.
+
+    `backup_id` and `first_index` identify the restore that began its cluster: see `RestoreMark` in
+    `quorker_core.member.restore`. Versions before 0.3.0 send neither.
     """
 
     cluster_id: bytes = b""
@@ -132,10 +135,13 @@ class PeerIdentity:
     state_machine: int = 0
     restore_epoch: int | None = 0
     supports: int = 0
+    backup_id: int = 0
+    first_index: int = 0
 
     def can_share_log(self, other: PeerIdentity) -> bool:
-        """Whether each of the two can apply what the other may have in its log."""
-        return self.supports >= other.state_machine and other.supports >= self.state_machine
+        """Whether both come from the same restore, and each can apply the log of the other."""
+        can_apply = self.supports >= other.state_machine and other.supports >= self.state_machine
+        return can_apply and _compare_restores(other, self) is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,7 +332,7 @@ class Dialler(_Side):
         cluster_id = self._hello.party.cluster_id
         if cluster_id and cluster_id != party.cluster_id:
             return _other_cluster("it", "")
-        if self._hello.role is Role.PEER and (refusal := _compare_epochs(party, self._hello.party)):
+        if self._hello.role is Role.PEER and (refusal := _compare_restores(party, self._hello.party)):
             return refusal
         return self._admit(party) if self._admit is not None else None
 
@@ -401,7 +407,7 @@ class Acceptor(_Side):
     def _judge(self, hello: Hello) -> Refusal | None:
         if hello.party.cluster_id not in (b"", self._party.cluster_id):
             return _other_cluster("this node", self._cluster)
-        if hello.role is Role.PEER and (refusal := _compare_epochs(hello.party, self._party)):
+        if hello.role is Role.PEER and (refusal := _compare_restores(hello.party, self._party)):
             return refusal
         if hello.to not in (NOBODY, self._party.node_id):
             return Refusal(Reason.WRONG_NODE, f"this is node {self._party.node_id}, not node {hello.to}")
@@ -425,17 +431,31 @@ def _other_cluster(who: str, name: str) -> Refusal:
     return Refusal(Reason.WRONG_CLUSTER, f"{who} belongs to {where}")
 
 
-def _compare_epochs(remote: PeerIdentity, local: PeerIdentity) -> Refusal | None:
-    """Members from before and after a restore have different logs under the same indexes."""
+def _compare_restores(remote: PeerIdentity, local: PeerIdentity) -> Refusal | None:
+    """Members from before and after a restore have different logs, which Raft must never mix."""
     theirs, ours = remote.restore_epoch, local.restore_epoch
-    if theirs is None or ours is None or theirs == ours:
+    if theirs is None or ours is None:
+        is_empty = any(party.restore_epoch is None and not party.backup_id for party in (remote, local))
+        if is_empty or remote.backup_id == local.backup_id:
+            return None
+        why = (
+            f"node {remote.node_id} and node {local.node_id} were not restored from the same file. "
+            "Stop all old members, and restore every new member from one backup"
+        )
+    elif theirs != ours:
+        why = (
+            f"node {remote.node_id} has data of epoch {theirs}, node {local.node_id} of epoch {ours}. "
+            "Stop the one with the lower epoch, empty its directory, "
+            "and start quorker 0.2.0 or newer on it with --members and --rejoin"
+        )
+    elif remote.first_index and local.first_index and remote.first_index != local.first_index:
+        why = (
+            f"node {remote.node_id} and node {local.node_id} have data of different restores. Stop the one "
+            "whose data you do not want to keep, empty its directory, and start it with --members and --rejoin"
+        )
+    else:
         return None
-    return Refusal(
-        Reason.WRONG_CLUSTER,
-        f"the cluster was restored from a backup: node {remote.node_id} has data of epoch {theirs}, "
-        f"node {local.node_id} of epoch {ours}. Stop the one with the lower epoch, empty its directory, "
-        "and start quorker 0.2.0 or newer on it with --members and --rejoin",
-    )
+    return Refusal(Reason.WRONG_CLUSTER, f"the cluster was restored from a backup: {why}")
 
 
 # ---------------------------------------------------------------------- messages
@@ -452,7 +472,7 @@ def _pack_hello(hello: Hello) -> bytes:
             *(party.cluster_id, party.node_id, party.dir_uuid, party.incarnation, party.instance),
             *(hello.to, hello.name[:NAME_MAX], hello.nonce, party.rejoins),
             *(hello.address[:ADDRESS_MAX], hello.member_since),
-            *(party.state_machine, party.restore_epoch, party.supports),
+            *(party.state_machine, party.restore_epoch, party.supports, party.backup_id, party.first_index),
         )
     )
 
@@ -470,7 +490,7 @@ def _unpack_hello(payload: bytes) -> Hello:
     if role not in tuple(Role):
         raise ProtocolError(f"role {role} is unknown")
     hello_role = Role(role)
-    party = _party([*values[4:9], *values[12:13], *values[15:18]], whole=hello_role is Role.PEER)
+    party = _party([*values[4:9], *values[12:13], *values[15:20]], whole=hello_role is Role.PEER)
     to, name, nonce = (
         checked_int(values[9]),
         checked_text(values[10], NAME_MAX),
@@ -495,6 +515,8 @@ def _party(values: list[Any], *, whole: bool) -> PeerIdentity:
         state_machine=needs,
         restore_epoch=0 if len(rest) < 3 else None if rest[2] is None else checked_int(rest[2]),
         supports=checked_int(rest[3]) if len(rest) > 3 else needs,
+        backup_id=checked_int(rest[4]) if len(rest) > 4 else 0,
+        first_index=checked_int(rest[5]) if len(rest) > 5 else 0,
     )
     allowed = (ID_BYTES,) if whole else (0, ID_BYTES)
     if len(party.cluster_id) not in allowed or len(party.dir_uuid) not in allowed:
@@ -509,6 +531,7 @@ def _pack_welcome(party: PeerIdentity, connection: int) -> bytes:
         (
             *(party.cluster_id, party.node_id, party.dir_uuid, party.incarnation, party.instance),
             *(connection, party.rejoins, party.state_machine, party.restore_epoch, party.supports),
+            *(party.backup_id, party.first_index),
         )
     )
 
@@ -517,7 +540,7 @@ def _unpack_welcome(body: bytes) -> tuple[PeerIdentity, int]:
     values = list_of(unpack(body, depth_max=1))
     if len(values) < 6:
         raise ProtocolError("WELCOME has too few fields")
-    return _party([*values[:5], *values[6:10]], whole=True), checked_int(values[5])
+    return _party([*values[:5], *values[6:12]], whole=True), checked_int(values[5])
 
 
 def _unpack_proofs(payload: bytes) -> list[bytes]:

@@ -226,6 +226,16 @@ class CopyStore:
 
 
 @record
+class CopyLogTail:
+    """Answered with a piece of the log entries that were not applied when `CopyStore` began.
+
+    The answer is empty at the end. Its index is that of the last entry.
+    """
+
+    request: int
+
+
+@record
 class Listen:
     """Send this connection a `Heard` for each broadcast whose topic starts with one of `prefixes`.
 
@@ -319,7 +329,7 @@ PeerMessage: TypeAlias = (
 )
 ClientRequest: TypeAlias = (
     Attach | Submit | SubmitLater | Query | StatusRequest | Wait | Cancel
-    | ChangeMember | CopyStore | Listen | Broadcast
+    | ChangeMember | CopyStore | CopyLogTail | Listen | Broadcast
 )  # fmt: skip
 ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | Heard
 Speech: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
@@ -343,6 +353,7 @@ _READ_KINDS: Final[dict[int, type[Any]]] = {
     37: Cancel,
     39: CopyStore,
     40: Listen,
+    43: CopyLogTail,
 }
 _WRITE_KINDS: Final[dict[int, type[Any]]] = {
     32: Attach,

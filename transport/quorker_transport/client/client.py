@@ -43,6 +43,7 @@ from quorker_core.wire.requests import (
     Cancel,
     ChangeMember,
     ClientRequest,
+    CopyLogTail,
     CopyStore,
     Failed,
     Failure,
@@ -213,6 +214,14 @@ class Client:
 
         while (piece := await self._ask(ask, self.default_timeout)).value:
             begins = False
+            yield piece
+
+    async def copy_log_tail(self) -> AsyncIterator[requests.Answer]:
+        """Yield in pieces the log entries that the member had not applied when `copy_store` began.
+
+        Raises `Rejected` if the connection has ended since, or if the member is too old.
+        """
+        while (piece := await self._ask(CopyLogTail, self.default_timeout)).value:
             yield piece
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:

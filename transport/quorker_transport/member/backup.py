@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.backup import Origin, read_backup
-from quorker_core.raft.messages import ConfState, NodeId, SnapshotMeta
+from quorker_core.member.restore import first_configuration
+from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.disk.identity import IDENT, Identity
 from quorker_core.wire.disk.snapshot_files import SYNC_BYTES
 from quorker_core.wire.disk.storage import StorageSettings
@@ -29,10 +29,14 @@ Write: TypeAlias = Callable[[bytes], object]
 
 @contextmanager
 def new_file(path: Path) -> Generator[Write]:
-    """Write a file that gets its name when it is durable, at the end. An error leaves none."""
-    if path.exists() and not path.is_file():
-        raise InvalidInput(f"{path} is not a regular file: name one, or give - for standard output")
-    with NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}-", delete=False) as file:
+    """Write a file that gets its name when it is durable, at the end. An error leaves none.
+
+    If `path` is a symbolic link, the link stays and its target is replaced.
+    """
+    target = Path(os.path.realpath(path))
+    if path.exists() and not target.is_file():
+        raise InvalidInput(f"{path} is not a regular file: name one or a pipe, or give - for standard output")
+    with NamedTemporaryFile(dir=target.parent, prefix=f".{target.name}-", delete=False) as file:
         unsynced = 0
 
         def write(data: bytes) -> None:
@@ -48,19 +52,12 @@ def new_file(path: Path) -> Generator[Write]:
             yield write
             file.flush()
             os.fsync(file.fileno())
-            os.replace(file.name, path)
+            os.replace(file.name, target)
         except BaseException:
             with suppress(FileNotFoundError):
                 os.unlink(file.name)
             raise
-    fsync_directory(str(path.parent))
-
-
-@contextmanager
-def open_backup(path: Path) -> Generator[tuple[Origin, Iterator[bytes]]]:
-    """See `read_backup`."""
-    with path.open("rb") as file:
-        yield read_backup(lambda size, offset: os.pread(file.fileno(), size, offset), str(path))
+    fsync_directory(str(target.parent))
 
 
 def write_directory(
@@ -79,8 +76,10 @@ def write_directory(
         settings = StorageSettings(reserve_bytes=0, level=store.level, supports=NEWEST)
         disk = Disk.open(aside, identity, settings)
         try:
-            voters = ConfState(tuple(sorted(members)) or (node_id,))
-            disk.bootstrap(SnapshotMeta(store.applied_index, FIRST_TERM, voters), store.snapshot().chunks())
+            configuration = first_configuration(store, node_id, members)
+            disk.bootstrap(
+                SnapshotMeta(store.applied_index, FIRST_TERM, configuration), store.snapshot().chunks()
+            )
         finally:
             disk.close()
         AddressBook(aside, members).save(members)

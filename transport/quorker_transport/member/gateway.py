@@ -15,10 +15,11 @@ from quorker_core.errors import InvalidInput, NotApplied, OperationError, Reject
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.commands.urgency import is_renewal
-from quorker_core.member.backup import PIECE_BYTES
+from quorker_core.member.backup import PIECE_BYTES, log_tail_chunks
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import Notices, Replies, RouteChanged, Said
 from quorker_core.member.reads import UNKNOWN, Wait
+from quorker_core.member.restore import is_placeholder
 from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, ForwardRead, NodeId
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
@@ -31,6 +32,7 @@ from quorker_core.wire.requests import (
     Cancel,
     ChangeMember,
     ClientRequest,
+    CopyLogTail,
     CopyStore,
     Failed,
     Failure,
@@ -49,7 +51,7 @@ from quorker_core.wire.requests import (
     SubmitLater,
 )
 from quorker_transport.clock import monotonic_ms
-from quorker_transport.directory.snapshots import SnapshotMover
+from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.member.broadcasts import Broadcasts
 from quorker_transport.member.node import Node
 from quorker_transport.network.listener import ClientLink
@@ -60,6 +62,7 @@ NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyon
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
+Copy = tuple[int, Iterator[bytes]]  # a log index, and the pieces that were not sent yet
 
 
 class Gateway:
@@ -155,7 +158,8 @@ class ConnectedClient:
         self._start = start
         self._requests: dict[int, trio.CancelScope] = {}
         self._last_submit = 0
-        self._copied: tuple[int, Iterator[bytes]] | None = None  # log index, remaining pieces
+        self._store_copy: Copy | None = None
+        self._log_tail_copy: Copy | None = None
         self._notices: deque[Notice] = deque()  # while the client is behind
 
     # ------------------------------------------------------------------ requests
@@ -175,6 +179,8 @@ class ConnectedClient:
                 self._begin(request.request, lambda: self._query(request))
             case CopyStore():
                 self._begin(request.request, lambda: self._copy(request))
+            case CopyLogTail(number):
+                self._begin(number, lambda: self._next_piece(number, self._log_tail_copy))
             case StatusRequest(number):
                 self._begin(number, lambda: self._status(number))
             case ChangeMember():
@@ -229,17 +235,34 @@ class ConnectedClient:
 
     async def _copy(self, asked: CopyStore) -> Answer:
         """Send one piece per request, so a slow client uses no more memory than the copy."""
-        if asked.begins:  # waits and fails like any query
-            await self._query(
+        if asked.begins:
+            if not asked.linearizable:
+                self._require_data()
+            await self._query(  # waits and fails like any query
                 Query(asked.request, "clock", pack({}), asked.linearizable, 0, asked.timeout_ms)
             )
-            view = self._node.replica.store.snapshot()
-            self._copied = view.applied_index, view.chunks(PIECE_BYTES)
-        if self._copied is None:
+            replica = self._node.replica
+            view, log = replica.store.snapshot(), replica.raft.log
+            tail = () if asked.linearizable else log.entries(replica.store_index + 1, log.last_index + 1)
+            self._store_copy = view.applied_index, view.chunks(PIECE_BYTES)
+            self._log_tail_copy = log.last_index, log_tail_chunks(tail)
+        return await self._next_piece(asked.request, self._store_copy)
+
+    def _require_data(self) -> None:
+        """Refuse to copy a member that has nothing, or whose log does not continue its store."""
+        replica = self._node.replica
+        log, name = replica.raft.log, f"member {replica.node_id}"
+        if log.first_index > replica.store_index + 1:
+            raise Rejected("no_data", f"{name} is loading a snapshot: repeat the backup when it has finished")
+        if log.last_index <= BOOTSTRAP_INDEX or is_placeholder(replica.store):
+            raise Rejected("no_data", f"{name} has not received any data yet: back up another member")
+
+    async def _next_piece(self, number: int, copy: Copy | None) -> Answer:
+        if copy is None:
             raise Rejected("copy_lost", "the connection to the member that made the copy ended: begin again")
-        index, pieces = self._copied
+        index, pieces = copy
         self._node.snapshots.errands.on_copy_sent()
-        return Answer(asked.request, index, 0, next(pieces, b""))
+        return Answer(number, index, 0, next(pieces, b""))
 
     async def _broadcast(self, asked: Broadcast) -> Answer:
         """A member without a leader may be cut off from the listeners, so it waits for one."""

@@ -23,6 +23,7 @@ from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.changes import table_in
 from quorker_core.member.goodbye import Goodbye
 from quorker_core.member.replica import Replica, ReplicaConfig
+from quorker_core.member.restore import is_placeholder, mark_of
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, ConfState, DataLoss, NodeId, SnapshotMeta
 from quorker_core.wire.disk.identity import Identity
@@ -203,7 +204,9 @@ def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
 
 def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -> None:
     """Refuse other members than those the cluster began with: they would form a second cluster."""
-    given, voters = sorted(config.members), sorted(durable.snapshot.conf_state.voters)
+    first = durable.snapshot.conf_state
+    given = sorted(config.members)
+    voters = sorted((*first.voters, *first.learners) if is_placeholder(store) else first.voters)
     has_changed = bool(table_in(store).places) or any(entry.kind in CONFIG_KINDS for entry in durable.entries)
     if not given or not voters or given == voters or has_changed:
         return
@@ -212,6 +215,12 @@ def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -
         "start it with its own or none, then start each new member with --join and run `quorker member add`. "
         "To begin a new cluster instead, use an empty directory"
     )
+
+
+def _with_restore_of(store: JobStore, party: PeerIdentity) -> PeerIdentity:
+    """Return `party` with the epoch and the restore mark of this store."""
+    mark, epoch = mark_of(store), None if is_placeholder(store) else store.epoch
+    return replace(party, restore_epoch=epoch, backup_id=mark.backup_id, first_index=mark.first_index)
 
 
 def _listed(members: Iterable[NodeId]) -> str:
@@ -270,8 +279,10 @@ class _Prepared:
             INSTANCE,
             state_machine=disk.level,
             supports=config.supports,
-            restore_epoch=store.epoch if durable.snapshot.index else None,
+            restore_epoch=None,
         )
+        if durable.snapshot.index:
+            self.party = _with_restore_of(store, self.party)
         if durable.hard_state.forgotten is DataLoss.HARD_STATE:
             self.party = replace(self.party, rejoins=True)
         self.roster = Roster(self.party, None, log.error)
@@ -367,8 +378,10 @@ class _Prepared:
         self.listener.disconnect_unsupported()
 
     def on_state_replaced(self) -> None:
-        """A member that began without data adopts the restore epoch of the cluster."""
-        self._set_party(replace(self.party, restore_epoch=self.node.replica.store.epoch))
+        """A member that began without data adopts the epoch and restore mark of its cluster."""
+        self._set_party(_with_restore_of(self.node.replica.store, self.party))
+        self.links.disconnect_unsupported()
+        self.listener.disconnect_unsupported()
         self.node.driver.on_state_replaced()
 
     def _set_party(self, party: PeerIdentity) -> None:

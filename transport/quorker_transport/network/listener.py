@@ -29,6 +29,7 @@ from quorker_core.wire.requests import (
     ChangeMember,
     ClientAnswer,
     ClientRequest,
+    CopyLogTail,
     CopyStore,
     Encoder,
     Failed,
@@ -51,7 +52,7 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream
 
 log = logging.getLogger("quorker.transport.listener")
 
-NUMBERED: Final = (Submit, Query, StatusRequest, Wait, ChangeMember, CopyStore, Broadcast)
+NUMBERED: Final = (Submit, Query, StatusRequest, Wait, ChangeMember, CopyStore, CopyLogTail, Broadcast)
 TOLD_MAX: Final = 1_000
 LOCAL: Final = "local"  # the address of a connection that is not TCP
 
@@ -248,7 +249,7 @@ class Listener:
             stream.close()
 
     def disconnect_unsupported(self) -> None:
-        """Disconnect members that cannot apply what the log here needs."""
+        """Disconnect members that cannot share the log of this member."""
         for stream in list(self._peer_streams.values()):
             if not stream.established.remote.can_share_log(self._party):
                 stream.close()

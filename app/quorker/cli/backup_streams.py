@@ -1,0 +1,103 @@
+"""Where `backup` writes and `restore` reads: a file, a pipe, or a standard stream for `-`."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Generator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from pathlib import Path
+from typing import Annotated, BinaryIO, Final, TypeAlias
+
+from cyclopts import Parameter, Token
+
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.backup import Origin, read_backup
+from quorker_transport.member.backup import Write, new_file
+
+DASH: Final = Path("-")
+
+
+def _file_or_dash(kind: object, tokens: Sequence[Token]) -> Path:
+    """Accept `-`, but do not take a misspelt option for the name of a file."""
+    text = tokens[0].value
+    if text == "-":
+        return DASH
+    if text.startswith("-"):
+        raise InvalidInput(f"there is no option {text}: see --help, or write ./{text} if you mean a file")
+    return Path(text).absolute() if Path(text) == DASH else Path(text)
+
+
+FileOrDash: TypeAlias = Annotated[Path, Parameter(allow_leading_hyphen=True, converter=_file_or_dash)]
+
+
+def is_standard_output(file: Path) -> bool:
+    """Return whether `file` is `-` or another name of standard output, such as /dev/stdout."""
+    try:
+        return file == DASH or (not file.is_char_device() and _is_open_as(file, sys.stdout.fileno()))
+    except OSError:  # the file does not exist, or standard output has no descriptor
+        return False
+
+
+def _is_open_as(file: Path, descriptor: int) -> bool:
+    return os.path.samestat(file.stat(), os.fstat(descriptor))
+
+
+@contextmanager
+def open_output(file: Path) -> Generator[Write]:
+    """Open the destination of a backup. Only a regular file can be written atomically."""
+    if is_standard_output(file):
+        if sys.stdout.isatty():
+            raise InvalidInput("a backup is not text: name a file, or redirect standard output")
+        with _stream(sys.stdout.fileno(), "standard output") as write:
+            yield write
+    elif file.is_fifo():
+        with file.open("wb") as pipe, _stream(pipe.fileno(), str(file)) as write:
+            yield write
+    else:
+        with new_file(file) as write:
+            yield write
+
+
+@contextmanager
+def _stream(descriptor: int, name: str) -> Generator[Write]:
+    """Write without a buffer, so that nothing is left to fail when the program exits."""
+
+    def write(data: bytes) -> None:
+        rest = memoryview(data)
+        try:
+            while rest:
+                rest = rest[os.write(descriptor, rest) :]
+        except OSError as error:
+            # A plain OSError, because the program ends silently after a BrokenPipeError.
+            raise OSError(f"the backup is incomplete, because writing to {name} failed: {error}") from error
+
+    yield write
+    if stat.S_ISREG(os.fstat(descriptor).st_mode):
+        os.fsync(descriptor)
+
+
+def read_input(file: Path) -> tuple[Origin, JobStore, int]:
+    """Read and check a whole backup. Return its origin, its state and its size in bytes."""
+    size = 0
+    with _open_input(file) as stream:
+
+        def read(count: int, offset: int) -> bytes:
+            nonlocal size
+            assert offset == size
+            data = stream.read(count)
+            size += len(data)
+            return data
+
+        origin, store = read_backup(read, "standard input" if file == DASH else str(file))
+    return origin, store, size
+
+
+def _open_input(file: Path) -> AbstractContextManager[BinaryIO]:
+    if file != DASH:
+        return file.open("rb")
+    if sys.stdin.isatty():
+        raise InvalidInput("a backup cannot be typed in: name a file, or redirect standard input")
+    return nullcontext(sys.stdin.buffer)

@@ -1,0 +1,148 @@
+"""The first state of a cluster that is restored from a backup.
+
+Job ids, session ids and fencing tokens are made from a position in the log: an epoch and a log
+index. A restored cluster must begin at a position that no earlier cluster has reached. The backup
+cannot say which position that is, because the old cluster went on after the backup, and other
+restores may have happened since. So the position comes from the wall clock. It advances by
+`ENTRIES_PER_MS` each millisecond, which is faster than any cluster writes entries.
+
+The members of the new cluster are restored one by one, at different times and on different
+machines, so their clocks would give different positions. Therefore only one member, the founder,
+gets the restored state. Each other member gets a placeholder: an empty store at a low index, with
+a configuration in which that member is a learner. A learner votes but never stands for election.
+The founder is therefore the first leader, and to Raft the others are ordinary followers that need
+its snapshot. The snapshot makes them voters.
+
+Both kinds of store carry a `RestoreMark`. Members compare their marks when they connect, and refuse
+members of the old cluster or of another restore.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.rules.sessions import end_session
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.tables import EPOCH_MAX, INDEX_MAX
+from quorker_core.member.changes import ADDRESSES_KEY, MEMBERS_KEY
+from quorker_core.raft.messages import ConfState, NodeId
+
+RESTORE_KEY: Final = "quorker:restore"
+PLACEHOLDER_INDEX: Final = 2  # a snapshot at index 1 counts as empty
+
+# Changing one of these four values could put a later restore before an earlier one.
+CLOCK_ORIGIN_WT: Final = 1_735_689_600_000  # 2025-01-01 UTC
+FIRST_CLOCK_EPOCH: Final = 32  # the epochs below are those that 0.2.0 counted up from 1
+ENTRIES_PER_MS: Final = 32
+START_INDEXES: Final = (INDEX_MAX + 1) // 2  # the other half of an epoch is room for the log to grow
+
+CLOCK_SKEW_MS: Final = 60_000  # by which a backup may seem to come from the future
+_NUMBER: Final = re.compile("[0-9]{1,18}")
+
+
+class Position(NamedTuple):
+    """A place in the log. A later position makes larger ids and tokens."""
+
+    epoch: int
+    log_index: int
+
+
+class RestoreMark(NamedTuple):
+    """Identifies the restore that began a cluster. Both numbers are 0 if there was no restore.
+
+    `backup_id` identifies the backup. `first_index` is the log index at which the cluster began; it
+    is 0 in a placeholder.
+    """
+
+    backup_id: int = 0
+    first_index: int = 0
+
+
+def clock_position(now_wt: int) -> Position:
+    """Return the position that the wall clock has reached."""
+    epochs, index = divmod(max(0, now_wt - CLOCK_ORIGIN_WT) * ENTRIES_PER_MS, START_INDEXES)
+    return Position(FIRST_CLOCK_EPOCH + epochs, PLACEHOLDER_INDEX + 1 + index)
+
+
+def first_position(backup: JobStore, made_wt: int, now_wt: int, epoch: int | None = None) -> Position:
+    """Return the position at which a cluster that is restored from `backup` begins.
+
+    `epoch` is the lowest epoch that the operator accepts. The result is always after the position
+    of the backup. Raises `InvalidInput` if `epoch` or the clock cannot be right.
+    """
+    clock = clock_position(now_wt)
+    if clock.epoch > EPOCH_MAX:
+        raise InvalidInput(
+            f"the clock of this machine shows about the year {1970 + now_wt // 31_556_952_000}, "
+            "which is beyond the last restore epoch: correct the clock"
+        )
+    if epoch is None:
+        if now_wt < made_wt - CLOCK_SKEW_MS:
+            raise InvalidInput(
+                f"the clock of this machine is {(made_wt - now_wt) // 1000} s before the time when the backup "
+                "was made, so job ids and tokens could repeat: correct the clock, or give an --epoch above "
+                "that of every earlier restore"
+            )
+        if clock > (backup.epoch, backup.applied_index):
+            return clock
+        epoch = backup.epoch + 1
+    if not backup.epoch < epoch <= EPOCH_MAX:
+        raise InvalidInput(
+            f"epoch {epoch} is not above that of the backup: give {backup.epoch + 1} to {EPOCH_MAX}"
+        )
+    return clock._replace(epoch=max(epoch, clock.epoch))
+
+
+def begin_anew(store: JobStore, first: Position) -> None:
+    """Turn the state of a backup into the first state of the founder.
+
+    All sessions are lost, and the member table is empty.
+    """
+    _set_mark(store, RestoreMark(_backup_id(store), first.log_index))
+    store.epoch, store.applied_index = first.epoch, first.log_index - 1
+    store.begin(store.applied_index, ApplyResult())
+    for key in (ADDRESSES_KEY, MEMBERS_KEY):
+        store.collections.hashes.drop(key)
+    for session in list(store.sessions.values()):
+        end_session(store, session, "ended before the restore of a backup", lost=True)
+    store.apply(first.log_index, b"")
+
+
+def placeholder_for(backup: JobStore) -> JobStore:
+    """Return the first state of a member that is not the founder."""
+    store = JobStore(level=backup.level)
+    _set_mark(store, RestoreMark(_backup_id(backup)))
+    store.apply(PLACEHOLDER_INDEX, b"")
+    return store
+
+
+def is_placeholder(store: JobStore) -> bool:
+    """Return whether the member with this store still waits for the restored state."""
+    return store.applied_index == PLACEHOLDER_INDEX and mark_of(store).backup_id != 0
+
+
+def first_configuration(store: JobStore, node_id: NodeId, members: Collection[NodeId]) -> ConfState:
+    """Return the configuration with which member `node_id` starts on this store."""
+    if is_placeholder(store):
+        return ConfState(tuple(sorted({*members} - {node_id})), learners=(node_id,))
+    return ConfState(tuple(sorted({*members, node_id})))
+
+
+def mark_of(store: JobStore) -> RestoreMark:
+    """Read the mark. Any client can write to its key, so a value that is no number counts as 0."""
+    texts = (store.collections.hashes.field(RESTORE_KEY, name) or "" for name in RestoreMark._fields)
+    return RestoreMark(*(int(text) if _NUMBER.fullmatch(text) else 0 for text in texts))
+
+
+def _set_mark(store: JobStore, mark: RestoreMark) -> None:
+    store.collections.hashes.merge(RESTORE_KEY, dict(zip(mark._fields, map(str, mark), strict=True)))
+
+
+def _backup_id(backup: JobStore) -> int:
+    """Return a number that is never 0. The chain is a hash of all that the store has applied."""
+    return crc32(backup.chain) + 1

@@ -73,8 +73,8 @@ def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
     begin_anew(lone.store, Position(40, 3))
     session = lone.do(OpenSession("new", 60_000))
     (new_id,) = lone.do(EnqueueJobs((NewJob("send"),)), session)
-    for _, token, *_ in lone.do(FetchJobs(("default",), 3), session):
-        lone.do(CompleteJob(token), session)
+    for job_id, token, *_ in lone.do(FetchJobs(("default",), 3), session):
+        lone.do(CompleteJob(job_id, token), session)
     store = JobStore.restore(lone.store.snapshot().chunks())
     assert new_id > max(old_ids)
     assert [store.jobs[each].state for each in (*old_ids, new_id)] == ["Succeeded"] * 3

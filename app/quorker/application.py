@@ -6,15 +6,25 @@ import inspect
 import sys
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeGuard, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeGuard, TypeVar, Unpack, overload
 
 from quorker.batches import Batch, BatchHandle, Callbacks
-from quorker.calls import Callback, command_of
+from quorker.bulk_enqueue import enqueue_calls
+from quorker.calls import Callback, jobs_of
 from quorker.celery_names import refuse_attribute
-from quorker.checks import Duration, checked_option, instant_ms, items_of, mapping_of, milliseconds
+from quorker.checks import (
+    Duration,
+    checked_option,
+    in_seconds,
+    instant_ms,
+    items_of,
+    mapping_of,
+    milliseconds,
+    timeout_in_seconds,
+)
 from quorker.connection_context import (
     ConnectionContext,
     Lifespan,
@@ -26,7 +36,7 @@ from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.gateway import Gateway, LoopGateway, inherited_gateway
 from quorker.hooks import WorkerHooks
-from quorker.jobs import JobHandle
+from quorker.jobs import WAIT_SECONDS, JobHandle
 from quorker.late_imports import import_the_rest
 from quorker.location import (
     import_attribute,
@@ -52,9 +62,10 @@ from quorker.options import (
     taken_options,
 )
 from quorker.payload import PAYLOAD_BYTES_MAX
-from quorker.plans import ask, ask_blocking, make_jobs
+from quorker.plans import Plan, ask, ask_blocking
 from quorker.queues import Queues, Servers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
+from quorker.results import JobError, ids_of, read_results
 from quorker.schedules import Schedules
 from quorker.task_options import RecurringOptions, RegisteringOptions, TaskOptions
 from quorker.tasks import (
@@ -180,13 +191,15 @@ class App(WorkerHooks):
     @overload
     def enqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...  # of several kinds
     def enqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
-        """Enqueue several calls in one command, all or none: `task.call(...)`, or tasks that need
-        no arguments. Returns their handles in order.
+        """Enqueue any number of calls: `task.call(...)`, chains such as `first.then(second)`, or
+        tasks that need no arguments. Returns a handle for each, in order. The handle of a chain is
+        that of its last job.
 
-        A call can wait for one that precedes it: `first.then(second)`. Raises what `task.enqueue`
-        raises.
+        Up to 1,000 jobs with 768 KiB are enqueued all or none. More jobs are sent in parts, and
+        `PartlyEnqueued` tells which calls are enqueued if a part fails. Also raises what
+        `task.enqueue` raises.
         """
-        ids = ask_blocking(self, "app.aenqueue_many(...)", make_jobs(command_of(calls), self.filters_for))
+        ids = ask_blocking(self, "app.aenqueue_many(...)", enqueue_calls(*jobs_of(calls), self.filters_for))
         return [JobHandle(job_id, self) for job_id in ids]
 
     @overload
@@ -195,8 +208,66 @@ class App(WorkerHooks):
     async def aenqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for async code."""
-        ids = await ask(self, make_jobs(command_of(calls), self.filters_for))
+        ids = await ask(self, enqueue_calls(*jobs_of(calls), self.filters_for))
         return [JobHandle(job_id, self) for job_id in ids]
+
+    @overload
+    def results(
+        self,
+        jobs: Iterable[JobHandle[R] | str],
+        timeout: Duration = ...,
+        *,
+        return_exceptions: Literal[False] = ...,
+    ) -> list[R]: ...
+    @overload
+    def results(
+        self, jobs: Iterable[JobHandle[R] | str], timeout: Duration = ..., *, return_exceptions: bool
+    ) -> list[R | JobError]: ...
+    def results(
+        self,
+        jobs: Iterable[JobHandle[Any] | str],
+        timeout: Duration = WAIT_SECONDS,
+        *,
+        return_exceptions: bool = False,
+    ) -> list[Any]:
+        """Wait for jobs, given as handles or ids, and return their results in order. One request
+        reads up to 1,000 results.
+
+        `timeout` is for all jobs together; then `JobPending` is raised. The first job without a
+        result raises `JobFailed`, `JobCancelled` or `JobNotFound`. With `return_exceptions`, these
+        errors take the place of the results.
+        """
+        return ask_blocking(
+            self, "app.aresults(...)", self._reading_results(jobs, timeout, return_exceptions)
+        )
+
+    @overload
+    async def aresults(
+        self,
+        jobs: Iterable[JobHandle[R] | str],
+        timeout: Duration = ...,
+        *,
+        return_exceptions: Literal[False] = ...,
+    ) -> list[R]: ...
+    @overload
+    async def aresults(
+        self, jobs: Iterable[JobHandle[R] | str], timeout: Duration = ..., *, return_exceptions: bool
+    ) -> list[R | JobError]: ...
+    async def aresults(
+        self,
+        jobs: Iterable[JobHandle[Any] | str],
+        timeout: Duration = WAIT_SECONDS,
+        *,
+        return_exceptions: bool = False,
+    ) -> list[Any]:
+        """Like `results`, for async code."""
+        return await ask(self, self._reading_results(jobs, timeout, return_exceptions))
+
+    def _reading_results(
+        self, jobs: Iterable[JobHandle[Any] | str], timeout: Duration, return_exceptions: bool
+    ) -> Plan[list[Any]]:
+        seconds = timeout_in_seconds(timeout)
+        return read_results(ids_of(jobs), seconds, self.read_result, return_exceptions=return_exceptions)
 
     def batch(
         self,
@@ -211,7 +282,7 @@ class App(WorkerHooks):
         `async with` it on trio and asyncio. Returns a `Batch`.
 
         `task.using(batch=b).enqueue(...)` in the block adds a job. The end of the block enqueues
-        all jobs and callbacks in one command; if the block raises, it enqueues none. `then` runs
+        all jobs and callbacks, however many; if the block raises, it enqueues none. `then` runs
         when all jobs have succeeded, `on_failure` when all have finished and one did not succeed,
         `finally_` in both cases. Each is a task without arguments, a `task.call(...)`, or a list of
         them, and runs once. `retention`: how long the batch is kept after it finished. Raises
@@ -402,12 +473,12 @@ class App(WorkerHooks):
         tls: TlsPaths | None = None,
         insecure_no_auth: bool = False,
         profile: Profile = "default",
-        election_timeout: float | None = None,
+        election_timeout: Duration | None = None,
         snapshot_mib: int | None = None,
         rejoin: bool = False,
         workers: Workers | None = None,
         queues: QueueChoice | None = None,
-        shutdown_timeout: float = SHUTDOWN_SECONDS,
+        shutdown_timeout: Duration = SHUTDOWN_SECONDS,
         record: str | Path | None = None,
         shared: bool = True,
         http: str | None = None,
@@ -422,14 +493,14 @@ class App(WorkerHooks):
         included; by default, this node is the whole cluster. `join`: "host:port" of members of a
         running cluster; this node starts empty and waits for `quorker member add`. `cluster`: a
         name that all members share, default that of the app. `profile`: "fast" detects dead members
-        sooner, on quiet machines. `election_timeout`: seconds without a leader until an election.
+        sooner, on quiet machines. `election_timeout`: the time without a leader until an election.
         `snapshot_mib`: of log between two snapshots, default their size, at least 16. `rejoin`,
         `record`: see `quorker node --help`.
 
         `workers`: how many jobs to run at a time, default min(5 * CPUs, 20), 0 for none; or a
         number for each queue, `{"mail": 4, "default": 16}`. `queues`: the most urgent first,
         default all queues that the code names; or weights, `{"mail": 3, "default": 1}`.
-        `shutdown_timeout`: seconds for running jobs to end.
+        `shutdown_timeout`: the time for running jobs to end.
 
         `shared`: if another process of the app runs a member in this directory with the same
         settings, use that one, and take over when it exits. With False, opening raises
@@ -456,7 +527,11 @@ class App(WorkerHooks):
             tls=tls,
             insecure_no_auth=insecure_no_auth,
             profile=profile,
-            election_timeout=election_timeout,
+            election_timeout=(
+                in_seconds(election_timeout, "election_timeout")
+                if isinstance(election_timeout, str | timedelta)
+                else election_timeout
+            ),
             snapshot_mib=snapshot_mib,
             record=expand_home(record) if record is not None else None,
             rejoin=rejoin,
@@ -473,7 +548,7 @@ class App(WorkerHooks):
         tls: TlsPaths | None = None,
         workers: Workers = 0,
         queues: QueueChoice | None = None,
-        shutdown_timeout: float = SHUTDOWN_SECONDS,
+        shutdown_timeout: Duration = SHUTDOWN_SECONDS,
         timeout: Duration = CONNECT_SECONDS,
         wait: bool = True,
         http: str | None = None,

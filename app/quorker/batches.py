@@ -1,4 +1,4 @@
-"""Batches: `app.batch(...)` collects the jobs of a block and enqueues them in one command."""
+"""Batches: `app.batch(...)` collects the jobs of a block and enqueues them together."""
 
 from __future__ import annotations
 
@@ -9,15 +9,17 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime
 from itertools import count
-from typing import Any, Final, Self, TypeAlias, cast
+from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
-from quorker.calls import Callback, call_of, require_size
-from quorker.checks import JobState, checked_option, checked_states
-from quorker.errors import BatchNotFound, BatchPending, JobPending
+from quorker.bulk_enqueue import fits_one_command
+from quorker.calls import Callback, call_of, jobs_of
+from quorker.checks import Duration, JobState, checked_option, checked_states, timeout_in_seconds
+from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.gateway import QueryRequest, Submit, refuse_blocking
 from quorker.job_facts import Page, instant, unknown_page
-from quorker.jobs import WAIT_SECONDS, JobHandle, wait_finished
+from quorker.jobs import WAIT_SECONDS, JobHandle, ReadResult, wait_finished
+from quorker.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
 from quorker.options import After
 from quorker.plans import (
     JobHost,
@@ -27,8 +29,8 @@ from quorker.plans import (
     carry_out_blocking,
     read_anywhere,
     through_filters,
-    why_not_made,
 )
+from quorker.results import likely_last, read_results
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -38,6 +40,7 @@ from quorker_core.jobs.tables.lifecycle import ENDED
 
 logger = logging.getLogger("quorker.batches")
 
+T = TypeVar("T")
 Callbacks: TypeAlias = Callback[Any] | Sequence[Callback[Any]] | None
 """The callbacks of a batch."""
 PAGE_ROWS: Final = 200
@@ -116,17 +119,41 @@ class BatchHandle:
         """Like `members`, for async code."""
         return self._handles(await ask(self._host, read_members(self.id, checked_states("state", state))))
 
-    def wait_ended(self, timeout: float = WAIT_SECONDS) -> BatchCounts:
-        """Wait up to `timeout` seconds until all members have finished. Callbacks may still be
+    def wait_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
+        """Wait up to `timeout` until all members have finished. Callbacks may still be
         running.
 
         Raises `BatchPending` (a TimeoutError) when the time is up.
         """
-        return ask_blocking(self._host, "batch.await_ended()", wait_until_ended(self.id, timeout))
+        return ask_blocking(
+            self._host, "batch.await_ended()", wait_until_ended(self.id, timeout_in_seconds(timeout))
+        )
 
-    async def await_ended(self, timeout: float = WAIT_SECONDS) -> BatchCounts:
+    async def await_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
         """Like `wait_ended`, for async code."""
-        return await ask(self._host, wait_until_ended(self.id, timeout))
+        return await ask(self._host, wait_until_ended(self.id, timeout_in_seconds(timeout)))
+
+    def results(self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False) -> list[Any]:
+        """Wait until all members have finished, and return their results in the order in which the
+        members were enqueued.
+
+        Raises `BatchPending` when the time is up, `JobNotFound` if members have expired, and the
+        error of the first member that did not succeed. With `return_exceptions`, such errors take
+        the place of the results.
+        """
+        return ask_blocking(self._host, "batch.aresults()", self._reading_results(timeout, return_exceptions))
+
+    async def aresults(
+        self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Like `results`, for async code."""
+        return await ask(self._host, self._reading_results(timeout, return_exceptions))
+
+    def _reading_results(self, timeout: Duration, return_exceptions: bool) -> Plan[list[Any]]:
+        seconds = timeout_in_seconds(timeout)
+        return read_batch_results(
+            self.id, seconds, self._host.read_result, return_exceptions=return_exceptions
+        )
 
     def cancel(self) -> int:
         """Delete the unfinished members; running ones are stopped. Returns how many."""
@@ -143,10 +170,10 @@ class BatchHandle:
 class Batch(BatchHandle):
     """Made by `app.batch(...)`: `with` it in plain code, `async with` it on trio and asyncio.
 
-    In the block, `task.using(batch=b).enqueue(...)` only collects jobs. The end of the block
-    enqueues all of them in one command; if the block raises, it enqueues none. Afterwards the same
-    call adds a job to the batch, until the batch has finished. `jobs` are the handles of the
-    collected jobs, `callbacks` those of the callbacks.
+    In the block, `task.using(batch=b).enqueue(...)` and `b.add(call)` only collect jobs. The end of
+    the block enqueues all of them; if the block raises, it enqueues none. Afterwards
+    `task.using(batch=b).enqueue(...)` adds a job to the batch, until the batch has finished. `jobs`
+    are the handles of the collected jobs, `callbacks` those of the callbacks.
     """
 
     def __init__(
@@ -178,13 +205,24 @@ class Batch(BatchHandle):
         """Whether its block is running."""
         return self._is_open
 
+    def add(self, call: Callback[T]) -> JobHandle[T]:
+        """Collect a call or a chain in the block: `batch.add(fetch.call(url).then(parse))`. All
+        jobs of a chain become members. Returns the handle of its last job."""
+        if not self._is_open:
+            raise InvalidInput(
+                f"batch {self.name!r} takes add(...) only inside its block: afterwards, enqueue "
+                f"task.using(batch=batch).call(...)"
+            )
+        jobs = jobs_of([call]).jobs
+        if other := next((job for job in jobs if job.batch_id), None):
+            raise InvalidInput(f"the call of {other.task} belongs to batch {other.batch_id} already")
+        handle = self.collect(jobs[0])
+        for job in jobs[1:]:
+            handle = self.collect(job._replace(parent_id=handle.id))
+        return handle
+
     def collect(self, job: NewJob) -> JobHandle[Any]:
         """The handle of a job that the end of the block will enqueue."""
-        if len(self._collected) >= bounds.JOBS_PER_COMMAND_MAX:
-            raise InvalidInput(
-                f"batch {self.name!r} has {len(self._collected)} jobs, the most that one command takes: let a member "
-                f"add further ones while it runs, with task.using(batch=current_job.batch_id).enqueue(...)"
-            )
         unmade = cast("JobHost", NotEnqueued(self.name))
         handle: JobHandle[Any] = JobHandle(f"{self._prefix}{len(self._collected)}", unmade)
         self._collected.append(self._with_parent_by_place(job))
@@ -226,11 +264,7 @@ class Batch(BatchHandle):
         return self
 
     def _enqueueing(self) -> Plan[EnqueuedIds]:
-        """Raises `InvalidInput` if the batch is too large for one command."""
         command = EnqueueBatch(self.name, tuple(self._collected), self._waiting, self._retention_ms)
-        require_size(
-            command, f"the {len(self._collected)} jobs of batch {self.name!r}", "make several batches"
-        )
         return make_batch(command, self._host.filters_for)
 
     def _set_ids(self, ids: EnqueuedIds) -> None:
@@ -269,23 +303,19 @@ def _waiting(given: Callbacks, on: After) -> Iterable[NewJob]:
 
 # ---------------------------------------- requests to the store
 
-EnqueuedIds: TypeAlias = tuple[str, list[str], list[str]]
-"""The ids of a batch, of its jobs, and of its callbacks."""
-
 
 def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain]) -> Plan[EnqueuedIds]:
     """Enqueue the batch. Each job passes the filters of its task."""
     batch_id = ""
     size = len(command.jobs)
+    create = submit_batch if fits_one_command(command) else submit_large_batch
 
     def submit(jobs: tuple[NewJob, ...]) -> Plan[list[str]]:
         nonlocal batch_id
-        try:
-            answer = yield Submit(replace(command, jobs=jobs[:size], callbacks=jobs[size:]))
-        except Rejected as refused:
-            raise why_not_made(refused) from None
-        batch_id = answer[0]
-        return [*answer[1], *answer[2]]
+        batch_id, members, callbacks = yield from create(
+            replace(command, jobs=jobs[:size], callbacks=jobs[size:])
+        )
+        return [*members, *callbacks]
 
     ids = yield from through_filters((*command.jobs, *command.callbacks), filters_for, submit)
     return batch_id, ids[:size], ids[size:]
@@ -323,13 +353,39 @@ def read_members(batch_id: str, states: Sequence[str]) -> Plan[list[str]]:
     """The ids of stored members in these states (() for all), in the order in which they were
     enqueued."""
     yield from read_counts(batch_id)
-    found: list[str] = []
+    members = yield from _read_members(batch_id)
+    return [
+        job_id for job_id, task, state in members if task != GATE_TASK and (not states or state in states)
+    ]
+
+
+def _read_members(batch_id: str) -> Plan[list[tuple[str, str, str]]]:
+    """Return the id, task and state of each stored member."""
+    found: list[tuple[str, str, str]] = []
     after: int | None = 0
     while after is not None:
         page = yield from _members_after(batch_id, after)
-        found += [row["id"] for row in page["rows"] if not states or row["state"] in states]
+        found += [(row["id"], row["task"], row["state"]) for row in page["rows"]]
         after = page["next"]
     return found
+
+
+def read_batch_results(
+    batch_id: str, timeout: float, read: ReadResult, *, return_exceptions: bool
+) -> Plan[list[Any]]:
+    """Return the results of all members. A list without the expired ones would look complete, so
+    they are an error."""
+    deadline = time.monotonic() + timeout
+    counts = yield from wait_until_ended(batch_id, timeout)
+    members = yield from _read_members(batch_id)
+    if len(members) < counts.total:
+        raise JobNotFound(
+            f"{counts.total - len(members)} of the {counts.total} jobs of batch {batch_id} have expired: give them "
+            f"a longer retention, or read the others with app.results(batch.members())"
+        )
+    job_ids = [job_id for job_id, task, _ in members if task != GATE_TASK]
+    left = max(0.0, deadline - time.monotonic())
+    return (yield from read_results(job_ids, left, read, return_exceptions=return_exceptions))
 
 
 def _members_after(batch_id: str, after: int) -> Plan[dict[str, Any]]:
@@ -340,8 +396,8 @@ def _members_after(batch_id: str, after: int) -> Plan[dict[str, Any]]:
 
 
 def wait_until_ended(batch_id: str, timeout: float) -> Plan[BatchCounts]:
-    """Waits for one member after the other. That includes members that join or are requeued in the
-    meantime."""
+    """Waits for one page of members after the other. That includes members that join or are
+    requeued in the meantime."""
     deadline = time.monotonic() + timeout
     while True:
         counts = yield from read_counts(batch_id)
@@ -359,10 +415,11 @@ def _wait_for_members(batch_id: str, deadline: float) -> Plan[None]:
     after: int | None = 0
     while after is not None:
         page = yield from _members_after(batch_id, after)
-        for row in page["rows"]:
-            if row["state"] not in ENDED:
-                yield wait_finished(row["id"], max(0.0, deadline - time.monotonic()))
-        after = page["next"]
+        unfinished = [row for row in page["rows"] if row["state"] not in ENDED]
+        if unfinished:
+            yield wait_finished(likely_last(unfinished), max(0.0, deadline - time.monotonic()))
+        else:
+            after = page["next"]
 
 
 def cancel_batch(batch_id: str) -> Plan[int]:

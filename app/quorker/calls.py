@@ -1,35 +1,71 @@
-"""Calls of tasks, for enqueueing several jobs in one command and for continuations."""
+"""A call is a job that is not enqueued yet. Calls are joined into chains, and enqueued together."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
+from quorker.bulk_enqueue import require_whole_chain
 from quorker.checks import checked_option
 from quorker.errors import BadPayload
 from quorker.options import After
+from quorker.plans import JobHost, Plan, ask, ask_blocking, make_jobs
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, encode
-from quorker_core.session_terms import GROUP_BYTES_MAX
-from quorker_core.wire.records import pack
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+
+if TYPE_CHECKING:
+    from quorker.jobs import JobHandle
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
 
+class CallHost(JobHost, Protocol):
+    """The parts of an app that a call needs to enqueue itself."""
+
+    def job(self, job_id: str) -> JobHandle[Any]: ...
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Call(Generic[R_co]):
-    """Made by `task.call(...)`. `parent`: the call that this one waits for, which must be enqueued
-    with it."""
+    """A task with its arguments and options, made by `task.call(...)`.
+
+    `first.then(second)` makes a chain, which is a call too: its `parent` is the call that it waits
+    for.
+    """
 
     job: NewJob
     parent: Call[Any] | None = None
+    host: CallHost | None = field(default=None, repr=False)
+    enqueue_seconds: float | None = field(default=None, repr=False)
 
     def then(self, call: Callback[T], on: After = "success") -> Call[T]:
-        """The other call as a continuation: it starts when this job has finished as `on` says."""
-        return Call(call_of(call).waiting(on), self)
+        """Return a chain in which the other call starts when this one has finished as `on` says."""
+        other = call_of(call)
+        return Call(other.waiting(on), self, self.host, other.enqueue_seconds or self.enqueue_seconds)
+
+    def enqueue(self) -> JobHandle[R_co]:
+        """Enqueue this call and the calls before it in its chain, all or none. Returns the handle
+        of the last job. Raises what `task.enqueue` raises."""
+        host = self._own_host()
+        return host.job(ask_blocking(host, "call.aenqueue()", self._enqueueing(host))[-1])
+
+    async def aenqueue(self) -> JobHandle[R_co]:
+        """Like `enqueue`, for async code."""
+        host = self._own_host()
+        return host.job((await ask(host, self._enqueueing(host)))[-1])
+
+    def _own_host(self) -> CallHost:
+        if self.host is None:
+            raise InvalidInput(f"this call of {self.job.task} belongs to no app: make it with task.call(...)")
+        return self.host
+
+    def _enqueueing(self, host: CallHost) -> Plan[list[str]]:
+        jobs = jobs_of([self]).jobs
+        require_whole_chain(jobs)
+        return make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds)
 
     if not TYPE_CHECKING:  # type checkers refuse the operator only if they do not see this
 
@@ -45,7 +81,8 @@ class Call(Generic[R_co]):
         continuation already."""
         if self.job.parent_id or self.parent is not None:
             raise InvalidInput(
-                f"the call of {self.job.task} waits for a job already: it can wait for one only"
+                f"the call of {self.job.task} waits for a job already: it can wait for one only. "
+                f"Write a longer chain as first.then(second).then(third)"
             )
         return self.job._replace(on=checked_option("on", on, bounds.condition))
 
@@ -74,47 +111,40 @@ def call_of(given: Callback[T]) -> Call[T]:
     return made
 
 
-def command_of(given: Iterable[Callback[Any]]) -> EnqueueJobs:
-    """The command that enqueues all calls or none. Raises `InvalidInput`."""
+class JobsOfCalls(NamedTuple):
+    """The jobs of a list of calls. `positions` has, for each call, the position of its own job."""
+
+    jobs: tuple[NewJob, ...]
+    positions: list[int]
+
+
+def jobs_of(given: Iterable[Callback[Any]]) -> JobsOfCalls:
+    """Return the jobs of the calls and of the earlier links of their chains. Raises `InvalidInput`.
+
+    A call that several chains share becomes one job. Each job comes after its parent, which it
+    names by position.
+    """
     if not hasattr(given, "__iter__"):
         raise InvalidInput("enqueue_many takes a list: write [task.call(...), ...]")
-    calls = [call_of(each) for each in given]
     jobs: list[NewJob] = []
     positions: dict[Call[Any], int] = {}
-    for position, call in enumerate(calls):
-        jobs.append(_job_at(position, call, positions))
-        positions[call] = position
-    if not 1 <= len(jobs) <= bounds.JOBS_PER_COMMAND_MAX:
-        raise InvalidInput(
-            f"enqueue_many got {len(jobs)} calls: one command makes 1 to {bounds.JOBS_PER_COMMAND_MAX} jobs, "
-            f"all or none; split them"
-        )
-    command = EnqueueJobs(tuple(jobs))
-    require_size(command, f"the {len(jobs)} calls of enqueue_many", "split them")
-    return command
+    listed: dict[Call[Any], int] = {}
+    for number, call in enumerate(map(call_of, given)):
+        if listed.setdefault(call, number) != number:
+            raise InvalidInput(
+                f"call {number} of enqueue_many is call {listed[call]} again: make another one with task.call(...)"
+            )
+        for link in _new_links(call, positions):
+            positions[link] = len(jobs)
+            parent = link.parent
+            jobs.append(link.job if parent is None else link.job._replace(parent_id=f"#{positions[parent]}"))
+    return JobsOfCalls(tuple(jobs), [positions[call] for call in listed])
 
 
-def require_size(command: EnqueueJobs | EnqueueBatch, what: str, advice: str) -> None:
-    """Raises `InvalidInput` if the command is too large. One large job always fits."""
-    size = len(pack(encode(command)))
-    limit = max([GROUP_BYTES_MAX, *(2 * len(job.args) for job in command.jobs)])
-    if size > limit:
-        raise InvalidInput(
-            f"{what} have {size} bytes: one command has at most {limit}; "
-            f"{advice}, or store large arguments elsewhere"
-        )
-
-
-def _job_at(position: int, call: Call[Any], positions: dict[Call[Any], int]) -> NewJob:
-    if call in positions:
-        raise InvalidInput(
-            f"call {position} of enqueue_many is call {positions[call]} again: make another one with task.call(...)"
-        )
-    if call.parent is None:
-        return call.job
-    if call.parent not in positions:
-        raise InvalidInput(
-            f"call {position} of enqueue_many ({call.job.task}) waits for a call of {call.parent.job.task} that does "
-            f"not precede it in the list"
-        )
-    return call.job._replace(parent_id=f"#{positions[call.parent]}")
+def _new_links(call: Call[Any] | None, known: dict[Call[Any], int]) -> list[Call[Any]]:
+    """Return the links of a chain that have no job yet, the first link first."""
+    links: list[Call[Any]] = []
+    while call is not None and call not in known:
+        links.append(call)
+        call = call.parent
+    return links[::-1]

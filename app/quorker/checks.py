@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import getpass
+import math
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from itertools import pairwise
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from quorker.late_imports import platform
@@ -14,21 +17,60 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.tables.lifecycle import STATES
 
 T = TypeVar("T")
-Duration: TypeAlias = float | timedelta
-"""Seconds, or a timedelta."""
+Duration: TypeAlias = float | timedelta | str
+"""Seconds, a timedelta, or text such as "250ms", "90s", "10m", "1h30m" or "7d"."""
+
+UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?(ms|s|m|h|d) ?")
+_PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
+
+
+def parse_duration(text: str) -> float | None:
+    """Return the seconds that a text stands for, or None if the text is not a duration.
+
+    Python code, the HTTP API, the command line and quorker.toml all use this parser. A number
+    without a unit counts seconds, and the caller checks its range. Several parts must go from the
+    largest unit to the smallest, so that a slip such as "1m30m" is not taken for 31 minutes.
+    """
+    if not _PARTS.fullmatch(text.strip()):
+        try:
+            return float(text)
+        except ValueError:
+            return None
+    parts = [(float(number), UNIT_MS[unit]) for number, unit in _PART.findall(text)]
+    if any(first <= second for (_, first), (_, second) in pairwise(parts)):
+        return None
+    return sum(number * unit for number, unit in parts) / 1000
 
 
 def milliseconds(value: Duration, what: str) -> int:
-    """A duration as whole milliseconds."""
-    seconds: Any = value.total_seconds() if isinstance(value, timedelta) else value
+    """Return a duration as whole milliseconds. `what` names the option in the error."""
+    return round(in_seconds(value, what) * 1000)
+
+
+def in_seconds(value: Duration, what: str) -> float:
+    """Return a duration as seconds. `what` names the option in the error."""
+    seconds: Any = value
+    if isinstance(value, timedelta):
+        seconds = value.total_seconds()
+    elif isinstance(value, str):
+        seconds = parse_duration(value)
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
     if not is_number or not 0 <= seconds * 1000 <= bounds.DURATION_MAX:  # False for NaN
         given = f"{value:g}" if isinstance(value, float) else repr(value)
         raise InvalidInput(
-            f"{what} is {given}: give seconds (a number) or a timedelta, 0 to {bounds.DURATION_MAX // 1000} s"
+            f'{what} is {given}: give seconds or a duration such as "90s", "10m" or "1h30m" (the units are '
+            f"ms, s, m, h and d), from 0 to {bounds.DURATION_MAX // 1000} s"
         )
-    ms: int = round(seconds * 1000)
-    return ms
+    return float(seconds)
+
+
+def timeout_in_seconds(timeout: Duration) -> float:
+    """Return how long a call waits for jobs. Every number is allowed here: `math.inf` waits as long
+    as possible, and a deadline that has passed does not wait."""
+    if isinstance(timeout, int | float) and not math.isnan(timeout):
+        return min(max(timeout, 0.0), bounds.DURATION_MAX / 1000)
+    return in_seconds(timeout, "timeout")
 
 
 def instant_ms(value: datetime, what: str) -> int:
@@ -46,7 +88,9 @@ def instant_ms(value: datetime, what: str) -> int:
 def start_instant(delay: Duration | None, at: datetime | None) -> tuple[int | None, int]:
     """`at_wt` and `delay_ms` of a command; one of them is given."""
     if (delay is None) == (at is None):
-        raise InvalidInput("give either delay= (seconds or a timedelta) or at= (a datetime with a time zone)")
+        raise InvalidInput(
+            'give either delay= (a duration, such as 90 or "10m") or at= (a time with its zone)'
+        )
     if at is not None:
         return instant_ms(at, "at"), 0
     assert delay is not None

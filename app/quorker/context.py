@@ -98,7 +98,8 @@ def job_context(
     if not (grant.timeout_ms or grant.headers or grant.parent_id or grant.batch_id):  # in half the time
         names = grant.job_id, grant.token, grant.attempt, grant.queue, grant.task
         return JobContext(*names, None, {}, None, None, None, None, None, journal, parent, stopping)
-    timeout, parent_id = timeout_seconds(grant), grant.parent_id
+    timeout = timeout_seconds(grant)
+    parent_id = "" if grant.parent_id.startswith(GATE_PREFIX) else grant.parent_id
     headers = dict(grant.headers)
     slot = headers.get(SLOT_HEADER, "")
     follows_batch = parent_id.startswith(BATCH_REFERENCE)
@@ -260,6 +261,8 @@ class JobLogHandler(logging.Handler):
 
 Submit: TypeAlias = Callable[[WriteJournal, Resolve], None]
 
+GATE_PREFIX: Final = "batch-gate-"
+"""Begins the id of a parent that tasks do not see: see `quorker.large_batches`."""
 PAUSE_SECONDS: Final = 1.0
 
 

@@ -4,6 +4,7 @@ QuorkerError
 ├── InvalidInput
 │   └── BadPayload             arguments or a result cannot be encoded
 │       └── ResultNotStored    a job did its work, but its result cannot be kept
+├── PartlyEnqueued             (an OperationError) a long `enqueue_many` failed midway
 ├── JobFailed                  the job failed for good or was quarantined
 ├── JobCancelled               the job was deleted
 ├── JobNotFound                no such job: never enqueued here, or expired
@@ -31,6 +32,31 @@ class BadPayload(InvalidInput):
 
 class ResultNotStored(BadPayload):
     """The job did its work, but its result cannot be encoded or is too large. It is not retried."""
+
+
+class PartlyEnqueued(OperationError):
+    """An `enqueue_many` that needed several commands failed midway.
+
+    The first calls were enqueued, and `job_ids` has the id of each. The next `uncertain` calls were
+    enqueued either all or not at all. The rest of the `total` calls were not enqueued.
+    """
+
+    def __init__(self, job_ids: list[str], uncertain: int, total: int, why: str) -> None:
+        super().__init__(job_ids, uncertain, total, why)
+        self.job_ids = job_ids
+        self.uncertain = uncertain
+        self.total = total
+        self.why = why
+
+    def __repr__(self) -> str:
+        return f"PartlyEnqueued({str(self)!r})"
+
+    def __str__(self) -> str:
+        unsure = f", the next {self.uncertain} may be" if self.uncertain else ""
+        return (
+            f"the first {len(self.job_ids)} of {self.total} calls are enqueued{unsure}, and the others are not. "
+            f"The command for the next calls failed: {self.why}"
+        )
 
 
 class JobFailed(QuorkerError):

@@ -9,8 +9,15 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from quorker.calls import Callback, call_of
 from quorker.celery_names import no_attribute
-from quorker.checks import Duration, JobState, checked_option, checked_states, start_instant
-from quorker.context import current_job
+from quorker.checks import (
+    Duration,
+    JobState,
+    checked_option,
+    checked_states,
+    start_instant,
+    timeout_in_seconds,
+)
+from quorker.context import GATE_PREFIX, current_job
 from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.failure import error_line
 from quorker.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
@@ -81,19 +88,21 @@ class JobHandle(Generic[R_co]):
         """Like `state`, for async code."""
         return await ask(self.host, job_state(self.id))
 
-    def result(self, timeout: float = WAIT_SECONDS) -> R_co:
-        """What the task returned. Waits up to `timeout` seconds for the job to finish.
+    def result(self, timeout: Duration = WAIT_SECONDS) -> R_co:
+        """What the task returned. Waits up to `timeout` for the job to finish.
 
         Raises `JobFailed`, `JobCancelled`, or when the time is up `JobPending` (a TimeoutError)
         with the current state of the job.
         """
-        plan = job_result(self.id, timeout, self.host.read_result)
+        plan = job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
         result: R_co = ask_blocking(self.host, "job.aresult()", plan)
         return result
 
-    async def aresult(self, timeout: float = WAIT_SECONDS) -> R_co:
+    async def aresult(self, timeout: Duration = WAIT_SECONDS) -> R_co:
         """Like `result`, for async code."""
-        result: R_co = await ask(self.host, job_result(self.id, timeout, self.host.read_result))
+        result: R_co = await ask(
+            self.host, job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
+        )
         return result
 
     def progress(self) -> Progress | None:
@@ -196,8 +205,12 @@ def read_job(job_id: str, query: str = "job", **args: Any) -> Plan[dict[str, Any
     """The answer to a query about one job. Raises `JobNotFound`."""
     found: dict[str, Any] | None = yield from read_anywhere(query, {"job_id": job_id, **args})
     if found is None:
-        raise JobNotFound(f"no job {job_id} in this cluster: it was never enqueued here, or it has expired")
+        raise no_such_job(job_id)
     return found
+
+
+def no_such_job(job_id: str) -> JobNotFound:
+    return JobNotFound(f"no job {job_id} in this cluster: it was never enqueued here, or it has expired")
 
 
 def _journal(job_id: str, after: int = 0) -> Plan[dict[str, Any]]:
@@ -263,11 +276,17 @@ def result_of(found: Mapping[str, Any], read: ReadResult) -> Plan[Any]:
     state = yield QueryRequest("state", {"job_id": job_id})
     if state is None:
         raise JobNotFound(f"job {job_id} expired while its result was read")
-    reason, data = state["reason"], state["data"]
-    if state["name"] == "Deleted":
-        raise JobCancelled(f"job {job_id} was deleted" + (f": {reason}" if reason else ""))
+    raise error_of(job_id, state["name"], state)
+
+
+def error_of(job_id: str, state: str, details: Mapping[str, Any]) -> JobFailed | JobCancelled:
+    """Return the error for a job that has finished without a result. `details` has the `reason` and
+    the `data` of its state."""
+    reason, data = details["reason"], details["data"]
+    if state == "Deleted":
+        return JobCancelled(f"job {job_id} was deleted" + (f": {reason}" if reason else ""))
     message = data.get("message") or reason or "no reason was recorded"
-    raise JobFailed(job_id, data.get("error_type") or state["name"], message, data.get("trace") or "")
+    return JobFailed(job_id, data.get("error_type") or state, message, data.get("trace") or "")
 
 
 class Parent:
@@ -291,12 +310,12 @@ class Parent:
         """Never waits: the parent finished before this job was granted, and a linearizable read
         sees that."""
         job_id, parent_id = self._grant.job_id, self._grant.parent_id
-        if not parent_id:
+        if not parent_id or parent_id.startswith(GATE_PREFIX):
             raise InvalidInput(f"job {job_id} has waited for no other job: it has no parent")
         if parent_id.startswith(BATCH_REFERENCE):
             raise InvalidInput(
                 f"job {job_id} has waited for a batch, which has no result of its own: read those of its members, "
-                f"app.batch_by_id(current_job.parent_batch_id).members()"
+                f"app.batch_by_id(current_job.parent_batch_id).results()"
             )
         found = yield QueryRequest("job", {"job_id": parent_id}, "linearizable")
         about = f"job {parent_id}, for which job {job_id} has waited,"

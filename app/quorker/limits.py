@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from string import Formatter
 from typing import Any, Final, TypeAlias
 
-from quorker.checks import Duration, checked_option, milliseconds
+from quorker.checks import UNIT_MS, Duration, checked_option, milliseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -19,7 +19,6 @@ from quorker_core.jobs.commands.catalogue import StartRules
 ArgumentKey: TypeAlias = str | Callable[..., object]
 """A format string with arguments of the task, or a function that gets them."""
 _RATE: Final = re.compile(r"(\d+)\s*/\s*(\d*)\s*(ms|s|m|h|d)")
-_UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _LIMIT: Final = bounds.whole("limit", 1, bounds.START_LIMIT_MAX)
 _BURST: Final = bounds.whole("burst", 1, bounds.BURST_MAX)
 
@@ -44,8 +43,8 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """At most `n` jobs with the same key start in any period of `per` (seconds or a timedelta),
-    evenly spread.
+    """At most `n` jobs with the same key start in any period of `per` (a duration), evenly
+    spread.
 
     `burst`: how many may start at once after a pause; a period can then have `n + burst - 1`. `key`
     and `group`: as for `Limit`. `"10/s"` is `Rate(10, per=1)`; the units are ms, s, m, h and d.
@@ -77,7 +76,7 @@ def read_rate(value: Any) -> Rate:
         raise InvalidInput(
             f'rate={value!r}: write "10/s", "100/m", "1/30s" (ms, s, m, h, d) or Rate(10, per=1)'
         )
-    return Rate(int(found[1]), int(found[2] or 1) * _UNIT_MS[found[3]] / 1000)
+    return Rate(int(found[1]), int(found[2] or 1) * UNIT_MS[found[3]] / 1000)
 
 
 def read_limit(value: Limit | int) -> Limit:

@@ -9,7 +9,15 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
-from quorker.checks import Duration, checked_option, instant_ms, items_of, mapping_of, milliseconds
+from quorker.checks import (
+    Duration,
+    checked_option,
+    in_seconds,
+    instant_ms,
+    items_of,
+    mapping_of,
+    milliseconds,
+)
 from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
 from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
 from quorker_core.errors import InvalidInput
@@ -321,9 +329,11 @@ class WorkPlan:
         return min(5 * (os.cpu_count() or 1), 20)
 
 
-def read_work_plan(workers: Workers | None, queues: QueueChoice | None, shutdown_timeout: float) -> WorkPlan:
+def read_work_plan(
+    workers: Workers | None, queues: QueueChoice | None, shutdown_timeout: Duration
+) -> WorkPlan:
     """Raises `InvalidInput`."""
-    milliseconds(shutdown_timeout, "shutdown_timeout")
+    shutdown_timeout = in_seconds(shutdown_timeout, "shutdown_timeout")
     if isinstance(workers, Mapping):
         if queues is not None:
             raise InvalidInput(

@@ -5,7 +5,7 @@ Plain and async code run the same plan, so each call is written once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
@@ -118,14 +118,15 @@ def make_jobs(
 ) -> Plan[list[str]]:
     """Enqueue jobs through the filters of their tasks. Returns the ids in order. `timeout`: see
     `Submit`."""
+    return through_filters(command.jobs, filters_for, partial(submit_jobs, timeout=timeout))
 
-    def submit(jobs: tuple[NewJob, ...]) -> Plan[list[str]]:
-        try:
-            return list((yield Submit(EnqueueJobs(jobs), timeout)))
-        except Rejected as refused:
-            raise why_not_made(refused) from None
 
-    return through_filters(command.jobs, filters_for, submit)
+def submit_jobs(jobs: tuple[NewJob, ...], timeout: float | None = None) -> Plan[list[str]]:
+    """Send one command with jobs that have passed their filters. Returns the ids in order."""
+    try:
+        return list((yield Submit(EnqueueJobs(jobs), timeout)))
+    except Rejected as refused:
+        raise why_not_made(refused) from None
 
 
 def why_not_made(refused: Rejected) -> Rejected | JobNotFound:
@@ -139,8 +140,13 @@ def through_filters(
     jobs: tuple[NewJob, ...],
     filters_for: Callable[[str], FilterChain],
     submit: Callable[[tuple[NewJob, ...]], Plan[list[str]]],
+    stored: Sequence[str] = (),
 ) -> Plan[list[str]]:
-    """Submit jobs as the filters of their tasks changed them. Returns their ids."""
+    """Submit jobs as the filters of their tasks changed them. Returns their ids.
+
+    If `submit` sends several commands, it adds the ids to `stored` as it goes. Should it fail, the
+    filters of these first jobs still learn that the jobs were enqueued.
+    """
     chains = [filters_for(job.task) for job in jobs]
     if not any(chain.is_for_clients for chain in chains):
         return (yield from submit(jobs))
@@ -152,17 +158,18 @@ def through_filters(
     except GeneratorExit:  # the plan was abandoned
         raise
     except BaseException as error:
-        yield from _after_enqueuing(calls, chains, [""] * len(calls), error)
+        yield from _after_enqueuing(calls, chains, stored, error)
         raise
     yield from _after_enqueuing(calls, chains, ids, None)
     return ids
 
 
 def _after_enqueuing(
-    calls: list[Enqueuing], chains: list[FilterChain], ids: list[str], error: BaseException | None
+    calls: list[Enqueuing], chains: list[FilterChain], ids: Sequence[str], error: BaseException | None
 ) -> Plan[None]:
-    for call, chain, job_id in zip(calls, chains, ids, strict=True):
-        yield CallHooks(chain.enqueued, Enqueued(call.task, call.headers, job_id, error), is_after=True)
+    for position, (call, chain) in enumerate(zip(calls, chains, strict=True)):
+        outcome = (ids[position], None) if position < len(ids) else ("", error)
+        yield CallHooks(chain.enqueued, Enqueued(call.task, call.headers, *outcome), is_after=True)
 
 
 def read_anywhere(query: str, args: dict[str, Any]) -> Plan[Any]:

@@ -57,7 +57,7 @@ MANAGED: Final = "quorker-managed"
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """When a failed attempt is repeated. Durations are seconds or timedeltas.
+    """When a failed attempt is repeated. Durations are seconds, timedeltas or text such as "10m".
 
     `max` retries follow the first attempt. By default, retry n waits round((n-1)**4 + 15 + r*n)
     seconds, with r drawn from 0..29 (Hangfire's curve). `base` waits base * 2**(n-1), at most
@@ -116,6 +116,8 @@ class Retry:
         if callable(self.delays):
             wants_failure(self.delays)
             return ()
+        if isinstance(self.delays, str):  # its characters would be taken for the waits
+            raise InvalidInput(f"Retry(delays={self.delays!r}): give a list of waits, [{self.delays!r}]")
         try:
             return tuple(self.delays)
         except TypeError:

@@ -1,6 +1,6 @@
 """The options of `@app.task`, `@app.recurring` and `task.using`, each with its type and default.
 
-Durations are seconds or timedeltas.
+Durations are seconds, timedeltas or text such as "10m".
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from typing import (
     overload,
 )
 
-from quorker.calls import Call
+from quorker.calls import Call, CallHost
 from quorker.celery_names import no_attribute
 from quorker.checks import checked_option
 from quorker.errors import BadPayload
@@ -51,7 +51,7 @@ COPIES_MAX: Final = 64  # that `using` remembers
 _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
-class TaskHost(JobHost, Protocol):
+class TaskHost(CallHost, Protocol):
     """The parts of an app that its tasks need."""
 
     @property
@@ -140,15 +140,17 @@ class Task(Generic[P, R]):
         return EnqueueJobs((job if batch is None else job._replace(batch_id=batch.id),))
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """A call for `app.enqueue_many` and `job.then`, which enqueue it. Raises `BadPayload`."""
+        """Return a call that is not enqueued yet, for a chain, a batch or `app.enqueue_many`.
+        Raises `BadPayload`."""
         job, batch = self.new_job(*args, **kwargs), self.options.batch
         if batch is None:
-            return Call(job)
+            return Call(job, None, self.host, self.options.enqueue_seconds)
         if batch.is_open:
             raise InvalidInput(
-                f"a call of {self.name} with using(batch=...) is collected by enqueue, not by call, while its block lasts"
+                f"a call of {self.name} with using(batch=...) is collected by enqueue, not by call, while its "
+                f"block lasts: write batch.add({self.name}.call(...))"
             )
-        return Call(job._replace(batch_id=batch.id))
+        return Call(job._replace(batch_id=batch.id), None, self.host, self.options.enqueue_seconds)
 
     def using(self, **options: Unpack[UsingOptions]) -> Self:
         """A copy of this task whose jobs have other options: `send.using(delay=60).enqueue(42)`.
@@ -277,7 +279,7 @@ _CALL: Final = "{task}.call(...), for app.enqueue_many and job.then"
 _INSTEAD: Final = {
     **dict.fromkeys(("delay", "apply_async", "send", "send_with_options"), _ENQUEUE),
     **dict.fromkeys(("s", "si", "signature"), _CALL),
-    "then": "{task}.enqueue(...).then(...), or {task}.call(...).then(...) for app.enqueue_many",
+    "then": "{task}.enqueue(...).then(...), or {task}.call(...).then(...).enqueue()",
     **dict.fromkeys(
         ("delay_on_commit", "enqueue_on_commit"),
         "enqueue_on_commit({task}, ...) of quorker.contrib.django, or of quorker.contrib.sqlalchemy with the session",

@@ -231,24 +231,25 @@ def test_refused_batch_enqueues_nothing(idle: None) -> None:
 # ------------------------------------------------------------------ limits
 
 
-def test_batch_collects_at_most_1000_jobs(idle: None) -> None:
+def test_batch_collects_more_than_1000_jobs(idle: None) -> None:
     with app.batch("large") as batch:
         some = double.using(batch=batch)
-        for x in range(JOBS_PER_COMMAND_MAX):
+        for x in range(JOBS_PER_COMMAND_MAX + 1):
             some.enqueue(x)
-        with pytest.raises(InvalidInput, match=f"has {JOBS_PER_COMMAND_MAX} jobs.*current_job.batch_id"):
-            some.enqueue(0)
-    assert batch.counts().total == JOBS_PER_COMMAND_MAX
+    assert batch.counts().total == JOBS_PER_COMMAND_MAX + 1
 
 
-def test_too_large_batch_is_refused(idle: None) -> None:
-    def fill() -> None:
-        with app.batch("heavy") as batch:
-            for _ in range(13):
-                report.using(batch=batch).enqueue("x" * 65_000)
+def test_batch_collects_more_bytes_than_one_command_takes(idle: None) -> None:
+    with app.batch("heavy") as batch:
+        for _ in range(13):
+            report.using(batch=batch).enqueue("x" * 65_000)
+    assert batch.counts().total == 13
 
-    with pytest.raises(InvalidInput, match=f"at most {GROUP_BYTES_MAX}"):
-        fill()
+
+def test_too_large_callbacks_are_refused(idle: None) -> None:
+    callbacks = [report.call("x" * 65_000) for _ in range(13)]
+    with pytest.raises(InvalidInput, match=f"at most {GROUP_BYTES_MAX}"), app.batch("heavy", then=callbacks):
+        pass
     assert known_jobs() == 0
 
 

@@ -90,32 +90,25 @@ def test_enqueue_many_enqueues_all_or_none(idle: None) -> None:
     assert app.gateway().request_blocking(QueryRequest("statistics", {}))["jobs"] == 2
 
 
-def test_enqueue_many_takes_1_to_1000_calls(idle: None) -> None:
-    with pytest.raises(InvalidInput, match="got 0 calls"):
-        app.enqueue_many([])
-    with pytest.raises(InvalidInput, match=f"got {JOBS_PER_COMMAND_MAX + 1} calls: one command makes 1 to"):
-        app.enqueue_many(double.call(x) for x in range(JOBS_PER_COMMAND_MAX + 1))
-    assert len(app.enqueue_many(double.call(x) for x in range(JOBS_PER_COMMAND_MAX))) == JOBS_PER_COMMAND_MAX
+def test_enqueue_many_takes_any_number_of_calls(idle: None) -> None:
+    for count in (0, JOBS_PER_COMMAND_MAX, JOBS_PER_COMMAND_MAX + 1):
+        assert len(set(app.enqueue_many(double.call(x) for x in range(count)))) == count
 
 
-def test_enqueue_many_refuses_too_large_commands(tmp_path: Path) -> None:
+def test_enqueue_many_splits_too_large_commands(tmp_path: Path) -> None:
     """The largest allowed command also fits through a client connection, which has a lower
     limit."""
     text = "x" * 60_000
     fitting = GROUP_BYTES_MAX // (len(text) + 100)
     with app.node(tmp_path, profile="fast", workers=0) as node, app.connect(node.address):
-        assert len(app.enqueue_many(echo.call(text) for _ in range(fitting))) == fitting
-        with pytest.raises(
-            InvalidInput, match=f"bytes: one command has at most {GROUP_BYTES_MAX}; split them"
-        ):
-            app.enqueue_many(echo.call(text) for _ in range(fitting + 1))
+        for count in (fitting, 3 * fitting + 1):
+            assert len(set(app.enqueue_many(echo.call(text) for _ in range(count)))) == count
 
 
-def test_calls_wait_only_for_earlier_calls(idle: None) -> None:
+def test_each_call_is_listed_once_and_waits_for_one_job(idle: None) -> None:
     first = double.call(1)
     second = first.then(double.call(2))
-    with pytest.raises(InvalidInput, match=r"call 0 of enqueue_many \(double\) waits for a call of double"):
-        app.enqueue_many([second, first])
+    assert [job.state() for job in app.enqueue_many([second, first])] == ["Awaiting", "Enqueued"]
     with pytest.raises(InvalidInput, match="call 1 of enqueue_many is call 0 again"):
         app.enqueue_many([first, first])
     with pytest.raises(InvalidInput, match="can wait for one only"):

@@ -22,7 +22,7 @@ def test_durations_are_seconds_or_timedeltas() -> None:
     assert milliseconds(timedelta(minutes=2), "delay") == 120_000
 
 
-@pytest.mark.parametrize("value", [-1, float("nan"), float("inf"), True, "10", 2**40])
+@pytest.mark.parametrize("value", [-1, float("nan"), float("inf"), True, "ten", 2**40])
 def test_other_durations_are_refused(value: Any) -> None:
     with pytest.raises(InvalidInput, match="delay"):
         milliseconds(value, "delay")
@@ -41,7 +41,10 @@ def test_other_durations_are_refused(value: Any) -> None:
 def test_bad_duration_is_shown_as_it_was_given(value: Any, shown: str) -> None:
     with pytest.raises(InvalidInput) as raised:
         milliseconds(value, "delay")
-    assert str(raised.value) == f"delay is {shown}: give seconds (a number) or a timedelta, 0 to 1099511627 s"
+    assert str(raised.value) == (
+        f'delay is {shown}: give seconds or a duration such as "90s", "10m" or "1h30m" (the units are '
+        "ms, s, m, h and d), from 0 to 1099511627 s"
+    )
 
 
 def test_bad_instant_is_shown_as_it_was_given() -> None:

@@ -135,6 +135,7 @@ def arguments_for(store: Store, name: str) -> dict[str, Any]:
         "unit": "day",
         "count": 5,
         "id": "nightly",
+        "job_ids": ["mine", "missing"],
     }
     return {
         each: good[each] for each, argument in QUERIES[name].arguments.items() if argument.default is REQUIRED

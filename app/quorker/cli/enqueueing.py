@@ -15,7 +15,16 @@ from quorker.checks import checked_option
 from quorker.cli.options import AppOption, ClientOptions
 from quorker.cli.output import instant_text, print_note, print_result
 from quorker.cli.resources import all_rows, ask, read_back
-from quorker.cli.values import DurationOption, argument, instant, keywords, option, suggestion, waiting_time
+from quorker.cli.values import (
+    AS_DURATION,
+    DurationOption,
+    argument,
+    instant,
+    keywords,
+    option,
+    suggestion,
+    waiting_time,
+)
 from quorker.jobs import JobHandle, is_served
 from quorker.options import JobSettings, read_options
 from quorker.payload import PAYLOAD_BYTES_MAX, encode_call
@@ -55,7 +64,9 @@ class EnqueueOptions:
     ] = ()
     app: AppOption = None
     unchecked: Annotated[bool, option("Enqueue even if no server has the task yet.")] = False
-    wait: Annotated[float | None, option("Seconds to wait for the result, which is printed.")] = None
+    wait: Annotated[
+        float | None, option("Wait this long for the result and print it: 30, 90s, 2m."), AS_DURATION
+    ] = None
 
 
 async def enqueue(

@@ -21,7 +21,7 @@ from quorker.cli.output import (
     print_table,
 )
 from quorker.cli.resources import Resource, all_rows, read_back
-from quorker.cli.values import option, read_members, waiting_time
+from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
 from quorker.gateway import OpensClients
 from quorker_core.errors import (
     EXIT_NO_QUORUM,
@@ -114,7 +114,7 @@ async def list_members(*, client: ClientOptions = ClientOptions()) -> None:
     MEMBERS.print(member_rows(await seen_by_leader(client)), client.output)
 
 
-Wait: TypeAlias = Annotated[float, option("Seconds to wait until it votes.")]
+Wait: TypeAlias = Annotated[float, option("Time to wait until it votes: 30, 90s, 2m."), AS_DURATION]
 
 
 @member_program.command

@@ -33,7 +33,15 @@ from quorker.cli.options import (
     TlsKey,
 )
 from quorker.cli.serving import load_working_app, serve, tell_ready, tell_waiting, until_stopped, work_text
-from quorker.cli.values import LevelOption, LogFormatOption, option, read_members, read_queues, read_workers
+from quorker.cli.values import (
+    AS_DURATION,
+    LevelOption,
+    LogFormatOption,
+    option,
+    read_members,
+    read_queues,
+    read_workers,
+)
 from quorker.closed_output import ignore_closed_output
 from quorker.connection_context import OpenConnection
 from quorker.environment import tls_paths
@@ -75,7 +83,8 @@ class NodeOptions:
     ] = "default"
     election_timeout: Annotated[
         float | None,
-        option("Seconds without a leader until an election. Default: 1, or 0.4 with --profile fast."),
+        option("Time without a leader until an election. Default: 1s, or 400ms with --profile fast."),
+        AS_DURATION,
     ] = None
     snapshot_mib: Annotated[
         int | None,

@@ -18,7 +18,7 @@ from cyclopts import Group, Parameter
 
 from quorker.cli.config_file import Table
 from quorker.cli.output import Format
-from quorker.cli.values import WAIT_SECONDS_MIN, option, waiting_time
+from quorker.cli.values import AS_DURATION, WAIT_SECONDS_MIN, option, waiting_time
 from quorker.connection_context import client_name
 from quorker.environment import tls_paths
 from quorker_transport.client.client import Client, open_client
@@ -64,7 +64,9 @@ QueuesOption: TypeAlias = Annotated[
         "Default: those of the app's tasks."
     ),
 ]
-ShutdownOption: TypeAlias = Annotated[float, option("Seconds for running jobs to finish on shutdown.")]
+ShutdownOption: TypeAlias = Annotated[
+    float, option("Time for running jobs to finish on shutdown: 15, 90s, 2m."), AS_DURATION
+]
 HttpOption: TypeAlias = Annotated[
     str | None,
     option("host:port for /livez, /readyz and /metrics, without a secret. Needs quorker[metrics]."),
@@ -87,7 +89,10 @@ class ClientOptions:
     tls_authority: TlsAuthority = None
     timeout: Annotated[
         float | None,
-        shared("TIMEOUT", "Seconds to wait for the cluster. Default: 10, or 1 if nothing listens."),
+        shared(
+            "TIMEOUT", "Time to wait for the cluster: 10, 90s, 2m. Default: 10s, or 1s if nothing listens."
+        ),
+        AS_DURATION,
     ] = None
     output: Annotated[
         Format, shared("OUTPUT", "A table, one JSON document, or one JSON document a line.", "--output", "-o")

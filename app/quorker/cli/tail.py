@@ -13,7 +13,7 @@ from quorker.checks import checked_states
 from quorker.cli.jobs import JOBS, Filters
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Format, Row, instant_text, print_note, print_result, row_call
-from quorker.cli.values import option
+from quorker.cli.values import AS_DURATION, option
 from quorker.job_changes import JobChanges
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
@@ -30,7 +30,7 @@ tail_program = client_program("tail")
 async def tail(
     *,
     which: Filters = Filters(),
-    interval: Annotated[float, option("Seconds between queries, at least 1.")] = INTERVAL_MIN,
+    interval: Annotated[float, option("Time between queries, at least 1s."), AS_DURATION] = INTERVAL_MIN,
     limit: Annotated[int | None, option("Stop after this many changes.", "--limit", "--count")] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:

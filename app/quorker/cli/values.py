@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from difflib import get_close_matches
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, get
 
 from cyclopts import Parameter, Token
 
+from quorker.checks import parse_duration
 from quorker.task_logging import LogFormat
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
@@ -27,8 +27,6 @@ WAIT_SECONDS_MAX: Final = 30 * 86400.0
 WAIT_SECONDS_MIN: Final = 0.01
 NAMES_SHOWN: Final = 10
 DURATION_DIGITS_MAX: Final = 100
-_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|)")
-_SECONDS: Final = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:
@@ -49,20 +47,32 @@ class Duration(float):
     """Seconds. The help shows the name of this class."""
 
 
+def _any_duration(kind: object, tokens: Sequence[Token]) -> Duration:
+    seconds = parse_duration(tokens[0].value)
+    if seconds is None:
+        raise _no_duration(tokens[0].value)
+    return Duration(seconds)
+
+
 def duration(kind: object, tokens: Sequence[Token]) -> Duration:
-    """Reads 90, 90s, 250ms, 10m, 2h or 1d. Raises `InvalidInput`."""
-    text = tokens[0].value
-    found = _DURATION.fullmatch(text)
-    if found is None:
-        raise InvalidInput(f"{text!r} is not a duration: write 90, 90s, 250ms, 10m, 2h or 1d")
-    if len(found[1].partition(".")[0]) > DURATION_DIGITS_MAX:  # milliseconds must fit into a float
+    """Reads 90, 90s, 250ms, 10m, 1h30m or 1d. Raises `InvalidInput`."""
+    seconds = _any_duration(kind, tokens)
+    if seconds >= 10**DURATION_DIGITS_MAX:  # milliseconds must fit into a float
         raise InvalidInput(
-            f"the duration {text[:20]}... is too long: write at most {DURATION_DIGITS_MAX} digits"
+            f"the duration {tokens[0].value[:20]}... is too long: write at most {DURATION_DIGITS_MAX} digits"
         )
-    return Duration(float(found[1]) * _SECONDS[found[2]])
+    if not seconds >= 0:  # also true for nan
+        raise _no_duration(tokens[0].value)
+    return seconds
+
+
+def _no_duration(text: str) -> InvalidInput:
+    return InvalidInput(f"{text!r} is not a duration: write 90, 90s, 250ms, 10m, 2h or 1d")
 
 
 DurationOption: TypeAlias = Annotated[Duration | None, Parameter(converter=duration)]
+AS_DURATION: Final = Parameter(converter=_any_duration)
+"""Lets an option that counts seconds take 10m too. Its command checks the range."""
 
 
 def instant(kind: object, tokens: Sequence[Token]) -> datetime:

@@ -88,31 +88,32 @@ class AppUnderTest:
         """Whether jobs are running."""
         return self._is_draining
 
-    def drain(self, *, limit: int = ATTEMPTS_MAX) -> int:
+    def drain(self, *, limit: int | None = None) -> int:
         """Run jobs until no more can run. Returns the number of attempts.
 
         Retries need time to pass. A task that sleeps moves the clock. More than `limit` attempts
-        without a change of the clock raise `TestingStopped`.
+        without a change of the clock raise `TestingStopped`. The default is 10,000, plus one for
+        each job that is stored at the start.
         """
         refuse_blocking("await quorker.adrain()")
         return self._drain_here(limit)
 
-    async def adrain(self, *, limit: int = ATTEMPTS_MAX) -> int:
+    async def adrain(self, *, limit: int | None = None) -> int:
         """Like `drain`, for async code. On trio, jobs run in the loop of the test and sleep by its
         clock."""
         return await self._drain_anywhere(limit)
 
-    def run(self, *, limit: int = ATTEMPTS_MAX, **span: Unpack[Span]) -> int:
+    def run(self, *, limit: int | None = None, **span: Unpack[Span]) -> int:
         """Let time pass and run every job when it is due: `run(days=7)`. Returns the number of
         attempts."""
         refuse_blocking("await quorker.arun(...)")
         return self._drain_here(limit, span_ms("AppUnderTest.run", span))
 
-    async def arun(self, *, limit: int = ATTEMPTS_MAX, **span: Unpack[Span]) -> int:
+    async def arun(self, *, limit: int | None = None, **span: Unpack[Span]) -> int:
         """Like `run`, for async code."""
         return await self._drain_anywhere(limit, span_ms("AppUnderTest.arun", span))
 
-    def _drain_here(self, limit: int, ms: int | None = None) -> int:
+    def _drain_here(self, limit: int | None, ms: int | None = None) -> int:
         clock = MockClock()
         draining = self._draining(limit, ms, clock)
         try:
@@ -122,7 +123,7 @@ class AppUnderTest:
         finally:
             self._is_draining = False
 
-    async def _drain_anywhere(self, limit: int, ms: int | None = None) -> int:
+    async def _drain_anywhere(self, limit: int | None, ms: int | None = None) -> int:
         """An asyncio loop waits until the drain ends: async tasks run on trio in tests too."""
         if async_library() != "trio":
             return self._drain_here(limit, ms)
@@ -134,10 +135,12 @@ class AppUnderTest:
         finally:
             self._is_draining = False
 
-    def _draining(self, limit: int, ms: int | None, clock: MockClock | None) -> Draining:
+    def _draining(self, limit: int | None, ms: int | None, clock: MockClock | None) -> Draining:
         gateway = self._open_gateway()
         if self._is_draining:
             raise ConfigurationError("jobs are being run already: drain() cannot be called by a task")
+        if limit is None:
+            limit = ATTEMPTS_MAX + len(self._memory.store.jobs)
         if limit < 1:
             raise InvalidInput(f"limit is {limit}: allow at least one attempt")
         declare(self._app, gateway.connection, self._declared)

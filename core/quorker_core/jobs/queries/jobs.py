@@ -28,12 +28,13 @@ from quorker_core.jobs.queries.form import (
     page_end,
     query,
 )
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, FAILED
+from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
 from quorker_core.jobs.tables.limiters import LimitQueue
 from quorker_core.jobs.tables.records import Job, Lease, Place, Queue, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 
 ARGS_SHOWN_BYTES: Final = 1024
+RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024
 SCHEDULE_SET: Final = "schedule"
 
 Entry: TypeAlias = tuple[str, Fields | None]
@@ -64,6 +65,33 @@ def state(tables: Tables, job_id: AnyJobId) -> Fields | None:
     """The current state; None when the job is missing or has none."""
     found = tables.jobs.get(job_id)
     return None if found is None or found.current is None else _state_fields(found.current)
+
+
+def job_results(
+    tables: Tables,
+    job_ids: Annotated[
+        tuple[str, ...], bounds.many("job ids", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)
+    ],
+) -> list[Fields | None]:
+    """Return the state and the result or error of each job, and None for a missing job.
+
+    The list ends early when its jobs are large. The client then asks for the rest.
+    """
+    rows: list[Fields | None] = []
+    size = 0
+    for found in map(tables.jobs.get, job_ids):
+        rows.append(None if found is None else _result_fields(found))
+        size += 0 if found is None else found.size
+        if size > RESULTS_BYTES_MAX:
+            break
+    return rows
+
+
+def _result_fields(of: Job) -> Fields:
+    fields: Fields = {"id": of.id, "task": of.spec.task, "state": of.state, "result": of.result}
+    if of.current is not None and of.state != SUCCEEDED:
+        fields |= {"reason": of.current.reason, "data": dict(of.current.data)}
+    return fields
 
 
 def job_parameter(tables: Tables, job_id: AnyJobId, name: Name) -> str | None:
@@ -378,6 +406,6 @@ QUERIES: Final = {
     for each in (
         job, state, job_parameter, job_parameters, job_details, new_job, job_journal, jobs_by_state, jobs_by_task, jobs_by_tag,
         state_count, scheduled_jobs, scheduled_count, enqueued_jobs, fetched_jobs, queue_counts, has_waiting,
-        unique_key_holder,
+        unique_key_holder, job_results,
     )
 }  # fmt: skip

@@ -1,0 +1,75 @@
+"""Durations can be text such as "10m" in Python, on the command line and in quorker.toml."""
+
+import math
+from datetime import timedelta
+
+import pytest
+
+from quorker import InvalidInput, Rate, Retry
+from quorker.checks import milliseconds
+from quorker.options import read_options, read_work_plan
+
+
+@pytest.mark.parametrize(
+    ("text", "ms"),
+    [
+        ("250ms", 250),
+        ("90", 90_000),
+        ("1.5s", 1500),
+        ("10m", 600_000),
+        (" 10 m\n", 600_000),
+        ("1h30m", 5_400_000),
+        ("1d 2h 3m 4s 5ms", 93_784_005),
+    ],
+)
+def test_text_is_read(text, ms):
+    assert milliseconds(text, "delay") == ms
+
+
+@pytest.mark.parametrize(
+    "text", ["", "m", "10M", "10min", "1mo", "1h30", "1m30m", "30s1m", "-5m", "-5", "1,5h", "nan", "99999d"]
+)
+def test_unclear_text_is_refused(text):
+    with pytest.raises(InvalidInput, match=f"delay is {text!r}: give seconds or a duration such as"):
+        milliseconds(text, "delay")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        lambda span: dict.fromkeys(("timeout", "delay", "unique_for", "expires", "enqueue_timeout"), span),
+        lambda span: {"retention": span},
+        lambda span: {"retention": {"Failed": span}},
+        lambda span: {"retry": Retry(base=span, cap=span)},
+        lambda span: {"retry": Retry(delays=[span])},
+    ],
+)
+def test_options_take_text(options):
+    assert read_options(options("10m")) == read_options(options(600))
+
+
+def test_one_text_is_not_taken_for_a_list_of_waits():
+    with pytest.raises(InvalidInput, match=r"give a list of waits, \['10'\]"):
+        Retry(delays="10").policy()
+
+
+def test_shutdown_timeout_becomes_seconds():
+    assert [read_work_plan(1, None, span).shutdown_seconds for span in ("2m", timedelta(minutes=2))] == [
+        120,
+        120,
+    ]
+
+
+def test_calls_take_text(app, quorker):
+    @app.recurring(every="10m", grace="1m", misfire="skip")
+    def tick():
+        return "tick"
+
+    job = tick.using(rate=Rate(1, per="1m")).enqueue()
+    assert job.reschedule(delay="5m")
+    with app.lock("door", "1h", timeout="1s"):
+        assert quorker.run(minutes=21) == 3
+    with app.batch("one", retention="1d") as batch:
+        batch.add(tick)
+    assert batch.wait_ended("1m").succeeded == 1
+    assert [job.result(timeout) for timeout in ("1m", timedelta(minutes=1), math.inf, -1)] == ["tick"] * 4

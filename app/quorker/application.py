@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import inspect
 import sys
-import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeGuard, TypeVar, Unpack, overload
 
+from quorker.app_origin import all_apps
 from quorker.batches import Batch, BatchHandle, Callbacks
 from quorker.bulk_enqueue import enqueue_calls
 from quorker.calls import Callback, jobs_of
@@ -34,7 +34,7 @@ from quorker.connection_context import (
 )
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
-from quorker.gateway import Gateway, LoopGateway, inherited_gateway
+from quorker.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.hooks import WorkerHooks
 from quorker.jobs import WAIT_SECONDS, JobHandle
 from quorker.late_imports import import_the_rest
@@ -99,13 +99,11 @@ ENQUEUE_SECONDS: Final = 5.0  # a web request cannot wait for longer
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_made_here: weakref.WeakSet[App] = weakref.WeakSet()
-
 
 class App(WorkerHooks):
     """The tasks of an application, and its calls to the cluster.
 
-    `imports`: modules that register tasks; members and workers import them when they start.
+    `imports`: modules that register tasks; members, workers and worker processes import them.
     `payload_bytes_max`: for the arguments of a job, and for its result. `enqueue_timeout`: how long
     a call that enqueues may wait for the cluster; then it raises `NotApplied` or `Unknown`. By
     default 5 seconds in web servers, otherwise the timeout of the connection.
@@ -119,20 +117,19 @@ class App(WorkerHooks):
         payload_bytes_max: int = PAYLOAD_BYTES_MAX,
         enqueue_timeout: Duration | None = None,
     ) -> None:
-        super().__init__()
         self.name = checked_option("App(name)", name, bounds.text("name", 1, 64))
+        super().__init__(self.name)
         self.payload_bytes_max = checked_option(
             "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.WIDE_PAYLOAD_MAX)
         )
         self.enqueue_seconds = (
             None if enqueue_timeout is None else read_waiting_time(enqueue_timeout, "App(enqueue_timeout)")
         )
-        self._imports = items_of("App(imports)", imports)
+        self.imports: Sequence[str] = items_of("App(imports)", imports)
         self._tasks: dict[str, RegisteredTask] = {}
         self._declared: dict[str, Declaration] = {}
         self._gateways: list[Gateway] = []
         self._left_behind = False  # connections that stayed in the parent when this process was forked
-        _made_here.add(self)
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 
@@ -199,7 +196,9 @@ class App(WorkerHooks):
         `PartlyEnqueued` tells which calls are enqueued if a part fails. Also raises what
         `task.enqueue` raises.
         """
-        ids = ask_blocking(self, "app.aenqueue_many(...)", enqueue_calls(*jobs_of(calls), self.filters_for))
+        ids = ask_blocking(
+            self, "app.aenqueue_many(...)", enqueue_calls(*jobs_of(calls, self), self.filters_for)
+        )
         return [JobHandle(job_id, self) for job_id in ids]
 
     @overload
@@ -208,7 +207,7 @@ class App(WorkerHooks):
     async def aenqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for async code."""
-        ids = await ask(self, enqueue_calls(*jobs_of(calls), self.filters_for))
+        ids = await ask(self, enqueue_calls(*jobs_of(calls, self), self.filters_for))
         return [JobHandle(job_id, self) for job_id in ids]
 
     @overload
@@ -331,6 +330,7 @@ class App(WorkerHooks):
         `Filter`."""
         require_filter(added, "add_filter")
         self._filters.append(added)
+        self.note_setup_module()
         self._chains.clear()
 
     def read_result(self, task: str, value: Any) -> Any:
@@ -452,7 +452,7 @@ class App(WorkerHooks):
 
     def load_imports(self) -> None:
         """Import the modules that register tasks. Raises `ConfigurationError` if one is missing."""
-        for module in self._imports:
+        for module in self.imports:
             try:
                 import_or_explain(module)
             except ConfigurationError as error:
@@ -609,15 +609,28 @@ class App(WorkerHooks):
 
     @property
     def is_connected(self) -> bool:
-        """Whether this process has an open node, client or test store. Worker processes use the
-        connection of their node."""
-        return bool(self._gateways) or inherited_gateway() is not None
+        """Whether this process has an open node, client or test store. A worker process uses the
+        connection that its worker has to the cluster of this app."""
+        return bool(self._gateways) or self._inherited_gateway() is not None
+
+    def connected_cluster(self) -> str:
+        return self.gateway().cluster if self.is_connected else ""
+
+    def _inherited_gateway(self) -> Gateway | None:
+        process = inherited_gateways()
+        return None if process is None else process.gateway_of(self.identity, self._tasks)
 
     def gateway(self) -> Gateway:
         """The connection that was opened last. Raises `NotConnected`."""
         if self._gateways:
             return self._gateways[-1]
-        inherited = inherited_gateway()
+        inherited = self._inherited_gateway()
+        if inherited is None and inherited_gateways() is not None:
+            raise NotConnected(
+                f"app {self.name!r} is not connected in this worker, and the worker's cluster knows none of its tasks, so "
+                f"it may belong to another cluster: connect it in a function for on_worker_start or on_process_start, "
+                f"or make this call inside `with app.connect(address):` of that app"
+            )
         if inherited is None and self._left_behind:
             raise NotConnected(
                 f"app {self.name!r} was opened before this process was forked, and its thread stayed in the parent: open it in "
@@ -655,8 +668,9 @@ class App(WorkerHooks):
 
 
 def _leave_gateways_in_child() -> None:
-    for app in list(_made_here):
-        app.leave_gateways()
+    for app in all_apps():
+        if isinstance(app, App):
+            app.leave_gateways()
 
 
 call_in_forked_child(_leave_gateways_in_child)
@@ -671,5 +685,6 @@ def load_app(target: str) -> App:
     app = import_attribute(target)
     if not isinstance(app, App):
         raise ConfigurationError(f"{target} is a {type(app).__name__}, not an App")
+    app.note_setup_module(target.partition(":")[0])
     app.load_imports()
     return app

@@ -95,6 +95,10 @@ class BatchHandle:
         return self._id
 
     @property
+    def host(self) -> JobHost:
+        return self._host
+
+    @property
     def parent_id(self) -> str:
         """The `parent_id` of jobs that wait for the batch."""
         return BATCH_REFERENCE + self.id
@@ -184,7 +188,7 @@ class Batch(BatchHandle):
         self.jobs: list[JobHandle[Any]] = []
         self.callbacks: list[JobHandle[Any]] = []
         self._collected: list[NewJob] = []
-        self._waiting = tuple([job for given, on in callbacks for job in _waiting(given, on)])
+        self._waiting = tuple([job for given, on in callbacks for job in _waiting(given, on, host)])
         if len(self._waiting) > bounds.CALLBACKS_MAX:
             raise InvalidInput(
                 f"batch {name!r} has {len(self._waiting)} callbacks: at most {bounds.CALLBACKS_MAX} wait for its end"
@@ -213,7 +217,7 @@ class Batch(BatchHandle):
                 f"batch {self.name!r} takes add(...) only inside its block: afterwards, enqueue "
                 f"task.using(batch=batch).call(...)"
             )
-        jobs = jobs_of([call]).jobs
+        jobs = jobs_of([call], self._host).jobs
         if other := next((job for job in jobs if job.batch_id), None):
             raise InvalidInput(f"the call of {other.task} belongs to batch {other.batch_id} already")
         handle = self.collect(jobs[0])
@@ -294,11 +298,11 @@ class NotEnqueued:
         )
 
 
-def _waiting(given: Callbacks, on: After) -> Iterable[NewJob]:
+def _waiting(given: Callbacks, on: After, host: JobHost) -> Iterable[NewJob]:
     if given is None:
         return []
     callbacks = given if isinstance(given, Sequence) else [given]
-    return [call_of(each).waiting(on) for each in callbacks]
+    return [call_of(each, host).waiting(on) for each in callbacks]
 
 
 # ---------------------------------------- requests to the store

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
+from quorker.app_origin import require_same_cluster
 from quorker.bulk_enqueue import require_whole_chain
 from quorker.checks import checked_option
 from quorker.errors import BadPayload
@@ -43,8 +44,8 @@ class Call(Generic[R_co]):
 
     def then(self, call: Callback[T], on: After = "success") -> Call[T]:
         """Return a chain in which the other call starts when this one has finished as `on` says."""
-        other = call_of(call)
-        return Call(other.waiting(on), self, self.host, other.enqueue_seconds or self.enqueue_seconds)
+        other = call_of(call, self.host)
+        return Call(other.waiting(on), self, other.host, other.enqueue_seconds or self.enqueue_seconds)
 
     def enqueue(self) -> JobHandle[R_co]:
         """Enqueue this call and the calls before it in its chain, all or none. Returns the handle
@@ -63,7 +64,7 @@ class Call(Generic[R_co]):
         return self.host
 
     def _enqueueing(self, host: CallHost) -> Plan[list[str]]:
-        jobs = jobs_of([self]).jobs
+        jobs = jobs_of([self], host).jobs
         require_whole_chain(jobs)
         return make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds)
 
@@ -97,8 +98,19 @@ Callback: TypeAlias = Call[T] | CallableAlone[T]
 """A task that needs no arguments, or `task.call(...)`."""
 
 
-def call_of(given: Callback[T]) -> Call[T]:
-    """Raises `InvalidInput` for other values, and for a task that needs arguments."""
+def call_of(given: Callback[T], host: object) -> Call[T]:
+    """Return the call for a command of the App `host`.
+
+    Raises `InvalidInput` for other values, for a task that needs arguments, and for a task of
+    another cluster.
+    """
+    call = _as_call(given)
+    if call.host is not host:
+        require_same_cluster(host, call.host, f"task {call.job.task}")
+    return call
+
+
+def _as_call(given: Callback[T]) -> Call[T]:
     if isinstance(given, Call):
         return given
     call: Any = getattr(given, "call", None)
@@ -118,7 +130,7 @@ class JobsOfCalls(NamedTuple):
     positions: list[int]
 
 
-def jobs_of(given: Iterable[Callback[Any]]) -> JobsOfCalls:
+def jobs_of(given: Iterable[Callback[Any]], host: object) -> JobsOfCalls:
     """Return the jobs of the calls and of the earlier links of their chains. Raises `InvalidInput`.
 
     A call that several chains share becomes one job. Each job comes after its parent, which it
@@ -129,12 +141,13 @@ def jobs_of(given: Iterable[Callback[Any]]) -> JobsOfCalls:
     jobs: list[NewJob] = []
     positions: dict[Call[Any], int] = {}
     listed: dict[Call[Any], int] = {}
-    for number, call in enumerate(map(call_of, given)):
+    for number, call in enumerate(map(_as_call, given)):
         if listed.setdefault(call, number) != number:
             raise InvalidInput(
                 f"call {number} of enqueue_many is call {listed[call]} again: make another one with task.call(...)"
             )
         for link in _new_links(call, positions):
+            call_of(link, host)
             positions[link] = len(jobs)
             parent = link.parent
             jobs.append(link.job if parent is None else link.job._replace(parent_id=f"#{positions[parent]}"))

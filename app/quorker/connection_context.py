@@ -23,15 +23,16 @@ from quorker.gateway import (
     LoopGateway,
     OpensClients,
     async_library,
-    inherited_gateway,
+    inherited_gateways,
     refuse_blocking,
 )
 from quorker.late_imports import platform, trio
-from quorker.location import locate_function
+from quorker.location import OpenedDuringImport, locate_function
 from quorker.options import WorkPlan
 from quorker.schedules import ScheduleHost, declaring
 from quorker.tasks import Registry
 from quorker.unsupported import refuse_green_threads, refuse_system
+from quorker.worker.app_loading import DescribedApp
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
 
@@ -47,7 +48,7 @@ if TYPE_CHECKING:  # clients and worker processes do not need these
 logger = logging.getLogger("quorker.worker")
 
 
-class Attachable(ScheduleHost, Registry, Protocol):
+class Attachable(ScheduleHost, Registry, DescribedApp, Protocol):
     """The parts of an app that connections need."""
 
     @property
@@ -159,7 +160,7 @@ async def open_member(
     monitor = None if http is None else _monitor(http)
     if monitor is not None:
         config = replace(config, observe=monitor.observe)
-    _refuse_in_worker_process()
+    _refuse_in_worker_process(only_connects=False)
     refuse_system()
     app.load_imports()
     _require_importable_tasks(app, plan)
@@ -195,7 +196,7 @@ async def open_client_connection(
 ) -> AsyncGenerator[OpenConnection]:
     """A client in this event loop. `wait`, `tells`: see `open_client`. `enqueue_seconds`: see
     `LoopGateway`."""
-    _refuse_in_worker_process()
+    _refuse_in_worker_process(only_connects=not plan.slots)
     if plan.slots:
         refuse_system()
         app.load_imports()
@@ -253,13 +254,19 @@ async def attach(
     address: str = "",
     node_id: int = 0,
     *,
-    clients: OpensClients = NO_MEMBERS,
+    clients: SameCluster = NO_MEMBERS,
     enqueue_seconds: float | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """Connect the app while the block runs, and run jobs if the plan has slots. `enqueue_seconds`:
     see `LoopGateway`; that of the app overrides it."""
     async with trio.open_nursery() as nursery:
-        gateway = LoopGateway(connection, nursery, clients, app.enqueue_seconds or enqueue_seconds)
+        gateway = LoopGateway(
+            connection,
+            nursery,
+            clients,
+            app.enqueue_seconds or enqueue_seconds,
+            clients.cluster or app.identity.name,
+        )
         app.add_gateway(gateway)
         try:
             if plan.slots and not node_id:  # a member knows itself
@@ -283,11 +290,17 @@ def _worker(
     return open_worker(gateway, app, plan)
 
 
-def _refuse_in_worker_process() -> None:
-    if inherited_gateway() is not None:
-        raise ConfigurationError(
+def _refuse_in_worker_process(*, only_connects: bool) -> None:
+    """A task or a hook may open a client, for example to reach another cluster."""
+    process = inherited_gateways()
+    if process is not None and process.is_importing:
+        raise OpenedDuringImport(
             "a worker process imports your script to find its tasks, and the script opened a node or client while it "
             'was imported: put that part under `if __name__ == "__main__":`'
+        )
+    if process is not None and not only_connects:
+        raise ConfigurationError(
+            "a worker process cannot run a member or a worker: use app.connect(address), without workers"
         )
 
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import concurrent.futures
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
+from quorker.app_origin import AppIdentity
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.late_imports import in_trio_run, trio
 from quorker.lock_requests import Held, Hold, LockWish, hold_lock, take_lock, why_lost
@@ -100,6 +101,11 @@ LoopAsk: TypeAlias = Ask | RunThere
 class Gateway(Protocol):
     """Carries out requests of user code, whatever its kind."""
 
+    @property
+    def cluster(self) -> str:
+        """The name of the cluster that the requests go to."""
+        ...
+
     def request(self, ask: Ask) -> Coroutine[Any, Any, Any]:
         """For async code, on trio or asyncio."""
         ...
@@ -172,12 +178,24 @@ async def _wait_finished(connection: Connection, ask: WaitFinished) -> None:
     return await connection.wait_finished(ask.job_id, timeout)
 
 
-_inherited: list[Gateway] = []
+class InheritedGateways(Protocol):
+    """The connections of a worker, as its worker processes see them."""
+
+    is_importing: bool
+
+    def gateway_of(self, identity: AppIdentity, tasks: Mapping[str, Any]) -> Gateway | None:
+        """Return the gateway to the cluster of an App, or None if the worker does not know that
+        cluster."""
+        ...
 
 
-def inherit_gateway(gateway: Gateway) -> None:
-    """Make this a worker process: its tasks send all requests through the node that started it."""
-    _inherited[:] = [gateway]
+_inherited: list[InheritedGateways] = []
+
+
+def inherit_gateway(gateways: InheritedGateways) -> None:
+    """Make this a worker process: its tasks send their requests through the worker that started
+    it."""
+    _inherited[:] = [gateways]
 
 
 def disinherit_gateway() -> None:
@@ -185,8 +203,8 @@ def disinherit_gateway() -> None:
     _inherited.clear()
 
 
-def inherited_gateway() -> Gateway | None:
-    """The gateway of a worker process; None in other processes."""
+def inherited_gateways() -> InheritedGateways | None:
+    """The gateways of a worker process; None in other processes."""
     return _inherited[0] if _inherited else None
 
 
@@ -240,7 +258,9 @@ class LoopGateway:
         nursery: trio.Nursery,
         clients: OpensClients,
         enqueue_seconds: float | None = None,
+        cluster: str = "",
     ) -> None:
+        self.cluster = cluster
         self.connection = connection
         self.clients = clients
         self._enqueue_seconds = enqueue_seconds

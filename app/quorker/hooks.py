@@ -1,14 +1,18 @@
-"""Functions of an app that run when a worker, or one of its processes, starts or stops."""
+"""Functions of an app that run when a worker or a worker process starts or stops, and around each
+job."""
 
 from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import asynccontextmanager
-from typing import Any, Final, TypeVar
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager
+from functools import partial
+from typing import Any, Final, TypeVar, cast
 
+from quorker.app_origin import TracedApp
 from quorker.late_imports import trio
+from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
 Hook = TypeVar("Hook", bound=Callable[[], Any])
@@ -17,10 +21,13 @@ _at_process_start: Final[list[Callable[[], Any]]] = []
 _at_process_stop: Final[list[Callable[[], Any]]] = []
 
 
-class WorkerHooks:
+class WorkerHooks(TracedApp):
     """Decorators for functions without arguments. Those of workers may be `async def`, for trio."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.process_hooks: list[Callable[[], Any]] = []
+        self.job_hooks: list[Callable[[], Any]] = []
         self._at_worker_start: list[Callable[[], Any]] = []
         self._at_worker_stop: list[Callable[[], Any]] = []
 
@@ -39,11 +46,32 @@ class WorkerHooks:
         """Run the function in each worker process, before its first job: open connection pools
         here. If it raises, the job waits for another process and spends no attempt."""
         _at_process_start.append(function)
-        return function
+        return self._add_hook(self.process_hooks, function)
 
     def on_process_stop(self, function: Hook) -> Hook:
         """Run the function in each worker process that exits. It has 10 seconds."""
         _at_process_stop.append(function)
+        return self._add_hook(self.process_hooks, function)
+
+    def around_job(self, function: Hook) -> Hook:
+        """Wrap each job in the function, in the process and thread where the task runs.
+
+        The function is a generator that yields once, or it returns a context manager, as in
+        `app.around_job(flask_app.app_context)`. The task runs at the `yield`, and its exception is
+        raised there. The job fails if the task or the function raises, even if the function catches
+        the task's exception. The first function that is registered is the outermost one.
+        """
+        inner = inspect.unwrap(function)
+        if not callable(function) or inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):
+            raise ConfigurationError(
+                f"around_job cannot use {function!r}: give it a sync generator function that yields once, which "
+                f"wraps async tasks too. To await something around each job, write a Filter"
+            )
+        return self._add_hook(self.job_hooks, function)
+
+    def _add_hook(self, hooks: list[Callable[[], Any]], function: Hook) -> Hook:
+        hooks.append(function)
+        self.note_setup_module()
         return function
 
     @asynccontextmanager
@@ -71,6 +99,58 @@ async def _call_quietly(function: Callable[[], Any]) -> None:
         await _call(function)
     except Exception:
         logger.exception("a function for the end of the worker failed")
+
+
+def hook_name(function: Callable[[], Any]) -> str:
+    """Return a name that the hook has in every process."""
+    return getattr(function, "__qualname__", type(function).__qualname__)
+
+
+def with_job_hooks(
+    app: object, function: Callable[..., Any], *, is_async: bool = False
+) -> Callable[..., Any]:
+    """Return the function of a task, wrapped in the `around_job` hooks of the app."""
+    if not isinstance(app, WorkerHooks) or not app.job_hooks:
+        return function
+    hooks = app.job_hooks
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        with _inside_hooks(hooks):
+            return function(*args, **kwargs)
+
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        with _inside_hooks(hooks):
+            return await function(*args, **kwargs)
+
+    return acall if is_async else call
+
+
+@contextmanager
+def _inside_hooks(hooks: Sequence[Callable[[], Any]]) -> Generator[None]:
+    """A hook cannot suppress an exception. Otherwise a hook that reports errors and forgets to
+    raise them again would turn each failed job into a successful one."""
+    with ExitStack() as stack:
+        for hook in hooks:
+            manager = _context_manager_of(hook)
+            manager.__enter__()
+            stack.push(partial(_exit_without_suppressing, manager))
+        yield
+
+
+def _exit_without_suppressing(manager: AbstractContextManager[object], *error: Any) -> None:
+    manager.__exit__(*error)
+
+
+def _context_manager_of(hook: Callable[[], Any]) -> AbstractContextManager[object]:
+    made: Any = hook()
+    if inspect.isgenerator(made):
+        return contextmanager(lambda: made)()
+    if not hasattr(made, "__enter__"):
+        raise ConfigurationError(
+            f"the around_job hook {hook_name(hook)} returned {made!r}: write `yield` where the task should run, "
+            f"or return a context manager"
+        )
+    return cast("AbstractContextManager[object]", made)
 
 
 def start_process() -> None:

@@ -191,7 +191,9 @@ class JobHandle(Generic[R_co]):
         return RescheduleJob(self.id, *start_instant(delay, at), checked_states("expected", expected))
 
     def _following(self, call: Callback[Any], on: After) -> Plan[list[str]]:
-        return make_jobs(EnqueueJobs((call_of(call).following(self.id, on),)), self.host.filters_for)
+        return make_jobs(
+            EnqueueJobs((call_of(call, self.host).following(self.id, on),)), self.host.filters_for
+        )
 
 
 # ---------------------------------------- requests to the store

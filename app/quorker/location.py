@@ -183,6 +183,10 @@ def whereabouts(function: Callable[..., Any]) -> str:
     return f"{function.__module__}.{function.__qualname__}"
 
 
+class OpenedDuringImport(ConfigurationError):
+    """A module opened a node or a client while a worker process imported it."""
+
+
 IMPORT_TRIES_MAX: Final = 120  # an hour, at half a minute each
 _BEGAN: Final = time.time()
 

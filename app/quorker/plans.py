@@ -202,6 +202,10 @@ class ConnectionHost:
 
     connection: Connection
 
+    @property
+    def cluster(self) -> str:
+        return ""
+
     def gateway(self) -> ConnectionHost:
         return self
 

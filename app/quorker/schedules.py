@@ -96,7 +96,7 @@ class Schedules:
         Give either `cron` or `every`. Returns whether the definition changed; only then the next
         slot is planned again. A paused job stays paused. Raises `InvalidInput`.
         """
-        change = _submit(_definition("set", recurring_id, call, cron, timing))
+        change = _submit(_definition(self._host, "set", recurring_id, call, cron, timing))
         return bool(ask_blocking(self._host, "app.schedules.aset(...)", change))
 
     async def aset(
@@ -108,7 +108,9 @@ class Schedules:
         **timing: Unpack[TimingOptions],
     ) -> bool:
         """Like `set`, for async code."""
-        return bool(await ask(self._host, _submit(_definition("aset", recurring_id, call, cron, timing))))
+        return bool(
+            await ask(self._host, _submit(_definition(self._host, "aset", recurring_id, call, cron, timing)))
+        )
 
     def remove(self, recurring_id: str) -> bool:
         """Stop firing; jobs that were created stay. Returns whether it existed.
@@ -190,10 +192,15 @@ class Schedules:
 
 
 def _definition(
-    method: str, recurring_id: str, given: Callback[Any], cron: str | None, timing: TimingOptions
+    host: object,
+    method: str,
+    recurring_id: str,
+    given: Callback[Any],
+    cron: str | None,
+    timing: TimingOptions,
 ) -> SetRecurring:
     options = known_options(f"Schedules.{method}", timing, TimingOptions)
-    call = call_of(given)
+    call = call_of(given, host)
     if call.parent is not None:
         raise InvalidInput(f"recurring job {recurring_id!r}: its call waits for another one, which is no job")
     return definition(checked_id(recurring_id), call.job, read_timing(cron, **options))

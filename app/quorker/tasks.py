@@ -20,6 +20,7 @@ from typing import (
     overload,
 )
 
+from quorker.app_origin import require_same_cluster
 from quorker.calls import Call, CallHost
 from quorker.celery_names import no_attribute
 from quorker.checks import checked_option
@@ -27,6 +28,7 @@ from quorker.errors import BadPayload
 from quorker.filters import Filter, RetryDelays
 from quorker.gateway import Submit
 from quorker.hidden import places_of
+from quorker.hooks import with_job_hooks
 from quorker.jobs import JobHandle
 from quorker.limits import KeyMaker, StartPlan, positional, start_plan
 from quorker.options import ELSEWHERE, JobSettings, RunsIn, known_options, read_options
@@ -135,6 +137,10 @@ class Task(Generic[P, R]):
             raise why_not_made(refused) from None
         return JobHandle(ids[0], self.host)
 
+    def job_function(self) -> Callable[..., Any]:
+        """Return what a job calls: the function, inside the `around_job` hooks of the app."""
+        return with_job_hooks(self.host, self.function, is_async=self.runs_in in ON_LOOPS)
+
     def _command(self, job: NewJob) -> EnqueueJobs:
         batch = self.options.batch
         return EnqueueJobs((job if batch is None else job._replace(batch_id=batch.id),))
@@ -163,6 +169,8 @@ class Task(Generic[P, R]):
         if known is not None:
             return known
         changes = read_options(known_options("Task.using", options, UsingOptions), self.signature)
+        for name in ("after", "batch"):  # an id of one cluster may mean another job in another cluster
+            require_same_cluster(self.host, getattr(options.get(name), "host", None), f"the value of {name}=")
         if (retry := options.get("retry")) is not None:
             self.require_own_delays(retry)
         made = self.with_options(changes)

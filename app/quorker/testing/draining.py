@@ -202,7 +202,7 @@ class InlineExecutor:
         enter_job(job)
         args, kwargs = typed_arguments(task.function, *decode_call(grant.args))
         if task.runs_in == "trio":
-            result = await task.function(*args, **kwargs)
+            result = await task.job_function()(*args, **kwargs)
         else:
             result = await self._call_plain(task, args, kwargs)
         return Done(packed_result(task.function, result, self._result_bytes_max))
@@ -212,7 +212,7 @@ class InlineExecutor:
             enter_worker_process()
         try:
             with plain_code(), _no_asyncio_loop():
-                result = task.function(*args, **kwargs)
+                result = task.job_function()(*args, **kwargs)
                 return asyncio.run(result) if task.runs_in == "asyncio" else result
         except KeyboardInterrupt as interrupt:  # it ends the test run, not only the task
             self._stop(interrupt)

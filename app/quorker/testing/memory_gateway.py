@@ -61,6 +61,7 @@ class MemoryGateway:
     """The `Gateway` of a test. Async jobs can wait for each other, as they share an event loop."""
 
     def __init__(self, memory: MemoryStore, connection: MemoryConnection, drains: Drains) -> None:
+        self.cluster = f"test store at {id(memory):#x}"
         self._memory = memory
         self.connection = connection
         self._drains = drains

@@ -247,7 +247,7 @@ class Executor:
     ) -> Any:
         async def attempt() -> Any:
             enter_job(job)
-            return await task.function(*args, **kwargs)
+            return await task.job_function()(*args, **kwargs)
 
         return await self._asyncio_loop.run(attempt)
 
@@ -257,7 +257,7 @@ class Executor:
         """A thread cannot be killed. If the job is stopped, the thread can read
         `current_job.is_cancelled`, and its result is dropped."""
         return await trio.to_thread.run_sync(
-            lambda: task.function(*args, **kwargs), abandon_on_cancel=True, limiter=self._threads
+            lambda: task.job_function()(*args, **kwargs), abandon_on_cancel=True, limiter=self._threads
         )
 
     def _child_call(self, task: RegisteredTask, grant: JobGrant) -> ChildCall:
@@ -273,4 +273,4 @@ class Executor:
 
 
 async def _call(task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-    return await task.function(*args, **kwargs)
+    return await task.job_function()(*args, **kwargs)

@@ -1,7 +1,8 @@
 """The worker process: runs plain tasks, one at a time, for the node at the other end of its pipe.
 
-It finds a task by module and name, so only data crosses the pipe. When its node dies, the pipe
-closes and the task is killed at once, because another worker will get its job (guarantee T3).
+It loads the app and finds a task by module and name, so only data crosses the pipe.
+When its node dies, the pipe closes and the task is killed at once, because another worker will get
+its job (guarantee T3).
 """
 
 from __future__ import annotations
@@ -13,25 +14,30 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn
 
+from quorker.app_origin import AppIdentity
 from quorker.closed_output import ignore_closed_output
 from quorker.context import JournalWriter, enter_job, job_context
 from quorker.errors import NotConnected
 from quorker.failure import describe, error_line, timed_out
 from quorker.gateway import Ask, disinherit_gateway, inherit_gateway
-from quorker.hooks import start_process, stop_process
+from quorker.hooks import start_process, stop_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
 from quorker.late_imports import import_the_rest
-from quorker.location import ModuleLocation, import_located
+from quorker.location import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
 from quorker.lock_requests import Held, why_over
 from quorker.payload import decode_call
 from quorker.task_logging import LogFormat, log_tasks
+from quorker.tasks import RegisteredTask
 from quorker.typed_values import packed_result, typed_arguments
+from quorker.worker.app_loading import AppSetup, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
+    FIND_CLUSTER,
     IS_SHUTTING_DOWN,
+    OF_APP,
     ChildCall,
     FrameReader,
     ask_to_wire,
@@ -126,16 +132,24 @@ def _die_with_descendants() -> NoReturn:
 
 
 class PipeGateway:
-    """The gateway of a worker process: sends requests through the node that started it."""
+    """Sends requests through the worker that started this process.
 
-    def __init__(self, pipe: Pipe) -> None:
+    They go to the cluster of the App `identity`, or without one to the cluster of the worker.
+    """
+
+    def __init__(self, pipe: Pipe, identity: AppIdentity | None = None, cluster: str = "") -> None:
+        self.cluster = cluster
         self._pipe = pipe
+        self._identity = identity
 
     async def request(self, ask: Ask) -> Any:
         return self.request_blocking(ask)
 
     def request_blocking(self, ask: Ask) -> Any:
-        return settle_answer(self._pipe.ask(ask_to_wire(ask)))
+        wire = ask_to_wire(ask)
+        return settle_answer(
+            self._pipe.ask(wire if self._identity is None else [OF_APP, self._identity, wire])
+        )
 
     def is_shutting_down(self) -> bool:
         """Whether the node is shutting down."""
@@ -208,44 +222,85 @@ class PipeJournal:
             self._is_open = False
 
 
-def load_module(where: ModuleLocation) -> tuple[Any, ...]:
-    """Import the module of a task. The timeout does not include this time. Returns the frame with
-    the outcome."""
-    try:
-        import_located(where)
-    except BaseException as error:  # noqa: BLE001  # the job fails with it
-        return "failed", *describe(error)
-    try:
-        start_process()
-    except BaseException as error:  # noqa: BLE001  # the job waits for another process
-        failure = describe(error)
-        return "unready", error_line(failure.kind, failure.message)
-    return "done", b""
+class WorkerProcess:
+    """Carries out the orders of the worker. `load` and `run` return the frame with the outcome."""
 
+    def __init__(self, pipe: Pipe) -> None:
+        self.is_importing = False
+        self._pipe = pipe
+        self._gateway = PipeGateway(pipe)
+        self._gateways: dict[AppIdentity, PipeGateway] = {}
+        self._setup: AppSetup | None = None
+        self._app: object = None
 
-def run_call(call: ChildCall, pipe: Pipe, gateway: PipeGateway) -> tuple[Any, ...]:
-    """Run one attempt. Returns the frame with its outcome."""
-    journal = PipeJournal(pipe)
-    try:
-        task, read_result = find_task(call)
-        grant = grant_from_wire(call.grant)
-        args, kwargs = typed_arguments(task, *decode_call(grant.args))
-        parent = Parent(grant, gateway, read_result)
-        stopping = NodeShutdown(gateway)
-        enter_job(job_context(grant, journal.writer, parent, stopping))
-        result = packed_result(task, task(*args, **kwargs), call.result_bytes_max)
-    except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
+    def gateway_of(self, identity: AppIdentity, tasks: Mapping[str, RegisteredTask]) -> PipeGateway | None:
+        """Return the gateway to the cluster of an App, or None if the worker does not know that
+        cluster."""
+        if self._setup is None:  # the worker has no App, so there is only one cluster
+            return self._gateway
+        if identity not in self._gateways:
+            functions = {
+                name: whereabouts(task.function).replace(MAIN_IN_CHILD, MAIN) for name, task in tasks.items()
+            }
+            cluster = settle_answer(self._pipe.ask([FIND_CLUSTER, identity, functions]))
+            if cluster:
+                self._gateways[identity] = PipeGateway(self._pipe, identity, cluster)
+        return self._gateways.get(identity)
+
+    def load(self, where: ModuleLocation, setup: AppSetup | None) -> tuple[Any, ...]:
+        """Load the app and import the module of a task. The job's timeout does not include this
+        time."""
+        self.is_importing = True
+        try:
+            self._import(where, setup)
+        except BaseException as error:  # noqa: BLE001  # the job fails with it
+            return "failed", *describe(error)
+        finally:
+            self.is_importing = False
+        try:
+            start_process()
+        except BaseException as error:  # noqa: BLE001  # the job waits for another process
+            failure = describe(error)
+            return "unready", error_line(failure.kind, failure.message)
+        return "done", b""
+
+    def _import(self, where: ModuleLocation, setup: AppSetup | None) -> None:
+        if setup is None or self._setup is not None:
+            import_located(where)
+            return
+        self._setup = setup
+        try:
+            load_described_app(setup)
+            import_located(where)
+            self._app = require_hooks(setup)
+        except BaseException:
+            self._pipe.send("spent")  # Django, for one, cannot be set up again after a failure
+            raise
+
+    def run(self, call: ChildCall) -> tuple[Any, ...]:
+        """Run one attempt."""
+        journal = PipeJournal(self._pipe)
+        try:
+            task, read_result = find_task(call, self._app)
+            grant = grant_from_wire(call.grant)
+            args, kwargs = typed_arguments(task, *decode_call(grant.args))
+            parent = Parent(grant, self._gateway, read_result)
+            stopping = NodeShutdown(self._gateway)
+            enter_job(job_context(grant, journal.writer, parent, stopping))
+            value = with_job_hooks(self._app, task)(*args, **kwargs)
+            result = packed_result(task, value, call.result_bytes_max)
+        except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
+            journal.close()
+            return "failed", *describe(error)
         journal.close()
-        return "failed", *describe(error)
-    journal.close()
-    if stopping.knows_time_is_up:  # it may have returned early, and the node has not killed it yet
-        return "failed", *timed_out(grant.task, call.timeout)
-    return "done", result
+        if stopping.knows_time_is_up:  # it may have returned early, and the node has not killed it yet
+            return "failed", *timed_out(grant.task, call.timeout)
+        return "done", result
 
 
-def find_task(call: ChildCall) -> tuple[Callable[..., Any], ReadResult]:
-    """The function, and the converter for results of its app. The node chose it from its tasks;
-    payloads name no code."""
+def find_task(call: ChildCall, app: Any) -> tuple[Callable[..., Any], ReadResult]:
+    """Return the function, and the converter for results of its app. The worker chose the function
+    from its tasks; payloads name no code. `app` is None if no import makes the App."""
     found: Any = import_located(ModuleLocation(call.module_name, call.module_file))
     for part in call.qualname.split("."):
         if not hasattr(found, part):
@@ -256,7 +311,7 @@ def find_task(call: ChildCall) -> tuple[Callable[..., Any], ReadResult]:
         found = getattr(found, part)
     if hasattr(found, "host"):
         return found.function, found.host.read_result
-    return found, lambda task, value: value  # the module of its app may not be loaded here
+    return found, (lambda task, value: value) if app is None else app.read_result
 
 
 def _take_over_stdio() -> tuple[int, int]:
@@ -276,17 +331,17 @@ def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
     pipe = Pipe(*_take_over_stdio())
     if log_level:
         log_tasks(log_level, log_format)
-    gateway = PipeGateway(pipe)
-    inherit_gateway(gateway)
+    process = WorkerProcess(pipe)
+    inherit_gateway(process)
     Forks(pipe)
     pipe.start()
     pipe.send("ready")
     while (frame := pipe.receive()) is not None:
         pipe.is_busy = True
         if frame[0] == "load":
-            outcome = load_module(ModuleLocation(*frame[1:]))
+            outcome = process.load(ModuleLocation(*frame[1:3]), frame[3] and AppSetup(*frame[3]))
         else:
-            outcome, is_as_before = call_unchanged(partial(run_call, ChildCall(*frame[1:]), pipe, gateway))
+            outcome, is_as_before = call_unchanged(partial(process.run, ChildCall(*frame[1:])))
             if not is_as_before:
                 pipe.send("spent")
         pipe.is_busy = False  # the node may close the pipe as soon as it knows the outcome

@@ -1,7 +1,9 @@
 """The frames between a node and its worker processes: 4 bytes of length, then msgpack. Only data,
 never code.
 
-parent -> child   ["load", name, file] import a module; answered like a task that returns None
+parent -> child   ["load", name, file, setup]
+                                       load the app (`AppSetup`) if that is not done yet, and import
+                                       a module; answered like a task that returns None
                   ["run", call...]     run one task (`ChildCall`)
                   ["answer", ...]      to an "ask" of the child
 child -> parent   ["ready"]            once, when it can run tasks
@@ -15,12 +17,12 @@ child -> parent   ["ready"]            once, when it can run tasks
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
-from quorker.errors import JobPending, LockTimeout
+from quorker.errors import JobPending, LockTimeout, NotConnected
 from quorker.gateway import (
     Ask,
     AskStatus,
@@ -92,10 +94,15 @@ def _unpack(body: bytes) -> Sequence[Any]:
 
 
 _ERRORS: Final[dict[str, type[QuorkerError]]] = {
-    kind.__name__: kind for kind in (Busy, NotApplied, Unknown, Rejected, JobPending, LockTimeout)
+    kind.__name__: kind
+    for kind in (Busy, NotApplied, Unknown, Rejected, JobPending, LockTimeout, NotConnected)
 }
 IS_SHUTTING_DOWN: Final = ["is_shutting_down"]
 """A request that the node answers itself, with a bool."""
+FIND_CLUSTER: Final = "find_cluster"
+"""`[FIND_CLUSTER, identity, tasks]` asks for the name of the cluster of an App."""
+OF_APP: Final = "of_app"
+"""`[OF_APP, identity, request]` is a request for the cluster of an App."""
 
 
 def ask_to_wire(ask: Ask) -> list[Any]:
@@ -142,8 +149,17 @@ def ask_from_wire(wire: Any) -> Ask:
 
 async def answer_ask(gateway: Gateway, wire: Any) -> list[Any]:
     """Carry out a request: `["value", value]` or `["error", kind, arguments]`."""
+
+    async def request() -> Any:
+        return await gateway.request(ask_from_wire(wire))
+
+    return await answer_of(request())
+
+
+async def answer_of(request: Awaitable[Any]) -> list[Any]:
+    """Return the value or the error of a request in its wire form."""
     try:
-        return ["value", await gateway.request(ask_from_wire(wire))]
+        return ["value", await request]
     except Exception as error:  # noqa: BLE001  # raised again in the worker process
         known = type(error).__name__ in _ERRORS
         return ["error", *((type(error).__name__, list(error.args)) if known else ("", [str(error)]))]

@@ -25,6 +25,7 @@ from quorker.gateway import wait_for
 from quorker.location import CodeChanged, PutOff, is_unfinished_change
 from quorker.options import ProcessLimits
 from quorker.task_logging import task_log_options
+from quorker.worker.app_loading import AppSetup
 from quorker.worker.child_protocol import ChildCall, FrameReader, pack_frame
 from quorker.worker.watchdog import KillReason, LeaseOver, Watchdog
 from quorker_core.errors import ProtocolError
@@ -76,14 +77,15 @@ async def open_child_pool(
     processes_max: int,
     lease_seconds: Callable[[], float] = lambda: math.inf,
     limits: ProcessLimits = NO_LIMITS,
+    describe_app: Callable[[], AppSetup | None] = lambda: None,
 ) -> AsyncGenerator[ChildPool]:
     """Worker processes while the block runs; none is left afterwards.
 
     `lease_seconds`: the minimum remaining time of the leases of their jobs. No function outlives
-    it.
+    it. `describe_app` returns the app that each process loads before its first job.
     """
     watchdog = Watchdog(lease_seconds)
-    pool = ChildPool(processes_max, watchdog, limits)
+    pool = ChildPool(processes_max, watchdog, limits, describe_app)
     try:
         async with trio.open_nursery() as pool.nursery:
             pool.nursery.start_soon(watchdog.renew)
@@ -103,7 +105,14 @@ class ChildPool:
 
     nursery: trio.Nursery  # starts processes and answers requests of tasks
 
-    def __init__(self, processes_max: int, watchdog: Watchdog, limits: ProcessLimits) -> None:
+    def __init__(
+        self,
+        processes_max: int,
+        watchdog: Watchdog,
+        limits: ProcessLimits,
+        describe_app: Callable[[], AppSetup | None],
+    ) -> None:
+        self._describe_app = describe_app
         self._limits = limits
         self._watchdog = watchdog
         self._processes_max = processes_max
@@ -160,7 +169,7 @@ class ChildPool:
         the job half a minute after the timeout."""
         if not child.has_loaded(call):
             with self._watchdog.watching(child.group, None) as watched:
-                loaded = await child.load(call, answer_ask, on_notes)
+                loaded = await child.load(call, self._describe_app(), answer_ask, on_notes)
             if loaded is None:
                 return await child.post_mortem(call, watched.verdict)
             if isinstance(loaded, Failure):
@@ -294,10 +303,12 @@ class Child:
     def has_loaded(self, call: ChildCall) -> bool:
         return (call.module_name, call.module_file) in self._loaded
 
-    async def load(self, call: ChildCall, answer_ask: AnswerAsk, on_notes: OnNotes) -> Done | Failure | None:
-        """Import the module of the task. Returns what `run` returns."""
+    async def load(
+        self, call: ChildCall, setup: AppSetup | None, answer_ask: AnswerAsk, on_notes: OnNotes
+    ) -> Done | Failure | None:
+        """Load the app and import the module of the task. Returns what `run` returns."""
         where = (call.module_name, call.module_file)
-        outcome = await self._serve(pack_frame("load", *where), answer_ask, on_notes)
+        outcome = await self._serve(pack_frame("load", *where, setup), answer_ask, on_notes)
         if isinstance(outcome, Done):
             self._loaded.add(where)
         return outcome

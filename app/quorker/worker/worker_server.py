@@ -29,6 +29,7 @@ from quorker.options import WorkPlan
 from quorker.printable import printable, printable_lines
 from quorker.task_logging import about
 from quorker.tasks import RegisteredTask, Registry
+from quorker.worker.app_loading import DescribedApp, describe_app
 from quorker.worker.attempts import (
     Executor,
     FilteredAttempt,
@@ -38,7 +39,6 @@ from quorker.worker.attempts import (
     part_for_worker,
     tell_applied,
 )
-from quorker.worker.child_protocol import answer_ask
 from quorker.worker.children import Done, open_child_pool
 from quorker.worker.loops import (
     CLEAN_UP_SECONDS,
@@ -47,6 +47,7 @@ from quorker.worker.loops import (
     open_loose_nursery,
     told_when_blocking,
 )
+from quorker.worker.other_apps import RequestRouter
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.counts import SLOW, Histograms
@@ -70,7 +71,7 @@ PUT_OFFS_MAX: Final = 24 * 3600 * 1000 // PUT_OFF_MS_MAX
 ShortWay: TypeAlias = Callable[[bytes, Callable[[], JobContext]], Coroutine[Any, Any, bytes]]
 
 
-class WorkerApp(Registry, Protocol):
+class WorkerApp(Registry, DescribedApp, Protocol):
     """The parts of an app that its worker needs."""
 
     @property
@@ -84,10 +85,13 @@ class WorkerApp(Registry, Protocol):
 async def open_worker(gateway: WorkerGateway, app: WorkerApp, plan: WorkPlan) -> AsyncGenerator[WorkerServer]:
     """Run jobs as planned while the body runs, with worker processes and an asyncio loop."""
     pooling = open_child_pool(
-        plan.slots + LENT_MAX, lambda: gateway.connection.lease_seconds, plan.process_limits
+        plan.slots + LENT_MAX,
+        lambda: gateway.connection.lease_seconds,
+        plan.process_limits,
+        partial(describe_app, app),
     )
     async with app.during_worker(), pooling as pool, open_asyncio_loop() as asyncio_loop:
-        executor = Executor(pool, asyncio_loop, lambda ask: answer_ask(gateway, ask), app.payload_bytes_max)
+        executor = Executor(pool, asyncio_loop, RequestRouter(app, gateway).answer, app.payload_bytes_max)
         async with serve_jobs(gateway, app, executor, plan) as server:
             server.counts.processes_ended = pool.ended
             yield server
@@ -272,11 +276,12 @@ class WorkerServer:
         return True
 
     def _short_way(self, name: str) -> ShortWay | None:
-        """What runs this task, if that is done on this event loop and no filter sees a success."""
+        """What runs this task, if that is done on this event loop and no hook or filter sees a
+        success."""
         task = self._app.tasks.get(name)
         if task is None or task.runs_in != "trio" or not isinstance(self._executor, Executor):
             return None
-        is_watched = not self._app.filters_for(name).ignores_success
+        is_watched = bool(self._app.job_hooks) or not self._app.filters_for(name).ignores_success
         return None if is_watched else partial(self._executor.run_on_trio, task)
 
     async def _succeed_together(self, handle: WorkerHandle, successor: Successor) -> bool:

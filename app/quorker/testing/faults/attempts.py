@@ -46,7 +46,7 @@ class GreenletExecutor:
                 trio.move_on_after(math.inf if timeout is None else timeout),
                 self._run.running(caller, again),
             ):
-                result = await caller.call(task.function, task.runs_in, args, kwargs)
+                result = await caller.call(task.job_function(), task.runs_in, args, kwargs)
                 return Done(packed_result(task.function, result, self._result_bytes_max))
         except LostProcess:
             return Failure(("WorkerProcessDied",), f"the worker process of task {task.name} died", "")

@@ -22,6 +22,7 @@ class WorldGateway:
     which no fault strikes."""
 
     def __init__(self, of_test: MemoryGateway) -> None:
+        self.cluster = of_test.cluster
         self._of_test = of_test
         self._thread = threading.get_ident()
 

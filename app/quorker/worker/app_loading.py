@@ -1,0 +1,146 @@
+"""Loads the app in a worker process, in the same way as the worker has loaded it.
+
+The worker describes its app as an `AppSetup`. A new worker process follows that description once,
+before its first job and outside the timeout of that job:
+
+1. It imports the modules that made the App or gave it hooks or filters.
+2. It calls `django.setup()` if the worker did. This step comes first if it came first in the
+   worker.
+3. It imports the modules of `App(imports=...)`.
+
+Whatever these modules configure, such as logging or an error tracker, is then configured in the
+worker process too.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from importlib import import_module
+from typing import Any, NamedTuple, Protocol
+
+from quorker.app_origin import AppIdentity, django_settings_module, find_app
+from quorker.hooks import WorkerHooks, hook_name
+from quorker.location import MAIN, ModuleLocation, OpenedDuringImport, import_located, locate_module
+from quorker.tasks import RegisteredTask
+from quorker_core.errors import ConfigurationError
+
+logger = logging.getLogger("quorker.worker")
+
+
+class DescribedApp(Protocol):
+    """The parts of an App that its worker processes are told about."""
+
+    identity: AppIdentity
+    setup_modules: list[str]
+    is_made_after_django: bool
+    process_hooks: list[Any]
+    job_hooks: list[Any]
+
+    @property
+    def imports(self) -> Sequence[str]: ...
+    @property
+    def tasks(self) -> Mapping[str, RegisteredTask]: ...
+
+
+class AppSetup(NamedTuple):
+    """What a worker process does to load the app. All fields are plain data, for the pipe."""
+
+    identity: Sequence[Any]  # an `AppIdentity`
+    modules: Sequence[Sequence[str]]  # the name and the file of each `ModuleLocation`
+    imports: Sequence[str]
+    uses_django: bool
+    django_settings: str  # "" if the program calls `settings.configure()` itself
+    is_django_first: bool
+    process_hooks: Sequence[str]
+    job_hooks: Sequence[str]
+
+
+def describe_app(app: DescribedApp) -> AppSetup:
+    """In the worker: return how a worker process loads this app."""
+    modules = [ModuleLocation(name) for name in app.setup_modules] + _main_script(app)
+    return AppSetup(
+        identity=app.identity,
+        modules=[(module.name, module.file) for module in modules],
+        imports=app.imports,
+        uses_django=_is_django_ready(),
+        django_settings=django_settings_module(),
+        is_django_first=app.is_made_after_django,
+        process_hooks=[*map(hook_name, app.process_hooks)],
+        job_hooks=[*map(hook_name, app.job_hooks)],
+    )
+
+
+def _main_script(app: DescribedApp) -> list[ModuleLocation]:
+    """Return the main script if it defines something that runs in worker processes. Other scripts
+    need no `if __name__ == "__main__":`, so it is not safe to import them."""
+    tasks = [task.function for task in app.tasks.values() if task.runs_in == "process"]
+    if all(getattr(each, "__module__", "") != MAIN for each in (*tasks, *app.process_hooks, *app.job_hooks)):
+        return []
+    try:
+        return [locate_module(MAIN)]
+    except ConfigurationError:  # it is an interactive prompt; `require_hooks` reports its hooks
+        return []
+
+
+def load_described_app(setup: AppSetup) -> None:
+    """In a worker process: load the app. Raises whatever its modules raise."""
+    if setup.django_settings:
+        os.environ.setdefault("DJANGO_SETTINGS_MODULE", setup.django_settings)
+    if setup.uses_django and setup.is_django_first:
+        _set_up_django()
+    for name, file in setup.modules:
+        _import_if_possible(ModuleLocation(name, file))
+    if setup.uses_django:
+        _set_up_django()
+    for name in setup.imports:
+        _import_if_possible(ModuleLocation(name))
+
+
+def _import_if_possible(where: ModuleLocation) -> None:
+    """Skip a module that opens a connection, or that the worker has loaded without a name on
+    `sys.path`. Tasks that are defined in other modules can run without it."""
+    try:
+        import_located(where)
+    except (OpenedDuringImport, ModuleNotFoundError) as error:
+        if isinstance(error, ModuleNotFoundError) and not f"{where.name}.".startswith(f"{error.name}."):
+            raise
+        logger.warning("this worker process runs without %s: %s", where.file or where.name, error)
+
+
+def _is_django_ready() -> bool:
+    registry: Any = getattr(sys.modules.get("django.apps"), "apps", None)
+    return registry is not None and registry.ready
+
+
+def _set_up_django() -> None:
+    """If the main script has configured the settings by hand, this process has none to set up."""
+    has_settings = "DJANGO_SETTINGS_MODULE" in os.environ or import_module("django.conf").settings.configured
+    if has_settings and not _is_django_ready():
+        import_module("django").setup()
+
+
+def require_hooks(setup: AppSetup) -> WorkerHooks | None:
+    """In a worker process: return the loaded App, after a check that it has the hooks that it has
+    in the worker. Returns None if no import makes the App."""
+    found = find_app(AppIdentity(*setup.identity))
+    app = found if isinstance(found, WorkerHooks) else None
+    for name in _missing(setup.process_hooks, app.process_hooks if app else ()):
+        logger.warning("%s", _not_registered(name))
+    for name in _missing(setup.job_hooks, app.job_hooks if app else ()):
+        raise ConfigurationError(_not_registered(name))
+    return app
+
+
+def _missing(expected: Sequence[str], hooks: Sequence[Any]) -> list[str]:
+    registered = set(map(hook_name, hooks))
+    return [name for name in expected if name not in registered]
+
+
+def _not_registered(name: str) -> str:
+    return (
+        f"the hook {name} does not exist in this worker process, because no import registers it: register it at "
+        f'the top level of a module, not in a function that is called later or under `if __name__ == "__main__":`'
+    )

@@ -1,0 +1,106 @@
+"""Sends each request of a worker process to the cluster of the App that made it.
+
+A worker process has no connections: its worker carries out its requests. A task may use other Apps
+than the one that runs it, and these may belong to other clusters. The worker chooses the
+connection:
+
+1. If the other App is connected in the worker, the request uses that connection.
+2. If not, the request uses the worker's own connection, provided that the other App evidently
+   belongs to this cluster: it has the name of the worker's App or of the cluster, or the cluster
+   knows its tasks.
+3. Otherwise the request is refused with `NotConnected`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Protocol, runtime_checkable
+
+from quorker.app_origin import AppIdentity, find_app
+from quorker.errors import NotConnected
+from quorker.gateway import Ask, Gateway, WaitFinished
+from quorker.location import whereabouts
+from quorker.plans import Plan, all_rows, carry_out
+from quorker.worker.app_loading import DescribedApp
+from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_ask, answer_of, ask_from_wire
+from quorker.worker.reloaders import WorkerGateway
+
+logger = logging.getLogger("quorker.worker")
+
+
+@runtime_checkable
+class ConnectableApp(Protocol):
+    @property
+    def is_connected(self) -> bool: ...
+    def gateway(self) -> Gateway: ...
+
+
+class RequestRouter:
+    """Answers the requests of the worker processes of `app`, whose worker uses `gateway`."""
+
+    def __init__(self, app: DescribedApp, gateway: WorkerGateway) -> None:
+        self._app = app
+        self._gateway = gateway
+        self._in_this_cluster: set[AppIdentity] = set()
+
+    async def answer(self, wire: Any) -> list[Any]:
+        """Carry out a request, and return the reply in its wire form."""
+        if wire[0] == FIND_CLUSTER:
+            return await answer_of(self._find_cluster(AppIdentity(*wire[1]), wire[2]))
+        if wire[0] == OF_APP:
+            return await answer_of(self._request(AppIdentity(*wire[1]), wire[2]))
+        return await answer_ask(self._gateway, wire)
+
+    async def _find_cluster(self, identity: AppIdentity, tasks: Mapping[str, str]) -> str:
+        """Return the name of the App's cluster, or "" if this worker does not know it. `tasks` has
+        the function of each task of the App."""
+        if self._gateway_of(identity) is None and await self._belongs_here(identity.name, tasks):
+            self._in_this_cluster.add(identity)
+        gateway = self._gateway_of(identity)
+        return "" if gateway is None else gateway.cluster
+
+    def _gateway_of(self, identity: AppIdentity) -> Gateway | None:
+        app: object = find_app(identity)
+        if app is self._app:
+            return self._gateway
+        if isinstance(app, ConnectableApp) and app.is_connected:
+            return app.gateway()
+        return self._gateway if identity in self._in_this_cluster else None
+
+    async def _belongs_here(self, name: str, tasks: Mapping[str, str]) -> bool:
+        if name in (self._app.identity.name, self._gateway.cluster):
+            return True
+        if not tasks:
+            logger.warning(
+                "app %r is not connected in this worker, and it has no tasks that show its cluster: its calls go to "
+                "cluster %r. If it belongs to another cluster, connect it in a function for on_worker_start",
+                *(name, self._gateway.cluster),
+            )
+            return True
+        own = {task.name: whereabouts(task.function) for task in self._app.tasks.values()}
+        # A task of the worker's App that merely has the same name proves nothing.
+        telling = {task for task, function in tasks.items() if own.get(task, function) == function}
+        return bool(telling & own.keys()) or await carry_out(_knows_any(telling), self._gateway)
+
+    async def _request(self, identity: AppIdentity, wire: Any) -> Any:
+        gateway, ask = self._gateway_of(identity), ask_from_wire(wire)
+        if gateway is None:
+            raise NotConnected(f"the connection of app {identity.name!r} was closed in this worker")
+        if gateway is not self._gateway and isinstance(ask, WaitFinished) and ask.slot_of:
+            return await self._wait_elsewhere(gateway, replace(ask, slot_of=""), ask.slot_of)
+        return await gateway.request(ask)
+
+    async def _wait_elsewhere(self, gateway: Gateway, ask: Ask, queue: str) -> Any:
+        """The waiting job occupies a slot of this worker, so this worker lends one."""
+        with self._gateway.connection.lend_slot(queue):
+            return await gateway.request(ask)
+
+
+def _knows_any(tasks: set[str]) -> Plan[bool]:
+    """Return whether a worker of the cluster has one of these tasks, or a stored job does."""
+    for announced in (yield from all_rows(lambda row: row["tasks"], "sessions")):
+        if not tasks.isdisjoint(announced):
+            return True
+    return not tasks.isdisjoint((yield from all_rows(lambda row: row["task"], "tasks")))

@@ -5,16 +5,21 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence, Sized
+from dataclasses import fields, is_dataclass
+from itertools import chain
 from typing import Any, Final, NoReturn, cast
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker.errors import BadPayload
+from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
 
 _codec: Any = msgpack
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 100
+_LEVELS_MAX: Final = DEPTH_MAX + 3  # with the lists of the call itself
+EXPANDED_BYTES_MAX: Final = 2 * WIDE_PAYLOAD_MAX
 NO_RESULT: Final[bytes] = _codec.packb(None)
 _packer: Final[Any] = _codec.Packer()  # for scalars: threads may share it
 _SCALARS: Final = frozenset({bytes, str, int, bool, type(None)})
@@ -22,6 +27,7 @@ PLAIN_TYPES: Final = (
     *(type(None), bool, int, float, str, bytes, bytearray, memoryview, list, tuple, dict),
     *(_codec.Timestamp, _codec.ExtType),
 )
+_NUMBERS: Final = frozenset({int, float, bool, type(None)})
 _TEXT: Final = frozenset({str})
 _NESTING: Final = frozenset({list, dict})
 _INT_MIN: Final = -(2**63)
@@ -50,7 +56,7 @@ def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_m
         # Without nesting and floats, everything that can be packed can be unpacked.
         packed = _packed(_packer.pack, (args, kwargs))
     else:
-        packed = _pack([list(args), dict(kwargs)])
+        packed = _pack([list(args), dict(kwargs)], "the arguments")
     if packed is None:
         _refuse(_first_fault_of_call(args, kwargs), "the arguments", "cannot be encoded")
     if len(packed) > bytes_max:
@@ -98,7 +104,7 @@ def _has_other_keys(keywords: Any) -> bool:
 
 def encode_result(value: object, *, bytes_max: int) -> bytes:
     """The bytes of a result. Raises `BadPayload`."""
-    packed = NO_RESULT if value is None else _pack(value)
+    packed = NO_RESULT if value is None else _pack(value, "result")
     if packed is None:
         _refuse(_first_fault(value, "result", 0), "result", "cannot be encoded")
     if len(packed) > bytes_max:
@@ -114,8 +120,50 @@ def decode_result(data: bytes) -> Any:
     return _unpack(data, "the result of this job") if data else None
 
 
-def _pack(value: object) -> bytes | None:
+def measure_depth(value: object, where: str) -> int:
+    """Return how many containers lie inside each other, counted up to a little beyond the limit.
+
+    Raises `BadPayload` if the value is far larger than any payload. That must be known before it is
+    encoded: a small value that refers to the same parts again and again can expand to gigabytes.
+    Every item takes a byte at least, so this walk ends after `EXPANDED_BYTES_MAX` items.
+    """
+    level: list[Any] = [value]
+    size = 0
+    for depth in range(_LEVELS_MAX):
+        inside: list[Collection[Any]] = []
+        for each in level:
+            if isinstance(each, (str, bytes, bytearray, memoryview)):
+                size += len(cast("Sized", each))
+            elif type(each) not in _NUMBERS:
+                inside += _contents(each)
+        size += sum(map(len, inside))
+        if size > EXPANDED_BYTES_MAX:
+            raise BadPayload(
+                f"{where}: more than {EXPANDED_BYTES_MAX} bytes when encoded (or it contains itself), far above "
+                f"App(payload_bytes_max=...): store large data elsewhere and pass its key"
+            )
+        if not inside:
+            return depth
+        level = [*chain.from_iterable(inside)]
+    return _LEVELS_MAX
+
+
+def _contents(value: Any) -> tuple[Collection[Any], ...]:
+    """Return the collections of values that are directly inside a value."""
+    kind = value.__class__
+    if issubclass(kind, dict):
+        return value.keys(), value.values()
+    if issubclass(kind, (list, tuple, set, frozenset)):
+        return (value,)
+    if is_dataclass(kind):
+        return ([getattr(value, each.name, None) for each in fields(kind)],)
+    return ()
+
+
+def _pack(value: object, where: str) -> bytes | None:
     """The packed value, or None if something in it must be refused."""
+    if measure_depth(value, where) == _LEVELS_MAX:
+        return None
     packed = _packed(_codec.packb, value)
     if packed is None:
         return None
@@ -132,18 +180,18 @@ def _packed(pack: Callable[[object], bytes], value: object) -> bytes | None:
 
 
 def _is_decodable(packed: bytes) -> bool:
-    """msgpack can pack deeper values than programs can show, and keys that no dict can have.
-    Refusing them here spares the worker."""
+    """msgpack can pack keys that no dict can have. Refusing them here spares the worker."""
     try:
-        return not _is_too_deep(_codec.unpackb(packed, strict_map_key=False))
+        _codec.unpackb(packed, strict_map_key=False)
     except (ValueError, TypeError, _codec.exceptions.UnpackException):
         return False
+    return True
 
 
 def _is_too_deep(value: Any) -> bool:
     """More than `DEPTH_MAX` lists and dicts inside each other, below those of the call itself."""
     level: list[Any] = [value]
-    for _ in range(DEPTH_MAX + 3):
+    for _ in range(_LEVELS_MAX):
         inside: list[Any] = [
             each.values() if type(each) is dict else each for each in level if type(each) in _NESTING
         ]

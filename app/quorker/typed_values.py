@@ -21,7 +21,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypeAlias, Union, get_args
 from quorker.errors import BadPayload, ResultNotStored
 from quorker.failure import qualified_name
 from quorker.limits import positional
-from quorker.payload import PLAIN_TYPES, encode_result
+from quorker.payload import PLAIN_TYPES, encode_result, measure_depth
 from quorker_core.errors import ConfigurationError, QuorkerError
 
 Function: TypeAlias = Callable[..., Any]
@@ -127,7 +127,7 @@ def _may_be_stored(kind: type[Any]) -> bool:
     return (
         is_plain
         or issubclass(kind, Awaitable)
-        or _is_object(kind)
+        or is_object(kind)
         or any(map(_may_be_stored, type.__subclasses__(kind)))
     )
 
@@ -179,7 +179,7 @@ def _types_of(function: Function) -> _Types:
 def _wanted(hint: Any) -> Any:
     """The annotation if it names objects; None for plain data."""
     leaves = list(_leaves(hint))
-    if any(map(_is_object, leaves)):
+    if any(map(is_object, leaves)):
         return hint
     return _Tuples(hint) if tuple in leaves else None
 
@@ -193,7 +193,8 @@ def _leaves(hint: Any) -> Generator[Any]:
         yield from _leaves(part)
 
 
-def _is_object(leaf: Any) -> bool:
+def is_object(leaf: Any) -> bool:
+    """Return whether this is a class whose values are converted to plain data and back."""
     if not inspect.isclass(leaf):
         return False
     values = (*_VALUES, *[getattr(sys.modules.get(module), name, ()) for module, name in _IMPORTED_VALUES])
@@ -203,6 +204,7 @@ def _is_object(leaf: Any) -> bool:
 def _to_plain(value: Any, wanted: Any, where: str) -> Any:
     if wanted is None or value is None or isinstance(wanted, _Tuples):
         return value
+    measure_depth(value, where)  # the conversion copies every part as often as it occurs
     try:
         return _msgspec(where, wanted).to_builtins(value, builtin_types=(bytes,), enc_hook=_dumped)
     except (TypeError, ValueError, RecursionError) as error:
@@ -224,6 +226,14 @@ def _to_type(value: Any, wanted: Any, where: str) -> Any:
         raise BadPayload(f"{where} is no {_name(wanted)}: {error}{got}") from error
 
 
+def is_convertible(value: Any, wanted: Any) -> bool:
+    """Return whether plain data can be made an object of this type."""
+    try:
+        return _to_type(value, wanted, "the value") is not None
+    except BadPayload:
+        return False
+
+
 def _to_one_of(value: Any, wanted: Any, where: str, refusal: TypeError) -> Any:
     """For unions like `UUID | str`, which msgspec refuses because both are text in plain data.
     Plain data stays unchanged if the union has its type; otherwise the first type that fits is
@@ -242,7 +252,7 @@ def _to_one_of(value: Any, wanted: Any, where: str, refusal: TypeError) -> Any:
         }
     if kinds[0] not in UNIONS:
         raise BadPayload(f"{where} cannot be made a {_name(wanted)}: {refusal}") from refusal
-    for part in sorted(parts, key=lambda part: any(map(_is_object, _leaves(part)))):
+    for part in sorted(parts, key=lambda part: any(map(is_object, _leaves(part)))):
         with suppress(BadPayload):
             return _to_type(value, part, where)
     raise BadPayload(f"{where} is no {_name(wanted)}")

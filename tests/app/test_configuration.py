@@ -114,7 +114,7 @@ def test_environment_cannot_widen_a_delete(
         ),
         ("[clients]\n", "there is no table named 'clients'. Did you mean 'client'?"),
         ("client = 1\n", "client must be a table: write [client]"),
-        ('[client]\ntimeout = "soon"\n', 'unable to convert "soon" into float'),
+        ('[client]\ntimeout = "soon"\n', "'soon' is not a duration"),
         ('[client]\noutput = "xml"\n', 'Choose from: "table", "json", "jsonl"'),
         ("[client]\ntimeout = -1\n", "--timeout is -1.0: give 0.01 to 2592000 seconds"),
         ('[client]\naddress = ["here"]\n', "address 'here' has no port"),

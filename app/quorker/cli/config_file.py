@@ -6,7 +6,6 @@ to an option, so this module checks the names and the shapes of the values befor
 
 from __future__ import annotations
 
-import codecs
 import os
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -21,6 +20,7 @@ from cyclopts.config import Dict
 from quorker.cli.values import suggestion
 from quorker.home import expand_home
 from quorker_core.errors import ConfigurationError
+from quorker_core.text_files import decode_text
 from quorker_transport.network.endpoint import unix_beside
 
 FILE_NAME: Final = "quorker.toml"
@@ -128,9 +128,7 @@ def _find_file() -> Path | None:
 
 def _read(path: Path) -> Mapping[str, Any]:
     try:
-        data = path.read_bytes()
-        is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell saves it
-        return tomllib.loads(data.decode("utf-16" if is_utf16 else "utf-8-sig"))
+        return tomllib.loads(decode_text(path.read_bytes()))
     except UnicodeDecodeError as error:
         why = f"byte {error.start} is not valid {error.encoding.upper()}: save the file as UTF-8"
     except RecursionError:

@@ -15,12 +15,11 @@ from quorker.checks import checked_option
 from quorker.cli.options import AppOption, ClientOptions
 from quorker.cli.output import instant_text, print_note, print_result
 from quorker.cli.resources import all_rows, ask, read_back
+from quorker.cli.task_arguments import read_call
 from quorker.cli.values import (
     AS_DURATION,
     DurationOption,
-    argument,
     instant,
-    keywords,
     option,
     suggestion,
     waiting_time,
@@ -30,6 +29,7 @@ from quorker.options import JobSettings, read_options
 from quorker.payload import PAYLOAD_BYTES_MAX, encode_call
 from quorker.plans import ConnectionHost
 from quorker.retry import Retry
+from quorker.tasks import RegisteredTask
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
@@ -74,12 +74,13 @@ async def enqueue(
 ) -> None:
     """Enqueue a job of TASK and print its id.
 
-    Arguments are JSON (42, true, '[1, 2]') or else text. With --app, the call is checked against
-    the code of the task, and gets the task's own options.
+    Arguments are JSON (42, true, '[1, 2]') or else text. With --app, they are read as the
+    annotations of the task say, and the job gets the task's own options.
     """
     if job.wait is not None:
         waiting_time(job.wait, "--wait")
-    new = new_job(task, [argument(text) for text in args], keywords(job.kw), job)
+    function = None if job.app is None else _task_of(job.app, task).function
+    new = new_job(task, *read_call(args, job.kw, function), job)
     async with client.connect(writes=True) as connection:
         is_checked = job.app is not None or (not job.unchecked and await is_known(connection, new.task))
         job_id: str = (await connection.submit(EnqueueJobs((new,))))[0]
@@ -115,10 +116,14 @@ def new_job(task: str, args: list[Any], kwargs: dict[str, Any], job: EnqueueOpti
         checked_option("task", task, bounds.TASK)
         packed = encode_call(args, kwargs, bytes_max=PAYLOAD_BYTES_MAX)
         return JobSettings(**options).new_job(task, packed)
-    tasks = load_app(job.app).tasks
-    if task not in tasks:
-        raise InvalidInput(f"{job.app} has no task {task!r}. {suggestion(task, tasks)}")
-    return tasks[task].with_options(options).new_job(*args, **kwargs)
+    return _task_of(job.app, task).with_options(options).new_job(*args, **kwargs)
+
+
+def _task_of(app: str, name: str) -> RegisteredTask:
+    tasks = load_app(app).tasks
+    if name not in tasks:
+        raise InvalidInput(f"{app} has no task {name!r}. {suggestion(name, tasks)}")
+    return tasks[name]
 
 
 def _tell_defaults(task: str, job: EnqueueOptions) -> None:

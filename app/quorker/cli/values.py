@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, TypeVar, get_args
 
 from cyclopts import Parameter, Token
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 else:
     StateChoice = Literal[tuple(state.lower() for state in STATES)]
 LevelChoice: TypeAlias = Literal["debug", "info", "warning", "error"]
+
+T = TypeVar("T")
 
 WAIT_SECONDS_MAX: Final = 30 * 86400.0
 WAIT_SECONDS_MIN: Final = 0.01
@@ -137,17 +140,26 @@ def argument(text: str) -> Any:
         raise InvalidInput(f"{text[:20]!r}... is nested too deeply for JSON") from None
 
 
-def keywords(texts: Sequence[str]) -> dict[str, Any]:
-    """Keyword arguments out of name=value. Raises `InvalidInput`."""
-    found: dict[str, Any] = {}
-    for text in texts:
-        name, equals, value = text.partition("=")
-        if not equals or not name.isidentifier():
-            raise InvalidInput(f"{text!r} is not a keyword argument: write name=value")
+def without_duplicates(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
+    """Return the pairs as a dictionary. Raises `InvalidInput` if a name occurs twice."""
+    found: dict[str, T] = {}
+    for name, value in pairs:
         if name in found:
-            raise InvalidInput(f"keyword argument {name!r} is given twice")
-        found[name] = argument(value)
+            raise InvalidInput(f"{name[:100]!r} is given twice: give it once")
+        found[name] = value
     return found
+
+
+def exact_json(text: str | bytes) -> Any:
+    """Parse JSON like `json.loads`, but raise `InvalidInput` where that would silently drop a
+    duplicate key or turn a number into infinity."""
+    return json.loads(text, object_pairs_hook=without_duplicates, parse_float=_finite_float)
+
+
+def _finite_float(text: str) -> float:
+    if math.isinf(number := float(text)):
+        raise InvalidInput(f"the number {text[:40]} is too large for a float: pass it as a string")
+    return number
 
 
 # Members, workers, queues -----------------------------------------------------------------------

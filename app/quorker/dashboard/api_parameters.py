@@ -10,7 +10,7 @@ from typing import Final
 
 from starlette.requests import Request
 
-from quorker.dashboard.forms import without_duplicates
+from quorker.cli.values import without_duplicates
 from quorker.dashboard.guard import ROLE
 from quorker.dashboard.search_box import NAMES
 from quorker_core.errors import InvalidInput

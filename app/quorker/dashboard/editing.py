@@ -11,9 +11,10 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from quorker.cli.output import Row, json_text
+from quorker.cli.values import exact_json
 from quorker.dashboard.audit import record
 from quorker.dashboard.edited_arguments import StoredArguments
-from quorker.dashboard.forms import exact_json, read_form
+from quorker.dashboard.forms import read_form
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.rendering import address, page, root_of
 from quorker.errors import JobNotFound

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import math
 import re
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
-from typing import Any, Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl
 
 import trio
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
+from quorker.cli.values import without_duplicates
 from quorker.dashboard.paging import whole_number
 from quorker_core.errors import InvalidInput
-
-T = TypeVar("T")
 
 BODY_WAIT_SECONDS: Final = 30.0
 CONSUMED_BODY_REMEDY: Final = (
@@ -73,28 +70,6 @@ async def read_form(request: Request, bytes_max: int = FORM_BYTES_MAX) -> Form:
     except ValueError:
         raise HTTPException(413, f"The form has more than {FIELDS_MAX} fields.") from None
     return Form(without_duplicates(fields))
-
-
-def without_duplicates(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
-    """Return the pairs as a dictionary. Raises `InvalidInput` if a name occurs twice."""
-    found: dict[str, T] = {}
-    for name, value in pairs:
-        if name in found:
-            raise InvalidInput(f"{name[:100]!r} is given twice: give it once")
-        found[name] = value
-    return found
-
-
-def exact_json(text: str | bytes) -> Any:
-    """Parse JSON like `json.loads`, but raise `InvalidInput` where that would silently drop a
-    duplicate key or turn a number into infinity."""
-    return json.loads(text, object_pairs_hook=without_duplicates, parse_float=_finite_float)
-
-
-def _finite_float(text: str) -> float:
-    if math.isinf(number := float(text)):
-        raise InvalidInput(f"the number {text[:40]} is too large for a float: pass it as a string")
-    return number
 
 
 async def read_files(request: Request, bytes_max: int) -> Mapping[str, bytes]:

@@ -21,6 +21,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from quorker.dashboard.api_errors import error_answer
 from quorker.dashboard.local_requests import why_not_local
 from quorker_core.errors import ConfigurationError
+from quorker_core.text_files import decode_text
 
 COOKIE: Final = "quorker_dashboard"
 LOGIN_SECONDS: Final = 12 * 3600
@@ -51,7 +52,7 @@ HEADERS: Final = {
 def read_token(path: Path) -> str:
     """The token in a file. Raises `ConfigurationError` for one that could be guessed."""
     try:
-        token = path.read_text().strip()
+        token = decode_text(path.read_bytes()).strip()
     except (OSError, ValueError) as error:
         raise ConfigurationError(f"cannot read the token file {path}: {error}") from None
     if len(token) < TOKEN_CHARS_MIN:

@@ -236,7 +236,7 @@ class _Side:
     def __init__(self, secrets: Sequence[bytes], tags: bool) -> None:
         self.established: Established | None = None
         self.refusal: Refusal | None = None
-        self._secrets = check_secrets(secrets)
+        self._secrets = tuple(map(_checked_secret, secrets))
         self._tags = tags
         self._proto = 0
         self._transcript = _Transcript()
@@ -271,8 +271,11 @@ class Dialler(_Side):
         tags: bool = True,
         admit: Callable[[PeerIdentity], Refusal | None] | None = None,
     ) -> None:
-        """`tags`: frames carry tags (not needed inside TLS). `admit` checks the other side."""
-        super().__init__(secrets, tags)
+        """`tags`: frames carry tags (not needed inside TLS). `admit` checks the other side.
+
+        Only the first `SECRETS_MAX` secrets are offered. The accepting side may know more.
+        """
+        super().__init__(secrets[:SECRETS_MAX], tags)
         self._hello = hello
         self._admit = admit
         self._awaited = CHALLENGE

@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 import tomli_w
 
 from quorker_core.errors import InvalidInput
+from quorker_core.text_files import decode_text
 from quorker_sim.campaign.coverage import NOTED
 from quorker_sim.cases.case import Case, within
 from quorker_sim.cases.data import Table, from_table, slots_of, to_table
@@ -31,6 +32,7 @@ REPEATED: Final = ("plan", "ops")
 SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds"})
 """Keys that do not change a run. A file with only these is a mistake."""
 REPEATS_MAX: Final = 10_000
+COPIES_MAX: Final = 100_000  # of all repetitions in one list
 SHIPPED: Final = Path(__file__).parents[1] / "scenarios"
 
 
@@ -106,10 +108,11 @@ def load(name: str | Path) -> Scenario:
     """Reads a scenario file, or a shipped scenario by name. Raises `InvalidInput`."""
     path = find(name)
     try:
-        text = path.read_text(encoding="utf-8")
-    except UnicodeDecodeError:
+        text = decode_text(path.read_bytes())
+    except UnicodeDecodeError as error:
         raise InvalidInput(
-            f"{path}: not a text file. For a recording use `quorker sim replay-recording`"
+            f"{path}: not a text file, byte {error.start} is not valid {error.encoding.upper()}. Save a scenario as "
+            f"UTF-8. For a recording use `quorker sim replay-recording`"
         ) from None
     except OSError as error:
         raise InvalidInput(f"{path}: {error}") from None
@@ -120,8 +123,10 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     """The scenario in a text. `where` starts each message. `name`: used if the text has none."""
     try:
         table = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+    except ValueError as error:  # also for a number with thousands of digits
         raise InvalidInput(f"{where}: not TOML: {error}") from None
+    except RecursionError:
+        raise InvalidInput(f"{where}: its lists or tables are nested too deeply") from None
     of_heading, of_case = ([slot.key for slot in slots_of(cls)] for cls in (Heading, Case))
     for key in table:
         if key not in (allowed := of_heading + of_case):
@@ -202,7 +207,13 @@ def _repeated(items: Any, where: str) -> list[Any]:
     """Expands `every` and `times`, and sorts all items by time."""
     if not is_list(items):
         raise InvalidInput(f"{where}: {items!r} is not a list")
-    copies = [copy for number, item in enumerate(items) for copy in _copies(item, f"{where}[{number}]")]
+    copies: list[Any] = []
+    for number, item in enumerate(items):
+        copies += _copies(item, f"{where}[{number}]")
+        if len(copies) > len(items) + COPIES_MAX:
+            raise InvalidInput(
+                f"{where}[{number}].times: the repetitions so far add more than {COPIES_MAX} items; lower `times`"
+            )
     return sorted(copies, key=_when)
 
 

@@ -1,0 +1,165 @@
+"""Reads the arguments of a task from the command line.
+
+A word has up to three readings: as JSON, as text, and as a Python constant such as `False`. The
+annotation of its parameter chooses among them, so `15550100` is text for a `str` and a number for
+an `int`. A word is refused if no reading fits, or if it is not clear which one was meant.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import NoneType, SimpleNamespace
+from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_type_hints, is_typeddict
+
+from quorker.cli.values import exact_json
+from quorker.limits import positional
+from quorker.typed_values import UNIONS, is_convertible, is_object, item_types
+from quorker_core.errors import InvalidInput
+
+_CONSTANTS: Final = {"True": True, "False": False, "None": None}
+_BROKEN_JSON: Final = re.compile(r'\s*[\[{]+\s*"')
+_SCALARS: Final[Mapping[Any, tuple[type, ...]]] = {
+    **{kind: (kind,) for kind in (bool, int, str, bytes, NoneType)},
+    float: (float, int),
+}
+
+
+def read_call(
+    words: Sequence[str], keywords: Sequence[str], function: Callable[..., Any] | None
+) -> tuple[list[Any], dict[str, Any]]:
+    """Return the positional and keyword arguments. `function` is that of the task, or None if its
+    code is not at hand. Raises `InvalidInput`."""
+    named = _split_keywords(keywords)
+    signature = inspect.Signature() if function is None else inspect.signature(function)
+    by_kind = {each.kind: each for each in signature.parameters.values()}
+    rest, others = by_kind.get(inspect.Parameter.VAR_POSITIONAL), by_kind.get(inspect.Parameter.VAR_KEYWORD)
+    places = dict(enumerate(positional(signature)))
+
+    def read(word: str, parameter: inspect.Parameter | None, name: str) -> Any:
+        wanted = Any if function is None or parameter is None else _annotation_of(parameter, function)
+        return _read_word(word, wanted, name)
+
+    args = [
+        read(word, places.get(place, rest), places[place].name if place in places else f"args[{place}]")
+        for place, word in enumerate(words)
+    ]
+    return args, {
+        name: read(word, signature.parameters.get(name, others), name) for name, word in named.items()
+    }
+
+
+def _split_keywords(texts: Sequence[str]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for text in texts:
+        name, equals, word = text.partition("=")
+        if not equals or not name.isidentifier():
+            raise InvalidInput(f"{text!r} is not a keyword argument: write name=value")
+        if name in found:
+            raise InvalidInput(f"keyword argument {name!r} is given twice")
+        found[name] = word
+    return found
+
+
+def _annotation_of(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
+    """Each annotation is resolved alone, because another may name a type that only type checkers
+    import."""
+    if parameter.annotation is parameter.empty:
+        return Any
+    holder = SimpleNamespace(__annotations__={"value": parameter.annotation})
+    try:
+        wanted = get_type_hints(holder, getattr(inspect.unwrap(function), "__globals__", {}))["value"]
+        return wanted | None if parameter.default is None else wanted
+    except (NameError, TypeError, AttributeError, SyntaxError):
+        return Any
+
+
+def _read_word(word: str, wanted: Any, name: str) -> Any:
+    is_text = _fits(word, wanted)
+    if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
+        return word  # as JSON, a Decimal would lose digits
+    try:
+        value = exact_json(word)
+    except InvalidInput as error:
+        if any(option not in (str, NoneType) for option in _options(wanted)):
+            raise InvalidInput(f"argument {name}: {error}") from None
+    except RecursionError:
+        raise InvalidInput(f"argument {name}: {word[:20]!r}... is nested too deeply for JSON") from None
+    except ValueError:
+        if word in _CONSTANTS and not is_text and _fits(_CONSTANTS[word], wanted):
+            return _CONSTANTS[word]
+        if is_text:
+            _refuse_almost_json(word, wanted, name)
+    else:
+        if _fits(value, wanted):
+            return value
+    if is_text:
+        return word
+    if bytes in _options(wanted):
+        return os.fsencode(word)
+    shown = wanted.__name__ if inspect.isclass(wanted) else str(wanted).replace("typing.", "")
+    raise InvalidInput(
+        f"argument {name} is {word!r}, but the task takes {shown}: write a value of that type, with "
+        f"numbers, booleans, lists and objects as in JSON"
+    )
+
+
+def _refuse_almost_json(word: str, wanted: Any, name: str) -> None:
+    """Raise `InvalidInput` for text that was most likely meant to be another value."""
+    try:
+        meant: Any = _CONSTANTS[word] if word in _CONSTANTS else _python_container(word)
+    except (ValueError, TypeError, SyntaxError, RecursionError, MemoryError):
+        if not _BROKEN_JSON.match(word):
+            return
+        meant = {} if word.lstrip().startswith("{") else []
+    if _fits(meant, wanted):
+        raise InvalidInput(
+            f'argument {name} is {word!r}, which is not valid JSON: write true, false, null, ["a"] or '
+            f'{{"a": 1}}. To pass it as text, write it as a JSON string: \'"..."\''
+        )
+
+
+def _python_container(word: str) -> Any:
+    if not word.startswith(("[", "{")):
+        raise ValueError(word)
+    return ast.literal_eval(word)
+
+
+def _options(wanted: Any) -> list[Any]:
+    """Return the members of a union, without what only renames a type."""
+    if get_origin(wanted) in UNIONS:
+        return [option for part in get_args(wanted) for option in _options(part)]
+    if get_origin(wanted) is Annotated:
+        return _options(get_args(wanted)[0])
+    inner = getattr(wanted, "__supertype__", None) or getattr(wanted, "__value__", None)  # NewType, `type`
+    return _options(inner) if inner is not None else [NoneType if wanted is None else wanted]
+
+
+def _fits(value: Any, wanted: Any) -> bool:
+    return any(_fits_option(value, option) for option in _options(wanted))
+
+
+def _fits_option(value: Any, wanted: Any) -> bool:
+    """Return whether plain data is of this type. A type that is not understood takes everything."""
+    kind: Any = get_origin(wanted) or wanted
+    parts, given = get_args(wanted), value.__class__
+    if kind is Literal:
+        return any(given is type(part) and value == part for part in parts)
+    if not inspect.isclass(kind):
+        return True
+    if kind in _SCALARS:
+        return given in _SCALARS[kind]
+    if is_object(kind):
+        return is_convertible(value, wanted)
+    if is_typeddict(kind) or issubclass(kind, Mapping):
+        key_type, item_type = parts if len(parts) == 2 else (Any, Any)
+        return given is dict and all(_fits(key, key_type) and _fits(value[key], item_type) for key in value)
+    if kind is tuple:
+        is_of_length = given is list and (not parts or Ellipsis in parts or len(parts) == len(value))
+        return is_of_length and all(map(_fits, value, item_types(parts, len(value))))
+    if issubclass(kind, Iterable) and issubclass(list, kind):
+        return given is list and all(_fits(item, parts[0] if parts else Any) for item in value)
+    return True

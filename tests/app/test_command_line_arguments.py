@@ -1,0 +1,103 @@
+"""`quorker job enqueue` reads each argument as the annotation of its parameter says."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from enum import IntEnum
+from typing import Annotated, Any, Literal, NewType, TypedDict
+
+import pytest
+
+from quorker import InvalidInput
+from quorker.cli.task_arguments import read_call
+
+
+@dataclass
+class Order:
+    number: int
+
+
+class Size(IntEnum):
+    SMALL = 1
+
+
+class Address(TypedDict):
+    city: str
+
+
+def read(word, annotation):
+    def task(value: annotation): ...
+
+    return read_call([word], [], task)[0][0]
+
+
+@pytest.mark.parametrize(
+    ("word", "annotation", "value"),
+    [
+        *(
+            (word, str, word)
+            for word in ("15550100", "1.10", "true", "None", "1e999", "[1]", "['a']", '{"a"')
+        ),
+        ('"42"', str, "42"),
+        ("42", NewType("Phone", str), "42"),
+        ("42", Annotated[str, "phone"], "42"),
+        ("42", int | str, 42),
+        ("42", str | None, "42"),
+        ("null", str | None, None),
+        ("None", int | None, None),
+        ("False", bool, False),
+        ("false", bool, False),
+        ("3", float, 3),
+        ("abc", bytes, b"abc"),
+        ("1", Literal["1", "2"], "1"),
+        ("1.10", Decimal, "1.10"),
+        ("1", Size, 1),
+        ('[{"number": 1}]', list[Order], [{"number": 1}]),
+        ('[1, "a"]', tuple[int, str], [1, "a"]),
+        ('{"city": "Ulm"}', Address, {"city": "Ulm"}),
+        ("[urgent] call back", Any, "[urgent] call back"),
+        ("42", "NotImported", 42),
+    ],
+)
+def test_word_is_read_as_its_annotation_says(word, annotation, value):
+    found = read(word, annotation)
+    assert (found, type(found)) == (value, type(value))
+
+
+@pytest.mark.parametrize(
+    ("word", "annotation"),
+    [
+        *((word, bool) for word in ("no", "0", "", "null")),
+        *((word, int) for word in ("abc", "1.5", "true", "1,000", "None")),
+        ("1,5", float),
+        ("a,b", Sequence[str]),
+        ("[1]", list[str]),
+        ("[1]", tuple[int, int]),
+        ('{"1": 2}', dict[int, int]),
+        ("c", Literal["a", "b"]),
+        ("null", Order),
+        ("Ulm", Address),
+    ],
+)
+def test_word_that_does_not_fit_is_refused(word, annotation):
+    with pytest.raises(InvalidInput, match=re.escape(f"argument value is {word!r}, but the task takes")):
+        read(word, annotation)
+
+
+@pytest.mark.parametrize("word", ["False", "None", "['a']", "{'a': 1}", '{"a": 1', '["a",]'])
+def test_almost_json_is_not_taken_for_text_without_the_app(word):
+    with pytest.raises(InvalidInput, match=r"argument flag is .* not valid JSON"):
+        read_call([], [f"flag={word}"], None)
+
+
+def test_duplicate_key_is_refused():
+    with pytest.raises(InvalidInput, match=r"argument args\[0\]: .*'a'"):
+        read_call(['{"a": 1, "a": 2}'], [], None)
+
+
+def test_every_kind_of_parameter_has_its_annotation():
+    def task(first: "int", /, *rest: str, unknown: "Missing", flag: bool, **others: str): ...  # noqa: F821
+
+    found = read_call(["1", "2"], ["unknown=3", "flag=True", "more=4"], task)
+    assert found == ([1, "2"], {"unknown": 3, "flag": True, "more": "4"})

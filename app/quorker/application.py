@@ -32,6 +32,7 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
+from quorker.django_support import connect_from_settings, is_django_project, registered_django_task
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.gateway import Gateway, LoopGateway, inherited_gateways
@@ -408,7 +409,7 @@ class App(WorkerHooks):
         **options: Unpack[RecurringOptions],
     ) -> RecurringDecorator:
         """Run a task on a schedule: `@app.recurring("0 3 * * *", tz="Europe/Berlin")`, above a
-        function or a task.
+        function or a task, which may be a task of Django.
 
         `cron`: minute, hour, day of month, month, day of week; with six fields, the first is the
         second. `id`: by default the name of the task. `args`, `kwargs`: the arguments of each call.
@@ -425,14 +426,15 @@ class App(WorkerHooks):
         register: Any = self.task(**registering, **of_task)
 
         def declare(target: Any) -> Any:
-            if _is_task(target) and registering:
+            known = target if _is_task(target) else registered_django_task(self, target)
+            if known is not None and registering:
                 raise ConfigurationError(
-                    f"task {target.name}: give name=, runs_in= and hide= to @app.task, which made it"
+                    f"task {known.name}: give name=, runs_in= and hide= to @app.task, which made it"
                 )
-            task: RegisteredTask = target if _is_task(target) else register(target)
+            task: RegisteredTask = register(target) if known is None else known
             call = task.using(**given).new_job(*items_of("args", args), **mapping_of("kwargs", kwargs or {}))
             self._declare(declaration(id or task.name, call, timing, self.name, task.function))
-            return task
+            return task if known is None else target
 
         return declare
 
@@ -566,9 +568,9 @@ class App(WorkerHooks):
         """
         import_the_rest()
         plan = read_work_plan(workers, queues, shutdown_timeout)
-        if not addresses:
-            from quorker.environment import client_settings
+        from quorker.environment import ClientSettings, client_settings
 
+        if not addresses:
             found = client_settings()
             addresses, cluster = found.addresses, cluster or found.cluster
             secret, tls = secret or found.secret, tls or found.tls
@@ -576,7 +578,12 @@ class App(WorkerHooks):
         seconds = read_waiting_time(timeout, "timeout")
         opening = partial(open_client_connection, self, addresses, name, secret, tls, plan, seconds, http)
         at_once = partial(opening, wait=False, enqueue_seconds=min(seconds, ENQUEUE_SECONDS))
-        return ConnectionContext(opening if wait else at_once, made_by="app.connect", open_at_once=at_once)
+        return ConnectionContext(
+            opening if wait else at_once,
+            made_by="app.connect",
+            open_at_once=at_once,
+            client_settings=ClientSettings(addresses, name, secret, tls),
+        )
 
     def lifespan(
         self,
@@ -621,7 +628,10 @@ class App(WorkerHooks):
         return None if process is None else process.gateway_of(self.identity, self._tasks)
 
     def gateway(self) -> Gateway:
-        """The connection that was opened last. Raises `NotConnected`."""
+        """Return the connection that was opened last. In a Django project, open the connection of
+        the settings if there is none. Raises `NotConnected`."""
+        if not self._gateways and self._inherited_gateway() is None:
+            connect_from_settings(self)
         if self._gateways:
             return self._gateways[-1]
         inherited = self._inherited_gateway()
@@ -640,6 +650,11 @@ class App(WorkerHooks):
             raise NotConnected(
                 f"app {self.name!r} exists twice, and only the other one is connected: its module was started as a script and "
                 f"imported too. Start it from a file of its own, which imports the app"
+            )
+        if inherited is None and is_django_project():
+            raise NotConnected(
+                f"app {self.name!r} is not connected: in the setting TASKS, give its backend the option "
+                f'"open": lambda app: app.connect(address). In tests, use `with app.testing():`'
             )
         if inherited is None:
             raise NotConnected(

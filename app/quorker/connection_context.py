@@ -39,6 +39,7 @@ from quorker_transport.connection import Connection, Status
 if TYPE_CHECKING:  # clients and worker processes do not need these
     from pathlib import Path
 
+    from quorker.environment import ClientSettings
     from quorker.telemetry.monitor import Monitor
     from quorker.worker.worker_server import WorkerServer
     from quorker_transport.client.client import Client
@@ -320,12 +321,18 @@ class ConnectionContext:
     """`with` it in plain code, `async with` it on trio or asyncio. Returns an `OpenConnection`.
 
     `open_at_once`: opens it without waiting for the cluster; by default, `open_on_trio` does not
-    wait either.
+    wait either. `client_settings` describes the cluster of a client, and is None for a member.
     """
 
     def __init__(
-        self, open_on_trio: Open, *, made_by: str = "app.node", open_at_once: Open | None = None
+        self,
+        open_on_trio: Open,
+        *,
+        made_by: str = "app.node",
+        open_at_once: Open | None = None,
+        client_settings: ClientSettings | None = None,
     ) -> None:
+        self.client_settings = client_settings
         self._open = open_on_trio
         self._open_at_once = open_at_once or open_on_trio
         self._made_by = made_by

@@ -12,9 +12,11 @@ from quorker_transport.network.tls import TlsPaths
 
 
 class ClientSettings(NamedTuple):
+    """Where a client finds its cluster, and the credentials that it uses there."""
+
     addresses: tuple[str, ...]
     cluster: str | None
-    secret: Path | None
+    secret: bytes | str | Path | None
     tls: TlsPaths | None
 
 

@@ -111,7 +111,10 @@ class Task(Generic[P, R]):
         Raises `BadPayload` for wrong arguments, `NotConnected`, `NotApplied` (the job does not
         exist), `Unknown` (it may exist), `JobNotFound` (the job to wait for), `Rejected`.
         """
-        job = self.new_job(*args, **kwargs)
+        return self.enqueue_job(self.new_job(*args, **kwargs))
+
+    def enqueue_job(self, job: NewJob) -> JobHandle[R]:
+        """Enqueue a job that `new_job` made earlier, with the arguments that it had then."""
         batch = self.options.batch
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
@@ -314,12 +317,24 @@ class TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, R]) -> PlainTask[P, R]: ...
 
 
+class DjangoTask(Protocol):
+    """What Django's `@task` returns."""
+
+    @property
+    def module_path(self) -> str: ...
+
+
+AnyDjangoTask = TypeVar("AnyDjangoTask", bound=DjangoTask)
+
+
 class RecurringDecorator(Protocol):
     """What `@app.recurring(...)` returns. It leaves a task unchanged and makes a function a
     task."""
 
     @overload
     def __call__(self, target: AnyTask) -> AnyTask: ...
+    @overload
+    def __call__(self, target: AnyDjangoTask) -> AnyDjangoTask: ...
     @overload
     def __call__(  # type: ignore[overload-overlap]  # the first match is meant: a coroutine function
         self, target: Callable[P, Coroutine[Any, Any, R]]

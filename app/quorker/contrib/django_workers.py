@@ -1,12 +1,81 @@
-"""Importing this loads Django and all modules `tasks` of its apps: `App("shop",
-imports=["quorker.contrib.django_workers"])`."""
+"""Importing this module loads a Django project and finds its tasks: `App("shop",
+imports=["quorker.contrib.django_workers"])`.
+
+Django lets a task live in any module. A task that the site enqueues must have been imported by the
+site, so a worker imports what the site imports at its start: the installed apps and the URLconf. It
+also imports the module `tasks` of each app, for tasks that only schedules or commands enqueue.
+"""
 
 from __future__ import annotations
 
+import logging
+import os
+import sys
+from importlib import import_module
+
 import django
 from django.apps import apps
+from django.conf import ENVIRONMENT_VARIABLE, settings
+from django.utils.log import RequireDebugTrue
 from django.utils.module_loading import autodiscover_modules
 
+from quorker.location import import_or_explain
+from quorker_core.errors import ConfigurationError
+
+logger = logging.getLogger("quorker.worker")
+
+
+def _require_settings() -> None:
+    if settings.configured:
+        return
+    module = os.environ.get(ENVIRONMENT_VARIABLE)
+    if not module:
+        raise ConfigurationError(
+            f"Django does not know its settings: set {ENVIRONMENT_VARIABLE}, for example to shop.settings, "
+            f"or start the command with manage.py, as in `python manage.py quorker worker`"
+        )
+    try:
+        import_or_explain(module)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{ENVIRONMENT_VARIABLE} is {module!r}: {error}") from error
+
+
+def _import_urlconf() -> None:
+    """Import the URLconf, and with it the views and the tasks that they use.
+
+    A worker's machine may lack something that only views need, so a failure does not stop the
+    worker. Another thread may be importing the URLconf and waiting for this one, so a URLconf whose
+    import has begun is not imported again.
+    """
+    urlconf = getattr(settings, "ROOT_URLCONF", None)
+    if not isinstance(urlconf, str) or urlconf in sys.modules:
+        return
+    try:
+        import_module(urlconf)
+    except Exception:
+        logger.warning(
+            "cannot import %s, so tasks that only views import will not run", urlconf, exc_info=True
+        )
+
+
+def _is_not_printed_by_root(record: logging.LogRecord) -> bool:
+    printers = [each for each in logging.getLogger().handlers if isinstance(each, logging.StreamHandler)]
+    return not logging.getLogger("django").propagate or not any(
+        each.level <= record.levelno and not isinstance(each, logging.FileHandler) for each in printers
+    )
+
+
+def _print_log_lines_once() -> None:
+    """With DEBUG, Django's default handler prints the lines that the root logger prints too."""
+    for handler in logging.getLogger("django").handlers:
+        is_for_debug = any(isinstance(each, RequireDebugTrue) for each in handler.filters)
+        if is_for_debug and type(handler) is logging.StreamHandler:
+            handler.addFilter(_is_not_printed_by_root)
+
+
 if not apps.ready:
+    _require_settings()
     django.setup()
+_print_log_lines_once()
 autodiscover_modules("tasks")
+_import_urlconf()

@@ -8,9 +8,11 @@ from __future__ import annotations
 import atexit
 import os
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 from quorker.application import App
 from quorker.connection_context import ConnectionContext
+from quorker.gateway import async_library
 from quorker_transport.forks import call_in_forked_child
 
 
@@ -34,10 +36,20 @@ class PerProcessConnection:
         call_in_forked_child(self._forget_lock)
 
     def open(self) -> None:
-        """Open the connection and return when it is open. Raises the errors of opening. For plain
-        code, from any thread."""
+        """Open the connection and return when it is open. Raises the errors of opening.
+
+        Any thread may call it. In async code, the first call stops the event loop while the
+        connection starts its thread, but it never waits for the cluster.
+        """
         if self._is_open():
             return
+        if async_library() is None:
+            self._open_once()
+            return
+        with ThreadPoolExecutor(1) as thread:  # `with connection` refuses to run in an event loop
+            thread.submit(self._open_once).result()
+
+    def _open_once(self) -> None:
         with self._lock:
             if not self._is_open():
                 self._connection.__enter__()

@@ -1,35 +1,42 @@
 """Enqueues a job when the user's own SQLAlchemy transaction commits, and never if it rolls back.
 
-A process that dies in between loses the job. docs/frameworks.md says how to prevent that.
+Usually the session owns the transaction, and the job follows the events of the session. A session
+can also join a transaction that was begun on a `Connection`. Then `session.commit()` stores
+nothing, so the job follows the transaction of the connection instead.
+
+A process that dies between the commit and the enqueue loses the job. docs/frameworks.md says how
+to prevent that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, ParamSpec, TypeAlias
+from weakref import WeakKeyDictionary
 
-from sqlalchemy import event
+from sqlalchemy import Connection, RootTransaction, event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
+from quorker.contrib.commits import AfterCommits
 from quorker.gateway import refuse_blocking
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
 
-_WAITING: Final = "quorker jobs"
-_COMMITTED: Final = "quorker jobs to enqueue"
-Waiting: TypeAlias = list[tuple[SessionTransaction, Callable[[], object]]]
+_SESSION_JOBS: Final = "quorker jobs"
+Callback: TypeAlias = Callable[[], object]
 P = ParamSpec("P")
 
 
 def enqueue_on_commit(
     session: Session | scoped_session[Session], task: Task[P, Any], *args: P.args, **kwargs: P.kwargs
 ) -> None:
-    """Enqueue the job when the session's transaction commits, and never if it rolls back.
+    """Enqueue the job when the session's transaction commits, and never if it rolls back. If the
+    session has joined the transaction of a connection, the job waits for that transaction.
 
-    Raises `BadPayload` for wrong arguments at once, and `InvalidInput` for an `AsyncSession`. If
-    the cluster is away, `session.commit()` raises `NotApplied` or `Unknown`; your data is stored
-    then, and the session can be used again.
+    The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
+    once, and `InvalidInput` for an `AsyncSession`. If the cluster is unreachable, the commit raises
+    `NotApplied` or `Unknown`; your data is stored then, and the session can be used again.
     """
     found: Any = session() if isinstance(session, scoped_session) else session
     if not isinstance(found, Session):
@@ -37,38 +44,147 @@ def enqueue_on_commit(
             f"{type(found).__name__} commits in async code: await task.aenqueue(...) after its commit"
         )
     refuse_blocking(f"await {task.name}.aenqueue(...) after the commit")
-    task.new_job(*args, **kwargs)  # refuses what could not be enqueued later
-    if _WAITING not in found.info:
-        event.listen(found, "after_commit", _on_commit)
-        event.listen(found, "after_soft_rollback", _on_rollback)
-        event.listen(found, "after_transaction_end", _on_end)
-    inner: Any = found.get_nested_transaction() or found.get_transaction() or found.begin()
-    found.info.setdefault(_WAITING, []).append((inner, partial(task.enqueue, *args, **kwargs)))
+    enqueue = partial(task.enqueue_job, task.new_job(*args, **kwargs))
+    jobs = _SessionJobs.of(found)
+    binds = {found.bind, *getattr(found, "binds", {}).values()} - {None}
+    joined = [bind for bind in binds if isinstance(bind, Connection) and bind.in_transaction()]
+    follows_session = len(joined) < len(binds) or not joined
+    committed = AfterCommits(len(joined) + follows_session, partial(jobs.call_when_free, enqueue))
+    if follows_session:
+        jobs.add(found, committed.count_one)
+    for connection in joined:
+        found.connection(bind_arguments={"bind": connection})  # creates the savepoints of the session
+        _ConnectionJobs.of(connection).callbacks.append(committed.count_one)
 
 
-def _on_commit(session: Session) -> None:
-    """Called for the ends of savepoints too."""
-    if not session.in_nested_transaction():
-        session.info[_COMMITTED], session.info[_WAITING] = session.info[_WAITING], []
+# ---------------------------------------- the transaction of a session
 
 
-def _on_rollback(session: Session, ended: SessionTransaction) -> None:
-    """Drops the jobs of a savepoint, and of those inside it."""
-    waiting: Waiting = session.info[_WAITING]
-    session.info[_WAITING] = [each for each in waiting if ended not in _with_outer(each[0])]
+class _SessionJobs:
+    """Holds the callbacks that wait for the commit of one session."""
 
+    def __init__(self) -> None:
+        self._waiting: list[tuple[SessionTransaction, Callback]] = []
+        self._committed: list[Callback] = []
+        self._is_committing = False
 
-def _on_end(session: Session, ended: SessionTransaction) -> None:
-    """Enqueues here and not in `_on_commit`, where the session would still hold its connection to
-    the database. Closing a session ends its transaction without a commit or rollback."""
-    if ended.parent is None:
-        session.info[_WAITING] = []
-        committed: Waiting = session.info.pop(_COMMITTED, [])
-        for _, enqueue in committed:
-            enqueue()
+    @classmethod
+    def of(cls, session: Session) -> _SessionJobs:
+        if _SESSION_JOBS not in session.info:
+            session.info[_SESSION_JOBS] = jobs = cls()
+            event.listen(session, "before_commit", jobs._before_commit)
+            event.listen(session, "after_commit", jobs._after_commit)
+            event.listen(session, "after_soft_rollback", jobs._after_rollback)
+            event.listen(session, "after_transaction_end", jobs._after_end)
+        found: _SessionJobs = session.info[_SESSION_JOBS]
+        return found
+
+    def add(self, session: Session, callback: Callback) -> None:
+        """Call the callback if the innermost transaction and all transactions around it commit."""
+        innermost = session.get_nested_transaction() or session.get_transaction() or session.begin()
+        self._waiting.append((innermost, callback))
+
+    def call_when_free(self, callback: Callback) -> None:
+        """Call the callback now, or when the running commit of the session has ended. An error in
+        the middle of the commit would leave the session unusable."""
+        if self._is_committing:
+            self._committed.append(callback)
+        else:
+            callback()
+
+    def _before_commit(self, session: Session) -> None:
+        self._is_committing = True
+
+    def _after_commit(self, session: Session) -> None:
+        """SQLAlchemy also sends this event when a savepoint is released."""
+        if not session.in_nested_transaction():
+            self._committed += [callback for _, callback in self._waiting]
+            self._waiting = []
+
+    def _after_rollback(self, session: Session, ended: SessionTransaction) -> None:
+        """Drop the jobs of a savepoint, and of the savepoints inside it."""
+        self._waiting = [each for each in self._waiting if ended not in _with_outer(each[0])]
+
+    def _after_end(self, session: Session, ended: SessionTransaction) -> None:
+        """Enqueue here and not in `_after_commit`, where the session still holds its connection to
+        the database. Closing a session ends its transaction without a commit or rollback."""
+        if ended.nested:
+            self._is_committing = False
+        if ended.parent is None:
+            committed, self._committed, self._waiting = self._committed, [], []
+            self._is_committing = False
+            for callback in committed:
+                callback()
 
 
 def _with_outer(transaction: SessionTransaction | None) -> Iterator[SessionTransaction]:
     while transaction is not None:
         yield transaction
         transaction = transaction.parent
+
+
+# ---------------------------------------- the transaction of a connection
+
+
+class _ConnectionJobs:
+    """Holds the callbacks that wait for the outermost transaction of a connection.
+
+    `savepoints` has the number of callbacks that existed when each open savepoint began. Savepoints
+    that began before the first callback are not listed: they contain all callbacks.
+    """
+
+    def __init__(self) -> None:
+        self.callbacks: list[Callback] = []
+        self.savepoints: list[int] = []
+
+    @classmethod
+    def of(cls, connection: Connection) -> _ConnectionJobs:
+        outermost = connection.get_transaction()
+        assert outermost is not None
+        if outermost not in _connection_jobs:
+            _connection_jobs[outermost] = cls()
+            outermost.__class__ = _reporting_commits(type(outermost))
+        if not event.contains(connection, "savepoint", _on_savepoint):
+            event.listen(connection, "savepoint", _on_savepoint)
+            event.listen(connection, "release_savepoint", _on_release)
+            event.listen(connection, "rollback_savepoint", _on_rollback)
+        return _connection_jobs[outermost]
+
+
+_connection_jobs: Final[WeakKeyDictionary[RootTransaction, _ConnectionJobs]] = WeakKeyDictionary()
+
+
+@cache
+def _reporting_commits(kind: type[RootTransaction]) -> type[RootTransaction]:
+    """Return a subclass whose `commit` calls the callbacks after the database has committed.
+
+    The only event of a connection comes before the commit, which can still fail. So the transaction
+    that has jobs gets this subclass as its class.
+    """
+
+    def commit(transaction: RootTransaction) -> None:
+        kind.commit(transaction)
+        for callback in _connection_jobs.pop(transaction, _ConnectionJobs()).callbacks:
+            callback()
+
+    return type(kind.__name__, (kind,), {"__slots__": (), "commit": commit})
+
+
+def _current_jobs(connection: Connection) -> _ConnectionJobs:
+    outermost = connection.get_transaction()
+    return (None if outermost is None else _connection_jobs.get(outermost)) or _ConnectionJobs()
+
+
+def _on_savepoint(connection: Connection, *_: object) -> None:
+    jobs = _current_jobs(connection)
+    jobs.savepoints.append(len(jobs.callbacks))
+
+
+def _on_release(connection: Connection, *_: object) -> None:
+    del _current_jobs(connection).savepoints[-1:]
+
+
+def _on_rollback(connection: Connection, *_: object) -> None:
+    jobs = _current_jobs(connection)
+    first = jobs.savepoints.pop() if jobs.savepoints else 0
+    del jobs.callbacks[first:]

@@ -1,0 +1,8 @@
+"""The integration with Django: a backend for Django's tasks, `enqueue_on_commit`, and the command
+`manage.py quorker`. docs/django.md describes how to use it."""
+
+from quorker.contrib.django.backend import QuorkerBackend, as_app_task
+from quorker.contrib.django.on_commit import enqueue_on_commit, enqueue_on_commit_of
+from quorker.contrib.django.registering import task_options
+
+__all__ = ["QuorkerBackend", "as_app_task", "enqueue_on_commit", "enqueue_on_commit_of", "task_options"]

@@ -1,0 +1,235 @@
+"""The backend for Django's tasks, and the connection that it opens.
+
+Django creates a backend object for each thread, and under ASGI for each request. A connection
+belongs to the whole process, so it is kept in this module and not in the backend object.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any, Final, ParamSpec, TypeVar, cast
+
+from django.core.checks import CheckMessage, Error
+
+from quorker.application import App
+from quorker.connection_context import ConnectionContext
+from quorker.contrib.django.registering import register
+from quorker.contrib.django.results import change, new_result, read_details, result_of
+from quorker.contrib.django.tasks_api import (
+    AnyResult,
+    AnyTask,
+    BaseTaskBackend,
+    InvalidTask,
+    InvalidTaskBackend,
+    Task,
+    TaskResult,
+    task_backends,
+    task_enqueued,
+)
+from quorker.contrib.per_process_connection import PerProcessConnection
+from quorker.location import import_attribute
+from quorker.options import read_options
+from quorker.plans import ask, carry_out_blocking
+from quorker.retry import NO_RETRY, Retry
+from quorker.tasks import RegisteredTask
+from quorker.tasks import Task as AppTask
+from quorker_core.errors import ConfigurationError, InvalidInput
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+OPTIONS: Final = ("app", "open", "retry", "timeout")
+
+_connections: Final[dict[App, PerProcessConnection]] = {}
+
+
+class QuorkerBackend(BaseTaskBackend):
+    """The backend that stores Django's tasks in the cluster: `TASKS = {"default": {"BACKEND":
+    "quorker.contrib.django.QuorkerBackend", "OPTIONS": {"app": "shop.jobs:app"}}}`.
+
+    `app` is the App, as MODULE:app. `open` is a function that gets the App and returns its
+    connection, such as `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the
+    connection once, when it first needs the cluster. Without `open`, open a connection yourself in
+    each process.
+
+    `retry` and `timeout` are the defaults for Django's tasks, which `task_options` overrides.
+    Without `retry`, tasks are not retried, as with Django's own backends.
+    """
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        if mistake := _mistake_in(self.options):
+            raise InvalidTaskBackend(f"OPTIONS of the task backend {alias!r}: {mistake}")
+
+    @cached_property
+    def app(self) -> App:
+        """The App. It is imported when the first task is defined; only workers load its imports."""
+        found = import_attribute(self.options["app"])
+        if not isinstance(found, App):
+            raise ConfigurationError(f"{self.options['app']} is a {type(found).__name__}, not an App")
+        return found
+
+    def check(self, **kwargs: Any) -> list[CheckMessage]:
+        """Report wrong options to `manage.py check`."""
+        try:
+            read_options(self._defaults())
+            _ = self.app
+        except (ConfigurationError, InvalidInput) as error:
+            return [Error(f"OPTIONS of the task backend {self.alias!r}: {error}", id="quorker.E001")]
+        return []
+
+    # ---------------------------------------- the connection
+
+    def new_connection(self) -> ConnectionContext | None:
+        """Return what the option `open` returns, or None without that option."""
+        opens = self.options.get("open")
+        connection = None if opens is None else opens(self.app)
+        if opens is not None and not isinstance(connection, ConnectionContext):
+            raise ConfigurationError(
+                f"OPTIONS of the task backend {self.alias!r}: 'open' returned {connection!r}, "
+                f"but must return app.connect(...) or app.node(...)"
+            )
+        return connection
+
+    def open_connection(self) -> None:
+        """Open the connection of this process, unless the App is connected or `open` is not set."""
+        if self.app.is_connected:
+            return
+        if self.app not in _connections:
+            connection = self.new_connection()
+            if connection is None:
+                return
+            # If threads get here at the same time, all of them use the entry of the first.
+            _connections.setdefault(self.app, PerProcessConnection(self.app, connection))
+        _connections[self.app].open()
+
+    async def _aopen_connection(self) -> None:
+        if not self.app.is_connected:
+            await asyncio.to_thread(self.open_connection)
+
+    # ---------------------------------------- tasks
+
+    def validate_task(self, task: AnyTask) -> None:
+        """Check the task and register it with the App. Django calls this method for each task when
+        it is defined, and for each copy with other options."""
+        super().validate_task(task)
+        try:
+            self.app_task(task)
+        except (ConfigurationError, InvalidInput) as error:
+            raise InvalidTask(str(error)) from error
+
+    def app_task(self, task: AnyTask) -> RegisteredTask:
+        """Return the App's task with the options of this Django task. Raises `InvalidInput`."""
+        return register(self.app, task, self._defaults())
+
+    def _defaults(self) -> dict[str, Any]:
+        retry = self.options.get("retry", NO_RETRY)
+        return {"retry": Retry() if retry is None else retry, "timeout": self.options.get("timeout")}
+
+    def check_call(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        """Raise the error that `enqueue` would raise for these arguments."""
+        self.app_task(task).new_job(*args, **kwargs)
+        new_result(task, "", args, kwargs)
+
+    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        """Enqueue a job. Raises what `Task.enqueue` of quorker raises."""
+        result = self._prepare(task, args, kwargs)
+        self.open_connection()
+        return self._enqueued(result, self.app_task(task).enqueue(*args, **kwargs).id)
+
+    async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        """Like `enqueue`, for async code."""
+        result = self._prepare(task, args, kwargs)
+        await self._aopen_connection()
+        return self._enqueued(result, (await self.app_task(task).aenqueue(*args, **kwargs)).id)
+
+    def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        """Create the result before the job is stored, because Django refuses arguments that are
+        not JSON while it creates a result."""
+        self.validate_task(task)
+        try:
+            return new_result(task, "", args, kwargs)
+        except (TypeError, ValueError):
+            self.app_task(task).new_job(*args, **kwargs)  # its error also names the argument
+            raise
+
+    def _enqueued(self, result: TaskResult[P, R], job_id: str) -> TaskResult[P, R]:
+        change(result, id=job_id)
+        task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> AnyResult:
+        """Read a result. Raises `TaskResultDoesNotExist`, also for a job that has expired or does
+        not belong to a Django task."""
+        self.open_connection()
+        return result_of(carry_out_blocking(read_details(result_id), self.app.gateway()), self.alias)
+
+    async def aget_result(self, result_id: str) -> AnyResult:
+        """Like `get_result`, for async code."""
+        await self._aopen_connection()
+        return result_of(await ask(self.app, read_details(result_id)), self.alias)
+
+
+def _mistake_in(options: Mapping[str, Any]) -> str:
+    if unknown := sorted(set(options) - set(OPTIONS)):
+        return f"{unknown[0]!r} is not known; there are {', '.join(OPTIONS)}"
+    if "app" not in options:
+        return "'app' is missing, for example 'shop.jobs:app'"
+    if not isinstance(options["app"], str):
+        return f"'app' is {options['app']!r}, but must be a string such as 'shop.jobs:app'"
+    if options.get("open") is not None and not callable(options["open"]):
+        return f"'open' is {options['open']!r}, but must be a function such as lambda app: app.connect(...)"
+    return ""
+
+
+def configured_backends() -> Iterator[QuorkerBackend]:
+    """Yield the backends of quorker in the setting TASKS, in their order."""
+    return (backend for backend in task_backends.all() if isinstance(backend, QuorkerBackend))
+
+
+def open_connection_of(app: App) -> None:
+    """Open the connection that the settings describe for this App, if they describe one."""
+    for backend in configured_backends():
+        if backend.app is app:
+            backend.open_connection()
+
+
+def register_with(app: App, task: AnyTask) -> RegisteredTask:
+    """Return the task of this App that runs the Django task, for `@app.recurring`.
+
+    The task may have another backend, because the settings for tests often replace the backend.
+    """
+    backend = task.get_backend()
+    if not isinstance(backend, QuorkerBackend):
+        return register(app, task, {"retry": NO_RETRY})
+    if backend.app is not app:
+        raise ConfigurationError(
+            f"the Django task {task.module_path} belongs to the App at {backend.options['app']}, "
+            f"so schedule it with that App and not with {app!r}"
+        )
+    return backend.app_task(task)
+
+
+def as_app_task(task: Task[P, R]) -> AppTask[P, R]:
+    """Return a Django task as a task of its App, for what Django's API does not offer:
+    `as_app_task(send_receipt).using(batch=batch).enqueue(7)`.
+
+    Raises `ConfigurationError` if the backend of the task is not a `QuorkerBackend`.
+    """
+    given: object = task
+    if not isinstance(given, Task):
+        raise ConfigurationError(f"as_app_task needs a function with Django's @task, but got {task!r}")
+    backend = task.get_backend()
+    if not isinstance(backend, QuorkerBackend):
+        raise ConfigurationError(
+            f"the task {task.module_path} has the backend {type(backend).__name__}: "
+            f"as_app_task needs quorker.contrib.django.QuorkerBackend in the setting TASKS"
+        )
+    return cast("AppTask[P, R]", backend.app_task(task))

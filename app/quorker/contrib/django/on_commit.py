@@ -1,0 +1,76 @@
+"""Enqueues a job when Django's database transactions commit, and never if one rolls back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
+from functools import partial
+from typing import Any, ParamSpec
+
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+
+from quorker.contrib.commits import AfterCommits
+from quorker.contrib.django.backend import QuorkerBackend
+from quorker.contrib.django.tasks_api import AnyTask, Task
+from quorker.gateway import refuse_blocking
+from quorker.tasks import RegisteredTask
+from quorker.tasks import Task as AppTask
+from quorker_core.errors import InvalidInput
+
+P = ParamSpec("P")
+
+
+def enqueue_on_commit(task: Task[P, Any] | AppTask[P, Any], *args: P.args, **kwargs: P.kwargs) -> None:
+    """Enqueue the job when the open transaction commits, and never if it rolls back. Outside of a
+    transaction, enqueue it at once. `task` is a Django task or a task of an App.
+
+    If several databases have an open transaction, the job waits until all of them have committed.
+    The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
+    once.
+    """
+    enqueue = _capture(task, args, kwargs)
+    aliases = _databases_in_transaction() or [DEFAULT_DB_ALIAS]
+    committed = AfterCommits(len(aliases), enqueue)
+    for alias in aliases:
+        transaction.on_commit(committed.count_one, using=alias)
+
+
+def enqueue_on_commit_of(
+    database: str, task: Task[P, Any] | AppTask[P, Any], /, *args: P.args, **kwargs: P.kwargs
+) -> None:
+    """Like `enqueue_on_commit`, but follow only the transaction of the database with this alias.
+
+    Raises `InvalidInput` for an alias that is not in the setting DATABASES.
+    """
+    if database not in connections:
+        raise InvalidInput(f"there is no database {database!r}: DATABASES has {', '.join(connections)}")
+    transaction.on_commit(_capture(task, args, kwargs), using=database)
+
+
+def _capture(
+    task: AnyTask | RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> Callable[[], object]:
+    """Check the call, and return a function that enqueues it with the current arguments."""
+    given: object = task
+    if not isinstance(given, Task | AppTask):
+        raise InvalidInput(f"{task!r} is not a task: give a function that has @task or @app.task")
+    refuse_blocking("await task.aenqueue(...)")
+    if isinstance(task, AppTask):
+        return partial(task.enqueue_job, task.new_job(*args, **kwargs))
+    if isinstance(backend := task.get_backend(), QuorkerBackend):
+        backend.check_call(task, args, kwargs)
+    return partial(task.enqueue, *deepcopy(args), **deepcopy(kwargs))
+
+
+def _databases_in_transaction() -> list[str]:
+    """Return the aliases of the databases that are inside `atomic` in this thread.
+
+    Django's `TestCase` wraps each test in a transaction of every database. These transactions do
+    not count, or a test would have to run the commit callbacks of databases that it never uses.
+    """
+    opened: list[Any] = connections.all(initialized_only=True)
+    return [
+        connection.alias
+        for connection in opened
+        if any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    ]

@@ -1,0 +1,119 @@
+"""Registers Django's tasks with an App, so that they have the same options as `@app.task`.
+
+A Django task is registered under its path, such as `shop.tasks.send_receipt`, when it is defined.
+Workers run only registered tasks, so a job cannot name other code.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, TypedDict, TypeVar, Unpack
+
+from django.utils.timezone import is_naive, make_aware
+
+from quorker.application import App
+from quorker.checks import Duration
+from quorker.contrib.django.running import runner_with
+from quorker.contrib.django.tasks_api import AnyTask, Task
+from quorker.filters import Filter
+from quorker.limits import ArgumentKey, Limit, Rate
+from quorker.options import Retention, UniqueWhile, known_options, read_options
+from quorker.retry import Retry
+from quorker.tasks import RegisteredTask
+from quorker.tasks import Task as AppTask
+from quorker_core.errors import ConfigurationError
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+_OPTIONS_ATTRIBUTE: Final = "quorker_task_options"
+_OPTIONS_OF_DJANGO: Final = {"queue": "queue_name", "queue_name": "queue_name", "priority": "priority"}
+
+
+class DjangoTaskOptions(TypedDict, total=False):
+    """The options of `@app.task` that Django's `@task` does not have."""
+
+    timeout: Duration | None
+    retry: Retry | None
+    retention: Retention | None
+    unique: ArgumentKey | None
+    unique_for: Duration | None
+    unique_while: UniqueWhile | None
+    concurrency: Limit | int | None
+    mutex: bool | None
+    rate: Rate | str | None
+    expires: Duration | datetime | None
+    hide: Sequence[str]
+    filters: Sequence[Filter]
+
+
+def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], Function]:
+    """Give a Django task the options of `@app.task`. Put it below `@task`:
+    `@task_options(retry=Retry(max=5), unique="receipt:{order_id}")`.
+
+    It takes `timeout`, `retry`, `retention`, `unique`, `unique_for`, `unique_while`,
+    `concurrency`, `mutex`, `rate`, `expires`, `hide` and `filters`. They override the options of
+    the backend. Other backends, such as those for Django's tests, do not use them.
+
+    Raises `TypeError` for an unknown option and `InvalidInput` for a wrong value.
+    """
+    for name in options.keys() & _OPTIONS_OF_DJANGO.keys():
+        raise TypeError(
+            f"task_options() does not take {name!r}, because Django has its own option: "
+            f"write @task({_OPTIONS_OF_DJANGO[name]}=...)"
+        )
+    given = known_options("task_options", options, DjangoTaskOptions)
+    read_options({name: value for name, value in given.items() if name not in ("unique", "filters")})
+
+    def attach(function: Function) -> Function:
+        target: object = function
+        if isinstance(target, Task):
+            raise ConfigurationError(
+                f"@task_options is above @task at {target.module_path}: put it below @task, "
+                f"because Django registers the task as soon as @task runs"
+            )
+        if isinstance(target, AppTask):
+            raise ConfigurationError(
+                f"@task_options is for Django's @task: give the options of {target.name} to @app.task"
+            )
+        setattr(function, _OPTIONS_ATTRIBUTE, {**_own_options(function), **given})
+        return function
+
+    return attach
+
+
+def register(app: App, task: AnyTask, defaults: Mapping[str, Any]) -> RegisteredTask:
+    """Return the App's task that runs this Django task, and register it if it is new.
+
+    `defaults` are the options of the backend. Raises `InvalidInput` and `ConfigurationError`.
+    """
+    path, own = task.module_path, _own_options(task.func)
+    if path not in app.tasks:
+        options = {**defaults, **own, "name": path, "queue": task.queue_name, "priority": task.priority}
+        app.task(**options)(runner_with(_signature_of(task)))
+    # Django's `using` makes copies that have another queue, priority, start time or backend.
+    start = task.run_after
+    return app.tasks[path].using(
+        queue=task.queue_name,
+        priority=task.priority,
+        at=make_aware(start) if start is not None and is_naive(start) else start,
+        **{name: value for name, value in defaults.items() if name not in own},
+    )
+
+
+def _own_options(function: Callable[..., Any]) -> Mapping[str, Any]:
+    return getattr(function, _OPTIONS_ATTRIBUTE, {})
+
+
+def _signature_of(task: AnyTask) -> inspect.Signature:
+    """Return the parameters that callers give, which do not include Django's `context`.
+
+    A decorator may supply arguments itself, so the outermost function decides which calls are
+    valid. Options name arguments, so a task with options has the parameters of the inner function.
+    """
+    signature = inspect.signature(task.func, follow_wrapped=bool(_own_options(task.func)))
+    parameters = list(signature.parameters.values())
+    if task.takes_context and parameters and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL:
+        return signature.replace(parameters=parameters[1:])
+    return signature

@@ -1,0 +1,72 @@
+"""Runs a Django task in a worker process, and sends the signals that Django expects."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+import django
+from django.apps import apps
+from django.db import close_old_connections
+
+from quorker.context import current_job
+from quorker.contrib.django.results import change, error_of, now, running_result, task_at
+from quorker.contrib.django.tasks_api import (
+    AnyResult,
+    BaseTaskBackend,
+    TaskContext,
+    TaskResultStatus,
+    task_finished,
+    task_started,
+)
+from quorker.failure import describe
+
+
+def runner_with(signature: inspect.Signature) -> Callable[..., Any]:
+    """Return `run_django_task` with the signature of one task.
+
+    The App checks calls against the signature, and makes unique keys and limit keys from it. The
+    copy keeps the name of the original, so worker processes import the original.
+    """
+
+    @wraps(run_django_task)
+    def run(*args: Any, **kwargs: Any) -> Any:
+        return run_django_task(*args, **kwargs)
+
+    vars(run)["__signature__"] = signature
+    return run
+
+
+def run_django_task(*args: Any, **kwargs: Any) -> Any:
+    """Runs every Django task: the name of the job's task is the path of the Django task."""
+    if not apps.ready:
+        django.setup()
+    job = current_job.get()
+    assert job is not None
+    task = task_at(job.task)
+    result = running_result(task, job, args, kwargs)
+    sender = type(task.get_backend())
+    close_old_connections()
+    task_started.send(sender, task_result=result)
+    try:
+        context = (TaskContext(task_result=result),) if task.takes_context else ()
+        value = task.call(*context, *args, **kwargs)
+    except BaseException as error:
+        failure = describe(error)
+        result.errors.append(error_of(failure.kind, failure.trace))
+        _finish(sender, result, TaskResultStatus.FAILED)
+        raise
+    else:
+        change(result, _return_value=value)
+        _finish(sender, result, TaskResultStatus.SUCCESSFUL)
+        return value
+    finally:
+        close_old_connections()
+
+
+def _finish(sender: type[BaseTaskBackend], result: AnyResult, status: TaskResultStatus) -> None:
+    """The store does not know the result yet: if this worker dies now, the task runs again."""
+    change(result, status=status, finished_at=now())
+    task_finished.send(sender, task_result=result)

@@ -1,0 +1,54 @@
+"""The names of Django's Tasks framework: from `django.tasks` in Django 6, and from its backport
+`django-tasks` in earlier versions."""
+
+from __future__ import annotations
+
+# pyright: reportMissingModuleSource=false
+# The backport, which is what an older Django has, is typed by the stubs of the original.
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import django
+
+__all__ = [
+    "AnyResult",
+    "AnyTask",
+    "BaseTaskBackend",
+    "InvalidTask",
+    "InvalidTaskBackend",
+    "Task",
+    "TaskContext",
+    "TaskError",
+    "TaskResult",
+    "TaskResultDoesNotExist",
+    "TaskResultStatus",
+    "task_backends",
+    "task_enqueued",
+    "task_finished",
+    "task_started",
+]
+
+if TYPE_CHECKING:
+    from django.tasks import task_backends
+    from django.tasks.backends.base import BaseTaskBackend
+    from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
+    from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
+    from django.tasks.signals import task_enqueued, task_finished, task_started
+
+    AnyTask: TypeAlias = Task[..., Any]
+    AnyResult: TypeAlias = TaskResult[..., Any]
+else:
+    _package = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
+    _base, _errors, _signals = (
+        import_module(f"{_package}.{name}") for name in ("base", "exceptions", "signals")
+    )
+    task_backends = import_module(_package).task_backends
+    BaseTaskBackend = import_module(f"{_package}.backends.base").BaseTaskBackend
+    Task, TaskContext, TaskError = _base.Task, _base.TaskContext, _base.TaskError
+    TaskResult, TaskResultStatus = _base.TaskResult, _base.TaskResultStatus
+    InvalidTask = getattr(_errors, "InvalidTask", None) or _errors.InvalidTaskError
+    InvalidTaskBackend = getattr(_errors, "InvalidTaskBackend", None) or _errors.InvalidTaskBackendError
+    TaskResultDoesNotExist = _errors.TaskResultDoesNotExist
+    task_enqueued, task_started = _signals.task_enqueued, _signals.task_started
+    task_finished = _signals.task_finished
+    AnyTask, AnyResult = Task, TaskResult

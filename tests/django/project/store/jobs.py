@@ -1,0 +1,3 @@
+from quorker import App
+
+app = App("store", imports=["quorker.contrib.django_workers"])

@@ -1,0 +1,3 @@
+from store import emails  # noqa: F401
+
+urlpatterns = []

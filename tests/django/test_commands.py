@@ -1,0 +1,100 @@
+"""`manage.py quorker`, and the commands of quorker in a Django project."""
+
+import re
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from quorker import App
+
+MANAGE = str(Path(__file__).with_name("project") / "manage.py")
+
+
+@contextmanager
+def running(words, directory, environment, ready):
+    """Yield the output of `manage.py quorker` up to its line `ready`. The rest is added later."""
+    with subprocess.Popen(
+        [sys.executable, MANAGE, "quorker", *words],
+        cwd=directory, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+    ) as process:  # fmt: skip
+        lines = []
+        try:
+            while ready not in "".join(lines):
+                lines.append(process.stdout.readline())
+                assert lines[-1], "".join(lines)
+            yield lines
+        finally:
+            process.terminate()
+            lines.append(process.communicate(timeout=60)[0])
+    assert process.returncode == 0, "".join(lines)
+
+
+@pytest.fixture
+def only_manage_py(environment):
+    """Only manage.py knows where the project and its settings are."""
+    return {
+        name: value
+        for name, value in environment.items()
+        if name not in ("PYTHONPATH", "DJANGO_SETTINGS_MODULE")
+    }
+
+
+@pytest.mark.slow
+def test_worker_runs_all_kinds_of_tasks_in_the_cluster_of_the_settings(tmp_path, only_manage_py, run):
+    member = App("store")
+    with member.node(tmp_path / "data", workers=0, profile="fast") as node:
+        environment = only_manage_py | {"STORE_CLUSTER": node.address}
+        words = ["worker", "--workers", "1", "--settings", "store.settings"]
+        with running(words, tmp_path, environment, "the worker is up") as log:
+            results = [
+                run(
+                    "python",
+                    MANAGE,
+                    "quorker",
+                    "job",
+                    "enqueue",
+                    task,
+                    "--wait",
+                    "120",
+                    STORE_CLUSTER=node.address,
+                )
+                for task in ("store.emails.send_newsletter", "store.tasks.django_table", "app_table")
+            ]
+        assert [job.id for job in member.schedules.list()] == ["store.tasks.report"]
+    assert [ran.stdout.split()[-1:] for ran in results] == [
+        ["'sent'"],
+        ["'store_order'"],
+        ["'store_order'"],
+    ], results
+    assert "".join(log).count("the newsletter is out") == 1
+
+
+@pytest.mark.slow
+def test_development_server_runs_a_task(tmp_path, only_manage_py, run):
+    with running(["dev", "--fresh", "--port", "0"], tmp_path, only_manage_py, "Ctrl-C stops\n") as log:
+        address = re.search(r"QUORKER_ADDRESS=(\S+)", "".join(log))[1]
+        ran = run("quorker", "job", "enqueue", "store.tasks.echo", "5", "--wait", "120", "--address", address)
+    assert ran.stdout.endswith("succeeded: 5\n"), ran.stderr
+
+
+@pytest.mark.slow
+def test_mistakes_get_one_line_and_an_exit_code(run):
+    mistakes = [
+        (run("quorker", "node", "store.jobs:app", DJANGO_SETTINGS_MODULE=""), "set DJANGO_SETTINGS_MODULE"),
+        (
+            run("quorker", "worker", "store.jobs:app", DJANGO_SETTINGS_MODULE="store.setings"),
+            "DJANGO_SETTINGS_MODULE is 'store.setings': no module",
+        ),
+        (
+            run("python", MANAGE, "quorker", "--backend", "mail", "status"),
+            "the backends of quorker are: default",
+        ),
+        (run("python", MANAGE, "quorker", "worker", "--wokers", "1"), "--wokers"),
+    ]
+    for ran, said in mistakes:
+        assert ran.returncode != 0
+        assert said in ran.stderr
+        assert ran.stderr.count("\n") == 1, ran.stderr

@@ -22,7 +22,7 @@ from quorker_transport.network.endpoint import Endpoint
 BULK = 500
 STEP_SECONDS = 0.02
 
-app = App("bench")
+app = App("bench", runs_in="trio")
 
 
 @app.task(retention=60)

@@ -116,7 +116,7 @@ class Members:
 
     async def run(self, member: int) -> None:
         running.set(member)
-        app = App("costs")
+        app = App("costs", runs_in="trio")
 
         @app.task(name="add", queue=f"of-{member}")
         async def add(one: int, other: int) -> int:

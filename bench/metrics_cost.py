@@ -24,7 +24,7 @@ COUNTING: Final = ("quorker_core/counts.py", "quorker_core/member/job_counts.py"
 COUNTS_TOO: Final = ("_time_commit", "on_answer")
 CLOCK: Final = "perf_counter"  # in quorker, only metrics read it
 
-app = App("cost")
+app = App("cost", runs_in="trio")
 
 
 @app.task

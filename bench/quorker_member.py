@@ -30,7 +30,7 @@ BULK = 250
 SEGMENT_BYTES = 16 << 20
 CALLERS_MAX = 256
 
-app = App("bench")
+app = App("bench", runs_in="trio")
 sampler = Sampler()
 own_queue = "work"  # each member runs its own jobs, so it sees them finish
 started_at: dict[int, float] = {}

@@ -32,7 +32,7 @@ PATIENCE_SECONDS = 300.0
 LOAD_CALLERS = 20
 LOAD_EVERY_SECONDS = 0.02  # together 1,000 jobs a second
 
-app = App("bench")
+app = App("bench", runs_in="trio")
 
 
 @dataclass

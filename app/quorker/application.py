@@ -48,6 +48,7 @@ from quorker.location import (
 )
 from quorker.lock_requests import LockWish
 from quorker.locks import Lock
+from quorker.loop_choice import Loop, LoopChoice
 from quorker.options import (
     SHUTDOWN_SECONDS,
     After,
@@ -70,6 +71,7 @@ from quorker.results import JobError, ids_of, read_results
 from quorker.schedules import Schedules
 from quorker.task_options import RecurringOptions, RegisteringOptions, TaskOptions
 from quorker.tasks import (
+    BESIDE_LOOPS,
     ON_LOOPS,
     AsyncTask,
     PlainTask,
@@ -82,7 +84,7 @@ from quorker.tasks import (
     refuse_method,
 )
 from quorker.typed_values import typed_result
-from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_transport.forks import call_in_forked_child
 
@@ -108,6 +110,10 @@ class App(WorkerHooks):
     `payload_bytes_max`: for the arguments of a job, and for its result. `enqueue_timeout`: how long
     a call that enqueues may wait for the cluster; then it raises `NotApplied` or `Unknown`. By
     default 5 seconds in web servers, otherwise the timeout of the connection.
+
+    `runs_in` is the default for tasks. "asyncio" and "trio" apply to async tasks and hooks, which
+    otherwise run on asyncio unless the program uses trio. "thread" and "process" apply to sync
+    tasks.
     """
 
     def __init__(
@@ -117,9 +123,15 @@ class App(WorkerHooks):
         imports: Sequence[str] = (),
         payload_bytes_max: int = PAYLOAD_BYTES_MAX,
         enqueue_timeout: Duration | None = None,
+        runs_in: RunsIn | None = None,
     ) -> None:
+        if runs_in not in (None, *ON_LOOPS, *BESIDE_LOOPS):
+            raise InvalidInput(
+                f'App(runs_in) is {abridged(repr(runs_in))}: write "asyncio" or "trio" for async tasks, or "process" or "thread" for sync tasks'
+            )
+        self._runs_in: RunsIn | None = runs_in
         self.name = checked_option("App(name)", name, bounds.text("name", 1, 64))
-        super().__init__(self.name)
+        super().__init__(self.name, LoopChoice(runs_in if runs_in in ("asyncio", "trio") else None))
         self.payload_bytes_max = checked_option(
             "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.WIDE_PAYLOAD_MAX)
         )
@@ -332,6 +344,7 @@ class App(WorkerHooks):
         require_filter(added, "add_filter")
         self._filters.append(added)
         self.note_setup_module()
+        self._loops.add_filter(added)
         self._chains.clear()
 
     def read_result(self, task: str, value: Any) -> Any:
@@ -339,6 +352,10 @@ class App(WorkerHooks):
         unknown here."""
         known = self._tasks.get(task)
         return value if known is None else typed_result(known.function, value)
+
+    def loop_of(self, function: Callable[..., Any]) -> Loop:
+        """Return the event loop of an async task that has no `runs_in` of its own."""
+        return self._loops.loop_of(function)
 
     def filters_for(self, task: str) -> FilterChain:
         """The filters of the app and of the task, in order."""
@@ -386,15 +403,17 @@ class App(WorkerHooks):
     ) -> RegisteredTask:
         for each in filters:
             require_filter(each, "filters")
+            self._loops.add_filter(each)
         own = own_name(function)
         name = checked_option("task name", name or own, bounds.TASK)
-        runs_in = place_of(function, name, where)
+        runs_in = place_of(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
         fields = (self, name, function, runs_in, options, inspect.signature(function), tuple(filters))
-        task: RegisteredTask = AsyncTask(*fields) if runs_in in ON_LOOPS else PlainTask(*fields)
+        task: RegisteredTask = PlainTask(*fields) if runs_in in BESIDE_LOOPS else AsyncTask(*fields)
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task
+        self._loops.add(function)
         self._chains.pop(name, None)
         return task
 
@@ -591,13 +610,17 @@ class App(WorkerHooks):
         *,
         connection: ConnectionContext | None = None,
         inner: Lifespan | None = None,
+        outer: Lifespan | None = None,
     ) -> Lifespan:
         """The lifespan of an ASGI app: `FastAPI(lifespan=app.lifespan(app.node("data")))`.
 
-        `connection`, by default `app.node()`, is open while the web app runs. `inner`: a lifespan
-        that runs inside; its state is kept. `door` is the name of `connection` in 0.1.0.
+        `connection`, by default `app.node()`, is open while the web app runs, and asyncio tasks run
+        on the event loop of the server. `outer` is a lifespan that starts before the first job and
+        ends after the last one: open pools and clients for tasks there. `inner` is a lifespan that
+        runs while the connection is open, and so can enqueue. The state of both is kept. `door` is
+        the name of `connection` in 0.1.0.
         """
-        return lifespan(self, connection or door or self.node(), inner)
+        return lifespan(self, connection or door or self.node(), inner, outer)
 
     def testing(self, *, start: datetime | None = None, queues: Sequence[str] | None = None) -> AppUnderTest:
         """A cluster for a test, in memory: `with app.testing() as quorker:`, also in async code.

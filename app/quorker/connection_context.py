@@ -1,7 +1,8 @@
 """Opens and closes a node or a client for an app, from trio, asyncio and plain code.
 
 On trio it runs in the caller's event loop. Elsewhere it gets a trio loop in its own thread, so that
-a busy app cannot delay its heartbeats.
+a busy app cannot delay its heartbeats. If asyncio code opens it, asyncio tasks still run in the
+caller's event loop, so that they can share clients and pools with that code.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ from quorker.gateway import (
     inherited_gateways,
     refuse_blocking,
 )
+from quorker.hooks import RunOnAsyncio
 from quorker.late_imports import platform, trio
 from quorker.location import OpenedDuringImport, locate_function
+from quorker.loop_choice import enter_internal_loop
 from quorker.options import WorkPlan
 from quorker.schedules import ScheduleHost, declaring
 from quorker.tasks import Registry
@@ -37,6 +40,7 @@ from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
 
 if TYPE_CHECKING:  # clients and worker processes do not need these
+    import asyncio
     from pathlib import Path
 
     from quorker.environment import ClientSettings
@@ -58,7 +62,7 @@ class Attachable(ScheduleHost, Registry, DescribedApp, Protocol):
     def payload_bytes_max(self) -> int: ...
     @property
     def enqueue_seconds(self) -> float | None: ...
-    def during_worker(self) -> AbstractAsyncContextManager[None]: ...
+    def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AbstractAsyncContextManager[None]: ...
     @property
     def is_connected(self) -> bool: ...
     def load_imports(self) -> None: ...
@@ -398,6 +402,7 @@ class LoopThread:
         self._token: trio.lowlevel.TrioToken | None = None
         self._scope = trio.CancelScope()
         self._stop = trio.Event()
+        self._host: asyncio.AbstractEventLoop | None = None
         self._process = os.getpid()
         self._thread = threading.Thread(target=self._run, name="quorker", daemon=True)
 
@@ -417,6 +422,7 @@ class LoopThread:
         """Like `start`, on asyncio. Needs no thread of its event loop: all may be busy."""
         import asyncio
 
+        self._host = asyncio.get_running_loop()
         try:
             self._begin()
             return await asyncio.wrap_future(self._opened)
@@ -482,6 +488,7 @@ class LoopThread:
             self._tell_closed()
 
     async def _main(self) -> None:
+        enter_internal_loop(self._host)
         self._token = trio.lowlevel.current_trio_token()
         self._opened.add_done_callback(self._on_opened)
         with self._scope:
@@ -520,16 +527,19 @@ class LoopThread:
 Lifespan: TypeAlias = Callable[[Any], AbstractAsyncContextManager[Any]]
 
 
-def lifespan(app: Attachable, connection: ConnectionContext, inner: Lifespan | None) -> Lifespan:
+def lifespan(
+    app: Attachable, connection: ConnectionContext, inner: Lifespan | None, outer: Lifespan | None
+) -> Lifespan:
     """See `App.lifespan`. If a test has opened the app already, that connection is used."""
     connection = connection.without_waiting()
 
     @asynccontextmanager
     async def around(asgi_app: Any) -> AsyncGenerator[Any]:
         async with (
+            nullcontext() if outer is None else outer(asgi_app) as outer_state,
             nullcontext() if app.is_connected else connection,
             nullcontext() if inner is None else inner(asgi_app) as state,
         ):
-            yield state
+            yield state if outer_state is None else {**outer_state, **(state or {})}
 
     return around

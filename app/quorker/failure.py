@@ -22,6 +22,12 @@ _NO_ASYNCIO: Final = (
 )
 """Errors of asyncio code outside of its event loop: from asyncio, and from trio."""
 _NO_TRIO: Final = "must be called from async context"
+_BLOCKS_ASYNCIO: Final = (
+    "You cannot call this from an async context",  # Django's ORM
+    "You cannot use AsyncToSync in the same thread as an async event loop",
+    "asyncio.run() cannot be called from a running event loop",
+)
+"""Errors of sync code that refuses to block an asyncio loop."""
 _RUNNERS: Final = frozenset(
     {
         "asyncio",
@@ -101,7 +107,9 @@ def _message_of(error: BaseException) -> str:
     if isinstance(error, (AttributeError, RuntimeError, TypeError)) and text.startswith(_NO_ASYNCIO):
         text += ' (asyncio code needs an asyncio task: an async def with @app.task(runs_in="asyncio"))'
     elif isinstance(error, RuntimeError) and text == _NO_TRIO:
-        text += ' (trio code needs a trio task: an async def without runs_in="asyncio")'
+        text += ' (trio code needs a trio task: an async def with @app.task(runs_in="trio"))'
+    elif text.startswith(_BLOCKS_ASYNCIO):
+        text += ' (this call blocks, and the task runs on asyncio: await its async form, make the task a sync function, or set runs_in="trio")'
     return _clean(text)[:MESSAGE_CHARS_MAX]
 
 

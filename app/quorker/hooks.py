@@ -5,42 +5,71 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast, overload
 
 from quorker.app_origin import TracedApp
 from quorker.late_imports import trio
+from quorker.loop_choice import Loop, LoopChoice
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
 Hook = TypeVar("Hook", bound=Callable[[], Any])
+RunOnAsyncio: TypeAlias = Callable[[Callable[[], Coroutine[Any, Any, Any]]], Awaitable[Any]]
+WorkerHook: TypeAlias = tuple[Callable[[], Any], Loop | None]
 
 _at_process_start: Final[list[Callable[[], Any]]] = []
 _at_process_stop: Final[list[Callable[[], Any]]] = []
 
 
 class WorkerHooks(TracedApp):
-    """Decorators for functions without arguments. Those of workers may be `async def`, for trio."""
+    """Decorators for functions without arguments. Those of workers may be `async def`."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, loops: LoopChoice) -> None:
         super().__init__(name)
         self.process_hooks: list[Callable[[], Any]] = []
         self.job_hooks: list[Callable[[], Any]] = []
-        self._at_worker_start: list[Callable[[], Any]] = []
-        self._at_worker_stop: list[Callable[[], Any]] = []
+        self._loops = loops
+        self._at_worker_start: list[WorkerHook] = []
+        self._at_worker_stop: list[WorkerHook] = []
 
-    def on_worker_start(self, function: Hook) -> Hook:
+    @overload
+    def on_worker_start(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
+    @overload
+    def on_worker_start(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
+    def on_worker_start(self, function: Hook | None = None, *, runs_in: Loop | None = None) -> Any:
         """Run the function when a worker starts, before its first job. If it raises, the worker
-        does not start."""
-        self._at_worker_start.append(function)
-        return function
+        does not start.
 
-    def on_worker_stop(self, function: Hook) -> Hook:
-        """Run the function when a worker has stopped its jobs."""
-        self._at_worker_stop.append(function)
-        return function
+        An `async def` runs on the same event loop as async tasks, so it can open a connection pool
+        for them. The loop is chosen as for a task, or by `runs_in`.
+        """
+        return self._add_worker_hook(self._at_worker_start, function, runs_in)
+
+    @overload
+    def on_worker_stop(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
+    @overload
+    def on_worker_stop(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
+    def on_worker_stop(self, function: Hook | None = None, *, runs_in: Loop | None = None) -> Any:
+        """Run the function when a worker has stopped its jobs. `runs_in` is as for
+        `on_worker_start`."""
+        return self._add_worker_hook(self._at_worker_stop, function, runs_in)
+
+    def _add_worker_hook(self, hooks: list[WorkerHook], function: Hook | None, runs_in: Loop | None) -> Any:
+        def add(hook: Hook) -> Hook:
+            is_async = inspect.iscoroutinefunction(inspect.unwrap(hook)) or inspect.iscoroutinefunction(hook)
+            if runs_in is not None and (runs_in not in ("asyncio", "trio") or not is_async):
+                raise ConfigurationError(
+                    f"the hook {hook!r} cannot run in {runs_in!r}: give an async def "
+                    f'runs_in="asyncio" or "trio", and a sync function no runs_in'
+                )
+            self._loops.add(hook)
+            hooks.append((hook, runs_in))
+            return hook
+
+        return add if function is None else add(function)
 
     def on_process_start(self, function: Hook) -> Hook:
         """Run the function in each worker process, before its first job: open connection pools
@@ -75,28 +104,30 @@ class WorkerHooks(TracedApp):
         return function
 
     @asynccontextmanager
-    async def during_worker(self) -> AsyncGenerator[None]:
+    async def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AsyncGenerator[None]:
         """Calls the functions before and after the block."""
-        for function in self._at_worker_start:
-            await _call(function)
+
+        async def call(function: Callable[[], Any], runs_in: Loop | None) -> None:
+            if runs_in is None and not inspect.iscoroutinefunction(function):
+                await trio.to_thread.run_sync(function)
+            elif (runs_in or self._loops.loop_of(function)) == "asyncio":
+                await run_on_asyncio(function)
+            else:
+                await function()
+
+        for hook in self._at_worker_start:
+            await call(*hook)
         try:
             yield
         finally:
             with trio.CancelScope(shield=True):
-                for function in self._at_worker_stop:
-                    await _call_quietly(function)
+                for hook in self._at_worker_stop:
+                    await _call_quietly(call(*hook))
 
 
-async def _call(function: Callable[[], Any]) -> None:
-    if inspect.iscoroutinefunction(function):
-        await function()
-    else:
-        await trio.to_thread.run_sync(function)
-
-
-async def _call_quietly(function: Callable[[], Any]) -> None:
+async def _call_quietly(call: Awaitable[None]) -> None:
     try:
-        await _call(function)
+        await call
     except Exception:
         logger.exception("a function for the end of the worker failed")
 

@@ -62,9 +62,9 @@ class RegisteringOptions(TypedDict, total=False):
     name: str | None
     """The task's name in the cluster. Default: the function's name."""
     runs_in: RunsIn | None
-    """An `async def` runs on the node's trio loop, or with "asyncio" on an asyncio loop. A plain
-    function runs in a worker process, or with "thread" in a thread of the node, which cannot be
-    killed at its timeout."""
+    """An `async def` runs on "asyncio" or "trio"; the default is asyncio unless the program uses
+    trio. A sync function runs in a worker "process", or in a "thread" of the worker, which cannot
+    be killed at its timeout. `App(runs_in=...)` changes the default."""
     hide: Sequence[str]
     """Arguments that the dashboard and commands show as `<hidden>`, such as `["token"]`."""
 

@@ -31,6 +31,7 @@ from quorker.hidden import places_of
 from quorker.hooks import with_job_hooks
 from quorker.jobs import JobHandle
 from quorker.limits import KeyMaker, StartPlan, positional, start_plan
+from quorker.loop_choice import Loop
 from quorker.options import ELSEWHERE, JobSettings, RunsIn, known_options, read_options
 from quorker.payload import decode_call, encode_call
 from quorker.plans import JobHost, ask, ask_blocking, make_jobs, why_not_made
@@ -58,9 +59,10 @@ class TaskHost(CallHost, Protocol):
 
     @property
     def payload_bytes_max(self) -> int: ...
+    def loop_of(self, function: Callable[..., Any]) -> Loop: ...
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, slots=True, eq=False, init=False)
 class Task(Generic[P, R]):
     """A registered function. `P` are its parameters, `R` is what it returns.
 
@@ -70,32 +72,55 @@ class Task(Generic[P, R]):
     host: TaskHost = field(repr=False)
     name: str
     function: Callable[..., Any] = field(repr=False)
-    runs_in: RunsIn
+    _runs_in: RunsIn | None = field(repr=False)  # None if the app chooses the event loop
     options: JobSettings
     signature: inspect.Signature = field(repr=False)
-    filters: tuple[Filter, ...] = field(default=(), repr=False)
+    filters: tuple[Filter, ...] = field(repr=False)
     # Prepared once for `new_job`:
     _arities: range = field(init=False, repr=False)
     _fields: tuple[Any, ...] = field(init=False, repr=False)  # of a `NewJob`, behind its arguments
     _keyed: StartPlan | None = field(init=False, repr=False)  # if arguments are part of the limit key
     _unique: KeyMaker | None = field(init=False, repr=False)  # if arguments are part of the unique key
-    _is_plain: bool = field(init=False, repr=False, default=False)  # takes only plain data
-    _copies: dict[object, Any] = field(init=False, repr=False, default_factory=dict[object, Any])
+    _is_plain: bool = field(init=False, repr=False)  # takes only plain data
+    _copies: dict[object, Any] = field(init=False, repr=False)
 
-    def __post_init__(self) -> None:
-        option = replace(self.options, hide=places_of(self.options.hide, self.signature))
+    def __init__(
+        self,
+        host: TaskHost,
+        name: str,
+        function: Callable[..., Any],
+        runs_in: RunsIn | None,
+        options: JobSettings,
+        signature: inspect.Signature,
+        filters: tuple[Filter, ...] = (),
+    ) -> None:
+        option = replace(options, hide=places_of(options.hide, signature))
         limits = option.concurrency, option.rate, option.expires_ms, option.expires_wt
-        plan = start_plan(self.name, self.signature, *limits)
+        plan = start_plan(name, signature, *limits)
         start = None if plan is None else plan.fixed
         key = None if option.unique_key else option.unique_of
-        made = {
-            "_arities": arities(self.signature),
+        made: dict[str, Any] = {
+            "host": host,
+            "name": name,
+            "function": function,
+            "_runs_in": runs_in,
+            "options": options,
+            "signature": signature,
+            "filters": filters,
+            "_arities": arities(signature),
             "_fields": option.new_job("", b"")._replace(start=start)[2:],
             "_keyed": plan if start is None else None,
-            "_unique": None if key is None else KeyMaker("unique key", self.name, key, self.signature),
+            "_unique": None if key is None else KeyMaker("unique key", name, key, signature),
+            "_is_plain": False,
+            "_copies": {},
         }
-        for name, value in made.items():
-            object.__setattr__(self, name, value)
+        for attribute, value in made.items():
+            object.__setattr__(self, attribute, value)
+
+    @property
+    def runs_in(self) -> RunsIn:
+        """Where a worker runs the function: "asyncio", "trio", "process" or "thread"."""
+        return self._runs_in or self.host.loop_of(self.function)
 
     if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
 
@@ -185,7 +210,10 @@ class Task(Generic[P, R]):
 
     def with_options(self, changes: dict[str, Any]) -> Self:
         """A copy with other `JobSettings`."""
-        return replace(self, options=replace(self.options, **changes))
+        options = replace(self.options, **changes)
+        return type(self)(
+            self.host, self.name, self.function, self._runs_in, options, self.signature, self.filters
+        )
 
     def require_own_delays(self, retry: Retry) -> None:
         """Raises `InvalidInput` for a rule with the function of another task."""
@@ -365,7 +393,7 @@ def _option_advice(name: str) -> str:
     return f": write using({name}=...).enqueue(...)" if name in UsingOptions.__optional_keys__ else ""
 
 
-def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn) -> None:
+def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn | None) -> None:
     """Raises `ConfigurationError` for a method, unless it is bound to an object of this process."""
     owner = function.__qualname__.rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>")
@@ -379,15 +407,18 @@ def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn) -> N
         )
 
 
-def place_of(function: Callable[..., Any], task: str, wanted: RunsIn | None) -> RunsIn:
-    """Where a function runs. Raises `ConfigurationError` if it cannot run there.
+def place_of(
+    function: Callable[..., Any], task: str, wanted: RunsIn | None, default: RunsIn | None
+) -> RunsIn | None:
+    """Return where a function runs, or None if the app chooses its event loop later. Raises
+    `ConfigurationError` if it cannot run there. `default` is the `runs_in` of the app.
 
     A plain wrapper of an `async def` may return its coroutine or run it itself, so it runs in a
     process unless `runs_in` names an event loop.
     """
     is_async = inspect.iscoroutinefunction(function)
     if wanted is None:
-        return "trio" if is_async else "process"
+        return None if is_async else "thread" if default == "thread" else "process"
     is_wrapper = not is_async and inspect.iscoroutinefunction(inspect.unwrap(function))
     if is_wrapper or wanted in (ON_LOOPS if is_async else BESIDE_LOOPS):
         return wanted

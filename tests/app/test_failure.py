@@ -118,7 +118,7 @@ def test_trio_code_in_an_asyncio_task_gets_a_hint() -> None:
     with pytest.raises(RuntimeError) as caught:
         asyncio.run(wait_on_trio())
     assert describe(caught.value).message.endswith(
-        '(trio code needs a trio task: an async def without runs_in="asyncio")'
+        '(trio code needs a trio task: an async def with @app.task(runs_in="trio"))'
     )
 
 

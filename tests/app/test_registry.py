@@ -37,7 +37,7 @@ def test_task_has_name_kind_and_defaults(app: App) -> None:
     assert isinstance(one, AsyncTask)
     assert isinstance(two, PlainTask)
     assert dict(app.tasks) == {"sample": one, "other": two}
-    assert (one.name, one.runs_in, one.options.queue) == ("sample", "trio", "default")
+    assert (one.name, one.runs_in, one.options.queue) == ("sample", "asyncio", "default")
     assert app.task(plain_sample).runs_in == "process"
 
 

@@ -20,6 +20,7 @@ from quorker.cli.options import DESERTED_SECONDS
 from quorker.cli.output import count_text
 from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
+from quorker.loop_choice import enter_internal_loop
 from quorker.options import QueueChoice, Workers, WorkPlan
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
 from quorker_transport.client.client import Client
@@ -32,6 +33,7 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
     """`run` adds what it opens to the list. Ends the process when tasks ignore their cancellation:
     trio would wait forever."""
+    enter_internal_loop()
     opened: list[OpenConnection] = []
     failure: BaseException | None = None
     try:

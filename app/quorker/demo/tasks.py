@@ -41,8 +41,8 @@ def compute(number: int, seconds: float) -> int:
 def register_tasks(on: App) -> App:
     """Register the tasks; members and clients have an App each."""
     retry = Retry(max=5, delays=[0.2])
-    on.task(retry=retry, timeout=20)(deliver)
-    on.task(retry=retry, timeout=20)(stumble)
+    on.task(retry=retry, timeout=20, runs_in="trio")(deliver)
+    on.task(retry=retry, timeout=20, runs_in="trio")(stumble)
     on.task(retry=retry, timeout=20, queue="heavy")(compute)
     return on
 

@@ -124,7 +124,7 @@ class AppUnderTest:
             self._is_draining = False
 
     async def _drain_anywhere(self, limit: int | None, ms: int | None = None) -> int:
-        """An asyncio loop waits until the drain ends: async tasks run on trio in tests too."""
+        """The asyncio loop of a test waits until the drain ends, because a drain has its own."""
         if async_library() != "trio":
             return self._drain_here(limit, ms)
         draining = self._draining(limit, ms, None)

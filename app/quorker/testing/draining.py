@@ -3,17 +3,16 @@
 One job runs at a time, in the order in which the store grants them; the next one starts when all
 running jobs wait. When nothing runs and something sleeps, the clock moves to the earliest alarm of
 the event loop and the store, if the event loop has a manual clock. While a job waits for a thread,
-it moves no faster than real time.
+or an asyncio job for a socket, it moves no faster than real time.
 """
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections import Counter
-from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -22,10 +21,18 @@ from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 from quorker.connection_context import Attachable
 from quorker.context import JobContext, enter_job
 from quorker.gateway import plain_code
+from quorker.loop_choice import enter_internal_loop
 from quorker.options import WorkPlan
 from quorker.payload import decode_call
 from quorker.tasks import RegisteredTask
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
+from quorker.testing.stepped_loop import (
+    SteppedAsyncioLoop,
+    SteppedLoop,
+    open_stepped_loop,
+    outside_of_loops,
+    stepped_loop,
+)
 from quorker.typed_values import packed_result, typed_arguments
 from quorker.worker.children import Done
 from quorker.worker.worker_server import WorkerServer, serve_jobs
@@ -62,7 +69,7 @@ class Draining:
         self._plan = plan
         self._clock = clock
         self._scope = trio.CancelScope()
-        self._executor = InlineExecutor(plan.result_bytes_max, plan.attempts_max, self._stop)
+        self._executor: InlineExecutor
         self._stopped: BaseException | None = None
         self._slots = 1
         self._naps = 0
@@ -70,6 +77,15 @@ class Draining:
 
     async def run(self, app: Attachable) -> int:
         """Returns the number of attempts. Raises `TestingStopped`."""
+        if self._clock is not None:
+            enter_internal_loop()
+        async with open_stepped_loop() as loop:
+            self._executor = InlineExecutor(
+                loop, self._plan.result_bytes_max, self._plan.attempts_max, self._stop
+            )
+            return await self._serve(app)
+
+    async def _serve(self, app: Attachable) -> int:
         with self._scope:
             plan = WorkPlan(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)
@@ -83,6 +99,8 @@ class Draining:
         self._stopped = why
         self._subscribe(0)  # returned jobs stay in their queue
         self._scope.cancel()
+        if self._clock is not None:
+            self._clock.rate = 1  # Nothing else moves it while cancelled tasks clean up.
 
     def _subscribe(self, slots: int) -> None:
         self._gateway.connection.submit_now(Subscribe(self._plan.queues, slots))
@@ -123,7 +141,7 @@ class Draining:
         if self._clock is None:  # an external event or real time wakes them
             await self._memory.wait_applied(self._memory.store.applied_index + 1)
             return
-        if active_thread_count():
+        if self._waits_for_outside():
             await self._give_threads_time(self._clock)
             return
         step = self._ms_to_next_alarm()
@@ -135,9 +153,12 @@ class Draining:
         await self._move_clock(self._clock, step)
         self._executor.start_anew()
 
+    def _waits_for_outside(self) -> bool:
+        return bool(active_thread_count()) or self._executor.loop.waits_for_outside
+
     async def _give_threads_time(self, clock: MockClock) -> None:
         await wait_all_tasks_blocked(THREAD_STEP_MS / 1000)  # in real time
-        if active_thread_count():
+        if self._waits_for_outside():
             await self._move_clock(clock, THREAD_STEP_MS)
 
     async def _move_clock(self, clock: MockClock, ms: int) -> None:
@@ -169,24 +190,18 @@ class TestingStopped(QuorkerError):
     __test__ = False
 
 
-@contextmanager
-def _no_asyncio_loop() -> Generator[None]:
-    """Hides the waiting asyncio loop of the test, so that a task can run its own."""
-    standing = asyncio._get_running_loop()
-    asyncio._set_running_loop(None)
-    try:
-        yield
-    finally:
-        asyncio._set_running_loop(standing)
-
-
 class InlineExecutor:
     """Runs attempts in the event loop of the drain, at most `attempts_max` without a change of the
     clock; then `stop` ends the drain."""
 
     def __init__(
-        self, result_bytes_max: int, attempts_max: int, stop: Callable[[BaseException], None]
+        self,
+        loop: SteppedLoop,
+        result_bytes_max: int,
+        attempts_max: int,
+        stop: Callable[[BaseException], None],
     ) -> None:
+        self.loop = loop
         self._result_bytes_max = result_bytes_max
         self._attempts_max = attempts_max
         self._stop = stop
@@ -204,16 +219,23 @@ class InlineExecutor:
         if task.runs_in == "trio":
             result = await task.job_function()(*args, **kwargs)
         else:
-            result = await self._call_plain(task, args, kwargs)
+            result = await self._call_outside_trio(task, args, kwargs)
         return Done(packed_result(task.function, result, self._result_bytes_max))
 
-    async def _call_plain(self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    async def _call_outside_trio(
+        self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
         if task.runs_in == "process":
             enter_worker_process()
         try:
-            with plain_code(), _no_asyncio_loop():
-                result = task.job_function()(*args, **kwargs)
-                return asyncio.run(result) if task.runs_in == "asyncio" else result
+            if task.runs_in == "asyncio":
+                stepped_loop.set(self.loop)
+                with plain_code():  # The task inherits this, and so quorker sees asyncio there.
+                    return await SteppedAsyncioLoop(self.loop).run(
+                        partial(task.job_function(), *args, **kwargs)
+                    )
+            with outside_of_loops():
+                return task.job_function()(*args, **kwargs)
         except KeyboardInterrupt as interrupt:  # it ends the test run, not only the task
             self._stop(interrupt)
             await trio.sleep_forever()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Protocol
 
 import trio
@@ -22,6 +24,7 @@ from quorker.gateway import (
     perform,
 )
 from quorker.lock_requests import NO_SESSION, OVER, Held, LockWish, submit_release
+from quorker.testing.stepped_loop import SteppedLoop, stepped_loop
 from quorker.worker.child_protocol import ask_from_wire, ask_to_wire
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, Command
@@ -58,7 +61,7 @@ class Drains(Protocol):
 
 
 class MemoryGateway:
-    """The `Gateway` of a test. Async jobs can wait for each other, as they share an event loop."""
+    """The `Gateway` of a test. Async jobs can wait for each other, as they share a thread."""
 
     def __init__(self, memory: MemoryStore, connection: MemoryConnection, drains: Drains) -> None:
         self.cluster = f"test store at {id(memory):#x}"
@@ -72,8 +75,10 @@ class MemoryGateway:
             await trio.lowlevel.checkpoint()
             if self._drains.is_draining:
                 return await self._answer_among_jobs(ask)
+        elif isinstance(loop := asyncio._get_running_loop(), SteppedLoop) and loop.is_stepped:
+            return await loop.wait_in_trio(partial(self._answer_among_jobs, ask))
         if isinstance(ask, WaitFinished):
-            if not self._drains.is_draining:  # otherwise an asyncio task is waiting, and no other job can run
+            if not self._drains.is_draining:  # otherwise a sync task is waiting, and no other job can run
                 await self._drains.adrain()
             return self._require_finished(ask)
         return self._answer(ask)
@@ -92,6 +97,8 @@ class MemoryGateway:
         if not isinstance(ask, WaitFinished):
             if self._drains.is_draining and _is_thread_of_trio():  # its event loop uses the store too
                 return trio.from_thread.run_sync(self._answer, ask)
+            if (loop := stepped_loop.get()) is not None and loop.is_stepped:  # a thread of an asyncio job
+                return trio.from_thread.run_sync(self._answer, ask, trio_token=loop.token)
             return self._answer(ask)
         if not self._drains.is_draining:
             self._drains.drain()
@@ -130,7 +137,7 @@ class MemoryGateway:
             return
         if current_job.get() is not None:
             raise JobPending(
-                f"job {ask.job_id} has not finished, and in a test nothing else runs while a plain or asyncio task does: "
+                f"job {ask.job_id} has not finished, and in a test nothing else runs while a plain task does: "
                 f"it cannot wait for another job there"
             )
         raise JobPending(

@@ -224,7 +224,7 @@ class Executor:
         if task.runs_in == "trio":
             result = await told_when_blocking(task.name, _call(task, args, kwargs))
         elif task.runs_in == "asyncio":
-            result = await self._run_on_asyncio(task, job, args, kwargs)
+            result = await self._run_on_asyncio(task, args, kwargs)
         else:
             result = await self._run_in_thread(task, args, kwargs)
         return Done(packed_result(task.function, result, self._result_bytes_max))
@@ -243,11 +243,11 @@ class Executor:
         return await self._answer_ask(ask)
 
     async def _run_on_asyncio(
-        self, task: RegisteredTask, job: JobContext, args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
         async def attempt() -> Any:
-            enter_job(job)
-            return await task.job_function()(*args, **kwargs)
+            call = _call(task, args, kwargs)
+            return await (told_when_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
 
         return await self._asyncio_loop.run(attempt)
 

@@ -1,4 +1,8 @@
-"""The event loops of async tasks: asyncio in its own thread, trio in the event loop of the node."""
+"""The event loops of async tasks.
+
+Trio tasks run in the event loop of the connection. Asyncio tasks run in the asyncio loop that
+opened the connection, such as that of a web server, or else in a loop with a thread of its own.
+"""
 
 from __future__ import annotations
 
@@ -8,18 +12,21 @@ import time
 import types
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextlib import asynccontextmanager, suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
 from operator import call
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
+import sniffio
 import trio
 
+from quorker.gateway import async_library
 from quorker.location import PutOff
+from quorker.loop_choice import host_loop
 from quorker_core.errors import abridged
 from quorker_transport.threads import in_thread
 
-if TYPE_CHECKING:  # it is slow to import, and few apps have asyncio tasks
+if TYPE_CHECKING:  # It is slow to import, and not all apps have asyncio tasks.
     import asyncio
 
 logger = logging.getLogger("quorker.worker")
@@ -28,15 +35,25 @@ Start: TypeAlias = Callable[[], Coroutine[Any, Any, Any]]
 
 
 class AsyncioLoop:
-    """One asyncio loop in its own thread, for all asyncio tasks of a worker. A task that blocks it
-    delays only these. The first task starts it."""
+    """Runs all asyncio tasks and hooks of a worker on one asyncio loop.
 
-    def __init__(self) -> None:
+    That is the `borrowed` loop, which somebody else runs and closes. If there is none, or it has
+    stopped, the next task starts a loop in a new thread.
+    """
+
+    def __init__(self, borrowed: asyncio.AbstractEventLoop | None = None) -> None:
+        self._borrowed = borrowed
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
+    @property
+    def is_borrowed(self) -> bool:
+        """Whether tasks run on the borrowed loop."""
+        return self._borrowed is not None and self._borrowed.is_running()
+
     async def run(self, start: Start) -> Any:
-        """Run a coroutine function there. Raises its errors.
+        """Run a coroutine function there. Raises its errors. It gets a copy of the caller's context
+        variables, which filters may have set.
 
         Cancelling this cancels the coroutine, which gets 5 seconds for its cleanup; then it is left
         running.
@@ -56,11 +73,17 @@ class AsyncioLoop:
             tasks.append(loop.create_task(_outcome_of(start)))
             tasks[0].add_done_callback(tell_end)
 
-        loop.call_soon_threadsafe(begin, context=Context())
+        context = copy_context()
+        context.run(sniffio.current_async_library_cvar.set, None)  # anyio.run may have set it to "trio".
+        try:
+            loop.call_soon_threadsafe(begin, context=context)
+        except RuntimeError:
+            raise PutOff("the asyncio loop that opened this worker was closed") from None
         try:
             await ended.wait()
         except trio.Cancelled:
-            loop.call_soon_threadsafe(lambda: tasks[0].cancel())
+            with suppress(RuntimeError):  # A borrowed loop may be closed.
+                loop.call_soon_threadsafe(lambda: tasks[0].cancel())
             with trio.move_on_after(CLEAN_UP_SECONDS, shield=True):
                 await ended.wait()
             if not ended.is_set():
@@ -71,6 +94,8 @@ class AsyncioLoop:
         return tasks[0].result()()
 
     def _started(self) -> asyncio.AbstractEventLoop:
+        if self._borrowed is not None and self.is_borrowed:
+            return self._borrowed
         if self._loop is None:
             import asyncio
 
@@ -82,7 +107,7 @@ class AsyncioLoop:
         return self._loop
 
     async def close(self) -> None:
-        """Cancels the remaining tasks. A blocked event loop is left running."""
+        """Cancel the remaining tasks and close the worker's own loop, unless it is blocked."""
         if self._loop is None or self._thread is None:
             return
         with suppress(RuntimeError):
@@ -129,7 +154,7 @@ def _raise(error: BaseException) -> None:
 @asynccontextmanager
 async def open_asyncio_loop() -> AsyncGenerator[AsyncioLoop]:
     """An asyncio loop while the block runs."""
-    loop = AsyncioLoop()
+    loop = AsyncioLoop(host_loop())
     try:
         yield loop
     finally:
@@ -229,8 +254,8 @@ def in_own_context(work: Coroutine[Any, Any, T]) -> Awaitable[T]:
 
 
 def _tell(task: str, seconds: float) -> None:
+    owner = "application" if async_library() == "asyncio" else "node"
     logger.warning(
-        "an async task blocked the event loop of the node for %.1f s: make `%s` a plain function",
-        seconds,
-        task,
+        "an async task blocked the event loop of the %s for %.1f s: make `%s` a plain function",
+        *(owner, seconds, task),
     )

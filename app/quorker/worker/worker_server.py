@@ -23,6 +23,7 @@ from quorker.context import JobContext, Journals, enter_job, job_context, timeou
 from quorker.errors import ResultNotStored
 from quorker.failure import Failure, describe, error_line, timed_out
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
+from quorker.hooks import RunOnAsyncio
 from quorker.jobs import Parent
 from quorker.location import PutOff
 from quorker.options import WorkPlan
@@ -78,7 +79,7 @@ class WorkerApp(Registry, DescribedApp, Protocol):
     def task_queues(self) -> tuple[str, ...]: ...
     @property
     def payload_bytes_max(self) -> int: ...
-    def during_worker(self) -> AbstractAsyncContextManager[None]: ...
+    def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AbstractAsyncContextManager[None]: ...
 
 
 @asynccontextmanager
@@ -90,7 +91,7 @@ async def open_worker(gateway: WorkerGateway, app: WorkerApp, plan: WorkPlan) ->
         plan.process_limits,
         partial(describe_app, app),
     )
-    async with app.during_worker(), pooling as pool, open_asyncio_loop() as asyncio_loop:
+    async with open_asyncio_loop() as asyncio_loop, app.during_worker(asyncio_loop.run), pooling as pool:
         executor = Executor(pool, asyncio_loop, RequestRouter(app, gateway).answer, app.payload_bytes_max)
         async with serve_jobs(gateway, app, executor, plan) as server:
             server.counts.processes_ended = pool.ended

@@ -18,6 +18,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from quorker.connection_context import Attachable
 from quorker.failure import sole_member
+from quorker.loop_choice import enter_internal_loop
 from quorker.options import WorkPlan
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.attempts import GreenletExecutor
@@ -158,6 +159,7 @@ class Simulation:
                 raise request.error
 
     async def _run(self, requests: Sequence[Request], least_ms: int, clock: MockClock) -> None:
+        enter_internal_loop()
         async with trio.open_nursery() as self._nursery:
             for _ in range(self._workers):
                 self._nursery.start_soon(self._keep_worker)

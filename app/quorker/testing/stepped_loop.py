@@ -1,0 +1,183 @@
+"""The asyncio loop of a drain. It runs step by step inside the trio loop, on the same clock.
+
+So asyncio tasks behave in a test as they do in a worker: they run side by side, can wait for each
+other, and are cancelled at their timeout. `asyncio.sleep` moves the clock of the test.
+
+asyncio cannot tell a future that a thread will complete from one that nothing will complete. The
+clock may therefore jump only while every asyncio task is known to sleep, or to wait for the store
+or for other tasks. Otherwise it follows real time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import selectors
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, Final
+
+import sniffio
+import trio
+
+from quorker.gateway import plain_code
+from quorker.worker.loops import AsyncioLoop
+
+stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
+"""It is set in asyncio jobs, and in the threads to which they hand work."""
+
+
+@contextmanager
+def outside_of_loops() -> Generator[None]:
+    """Hide the drain's trio loop and the waiting asyncio loop of the test, so that code in the
+    block can block or run an asyncio loop."""
+    waiting_loop, library = asyncio._get_running_loop(), sniffio.thread_local.name
+    asyncio._set_running_loop(None)
+    sniffio.thread_local.name = None
+    try:
+        with plain_code():
+            yield
+    finally:
+        sniffio.thread_local.name = library
+        asyncio._set_running_loop(waiting_loop)
+
+
+class _PollingSelector(selectors.DefaultSelector):
+    """While `on_poll` is set, it never waits, and reports how long the loop wanted to wait."""
+
+    on_poll: Callable[[float], None] | None = None
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if self.on_poll is None:
+            return list(super().select(timeout))
+        ready = list(super().select(0))
+        self.on_poll(0 if ready else math.inf if timeout is None else timeout)
+        return ready
+
+
+class SteppedLoop(asyncio.SelectorEventLoop):
+    """An asyncio loop that a trio task drives. `open_stepped_loop` creates it."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._polling = _PollingSelector()
+        super().__init__(self._polling)
+        self._polling.on_poll = self._end_step
+        self.token = trio.lowlevel.current_trio_token()
+        self._nursery = nursery
+        self._now: Callable[[], float] = trio.current_time
+        self._idle_seconds = 0.0
+
+    def time(self) -> float:
+        return self._now()
+
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        def call() -> Any:
+            before = stepped_loop.set(self)
+            try:
+                return func(*args)
+            finally:
+                stepped_loop.reset(before)
+
+        is_thread = executor is None or isinstance(executor, ThreadPoolExecutor)
+        return super().run_in_executor(executor, *((call,) if is_thread else (func, *args)))
+
+    def _end_step(self, idle_seconds: float) -> None:
+        self._idle_seconds = idle_seconds
+        self.stop()
+
+    async def drive(self) -> None:
+        """Run the loop until this trio task is cancelled."""
+        while True:
+            with outside_of_loops(), suppress(SystemExit):  # The code that awaits a subtask gets it too.
+                self.run_forever()
+            if not self._idle_seconds:
+                await trio.lowlevel.checkpoint()
+                continue
+            with trio.move_on_after(self._idle_seconds):
+                await trio.lowlevel.wait_readable(self._polling.fileno())
+
+    async def wait_in_trio(self, wait: Callable[[], Awaitable[Any]]) -> Any:
+        """Await trio code from a task of this loop."""
+        future, scope = self.create_future(), trio.CancelScope()
+
+        def settle(set_outcome: Callable[[Any], None], outcome: Any) -> None:
+            if not future.done():
+                set_outcome(outcome)
+
+        async def run() -> None:
+            try:
+                with scope:
+                    self.call_soon_threadsafe(settle, future.set_result, await wait())
+            except Exception as error:  # noqa: BLE001  # It is raised again in the asyncio task.
+                self.call_soon_threadsafe(settle, future.set_exception, error)
+
+        self._nursery.start_soon(run)
+        try:
+            return await future
+        finally:
+            scope.cancel()
+
+    @property
+    def is_stepped(self) -> bool:
+        """Whether trio still drives this loop."""
+        return self._polling.on_poll is not None
+
+    @property
+    def waits_for_outside(self) -> bool:
+        """Whether a task may be waiting for a socket, a thread or another process."""
+        return not all(map(_waits_inside, asyncio.all_tasks(self)))
+
+    def finish(self) -> None:
+        """Cancel the tasks that jobs left behind, let them clean up in real time, and close."""
+        offset = self.time() - time.monotonic()
+        self._now = lambda: time.monotonic() + offset
+        self._polling.on_poll = None
+        with outside_of_loops(), asyncio.Runner(loop_factory=lambda: self):
+            pass
+
+
+class SteppedAsyncioLoop(AsyncioLoop):
+    """Runs tasks on a `SteppedLoop`, although that does not count as running between its steps."""
+
+    @property
+    def is_borrowed(self) -> bool:
+        return True
+
+
+_WAITS_INSIDE: Final = (asyncio.sleep.__code__, SteppedLoop.wait_in_trio.__code__)
+
+
+def _waits_inside(task: asyncio.Task[Any]) -> bool:
+    """Whether the task sleeps, or waits for the store or for other tasks."""
+    awaited: Any = getattr(task, "_fut_waiter", None)
+    if all(isinstance(each, asyncio.Task) for each in getattr(awaited, "_children", [awaited])):
+        return True  # It awaits a task, or `gather`.
+    innermost: Any = task.get_coro()
+    while hasattr(getattr(innermost, "cr_await", None), "cr_code"):
+        innermost = innermost.cr_await
+    code = getattr(innermost, "cr_code", None)
+    return code is not None and (code in _WAITS_INSIDE or code.co_qualname.startswith("TaskGroup."))
+
+
+@asynccontextmanager
+async def open_stepped_loop() -> AsyncGenerator[SteppedLoop]:
+    """The loop runs until the block has ended, so that cancelled tasks can clean up."""
+    async with trio.open_nursery() as nursery:
+        loop, driving = SteppedLoop(nursery), trio.CancelScope(shield=True)
+
+        async def drive() -> None:
+            try:
+                with driving:
+                    await loop.drive()
+            finally:
+                loop.finish()
+
+        nursery.start_soon(drive)
+        try:
+            yield loop
+        finally:
+            driving.cancel()
+            nursery.cancel_scope.cancel()

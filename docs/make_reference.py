@@ -50,7 +50,13 @@ FURTHER: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
             "quorker.contrib.flask": ("init_flask", "dashboard"),
             "quorker.contrib.django_dashboard": ("dashboard",),
             "quorker.contrib.per_process_connection": ("PerProcessConnection",),
-            "quorker.contrib.django": ("QuorkerBackend", "enqueue_on_commit"),
+            "quorker.contrib.django": (
+                "QuorkerBackend",
+                "task_options",
+                "as_app_task",
+                "enqueue_on_commit",
+                "enqueue_on_commit_of",
+            ),
             "quorker.contrib.sqlalchemy": ("enqueue_on_commit",),
         }.items()
     },
@@ -74,6 +80,7 @@ INSIDE: Final = {
         "OpenConnection.running_tasks",
         "OpenConnection.clients",
         "Task.new_job",
+        "Task.enqueue_job",
         "Task.with_options",
     ),
     *("Batch.collect", "Batch.is_open", "BatchHandle.parent_id", "HeldLock.end"),
@@ -85,6 +92,10 @@ INSIDE: Final = {
         "QuorkerBackend.validate_task",
         "QuorkerBackend.app",
         "QuorkerBackend.check_call",
+        "QuorkerBackend.check",
+        "QuorkerBackend.app_task",
+        "QuorkerBackend.new_connection",
+        "QuorkerBackend.open_connection",
     ),
 }
 """Names for other parts of quorker, which the reference leaves out."""

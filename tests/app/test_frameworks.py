@@ -1,4 +1,4 @@
-"""FastAPI, Starlette, Flask and Django run the examples of docs/frameworks.md."""
+"""FastAPI, Starlette, Flask and Django run the examples of the docs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from quorker import App, NotConnected
 from quorker.contrib.flask import init_flask
 from quorker.contrib.per_process_connection import PerProcessConnection
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/frameworks.md"
+GUIDES = [Path(__file__).resolve().parents[2] / "docs" / name for name in ("frameworks.md", "django.md")]
 FILE = re.compile(r"^```python\n# ([\w/]+\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 ASGI = """
@@ -100,7 +100,7 @@ def for_this_django(text: str) -> str:
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
     """A directory with the example files."""
-    for name, text in FILE.findall(GUIDE.read_text()):
+    for name, text in FILE.findall("".join(guide.read_text() for guide in GUIDES)):
         path = tmp_path / name
         path.parent.mkdir(exist_ok=True)
         path.write_text(for_this_django(text))
@@ -195,7 +195,7 @@ import quorker.contrib.django_workers
 
 assert "shop.tasks.send_welcome" in app.tasks
 backend = task_backends["default"]
-assert f"{type(backend).__module__}.{type(backend).__name__}" == "quorker.contrib.django.QuorkerBackend"
+assert type(backend) is quorker.contrib.django.QuorkerBackend
 backend.options.pop("open")
 ended = []
 task_finished.connect(lambda task_result, **_: ended.append(task_result.status), weak=False)
@@ -307,6 +307,34 @@ def wants_context(context, number: int) -> list:
 def test_django_backend_implements_the_task_api(project: Path) -> None:
     (project / "shop/more_tasks.py").write_text(for_this_django(MORE_TASKS))
     run(project, DJANGO_IN_MEMORY, DJANGO_SETTINGS_MODULE="shop.settings")
+
+
+REST_OF_THE_DJANGO_GUIDE = """
+import io
+import unittest
+from types import SimpleNamespace
+
+import django
+from django.conf import settings
+
+settings.DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+django.setup()
+from shop import checkout, tests
+from shop.jobs import app
+
+with app.testing() as quorker:
+    checkout.check_out(SimpleNamespace(id=7, save=lambda: None))
+    quorker.run(hours=3)
+    invoices = quorker.jobs(task="shop.billing.send_invoice", state="succeeded")
+    assert sorted(job.args[0] for job in invoices) == [1, 2, 3, 7], quorker.jobs()
+ran = unittest.TextTestRunner(io.StringIO()).run(unittest.defaultTestLoader.loadTestsFromModule(tests))
+assert (ran.testsRun, ran.errors, ran.failures) == (1, [], [])
+print("all of it ran")
+"""
+
+
+def test_options_transaction_and_test_of_the_django_guide_run(project: Path) -> None:
+    run(project, REST_OF_THE_DJANGO_GUIDE, DJANGO_SETTINGS_MODULE="shop.settings")
 
 
 @pytest.mark.parametrize(

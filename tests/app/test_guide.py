@@ -12,7 +12,7 @@ PAGES = {
     "workflows.md",
 }  # fmt: skip
 RUN_ELSEWHERE = {
-    "celery.md", "cli.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md", "reference.md",
+    "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md", "reference.md",
 }  # fmt: skip
 
 

@@ -1,0 +1,1 @@
+"""Takes orders, fulfils them and sends receipts."""

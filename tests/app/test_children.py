@@ -310,12 +310,15 @@ async def test_cancelled_wait_for_a_process_leaves_no_trace(alive: Alive) -> Non
         assert await result(pool, call("add", 1, 1)) == 2
 
 
-async def test_processes_that_cannot_start_fail_the_job(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_processes_that_cannot_start_fail_the_job(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "python").symlink_to("/bin/false")
     async with open_child_pool(1) as pool:
         with monkeypatch.context() as patched:
             patched.setattr(sys, "executable", "/no/such/python")
             assert "no worker process can be started" in (await failure(pool, call("add", 1, 1))).message
-            patched.setattr(sys, "executable", "/bin/false")
+            patched.setattr(sys, "executable", str(tmp_path / "python"))
             failed = await failure(pool, call("add", 1, 1))
             assert failed.message.endswith("it ended with exit code 1 while it started")
         assert await result(pool, call("add", 1, 1)) == 2

@@ -7,6 +7,7 @@ its job (guarantee T3).
 
 from __future__ import annotations
 
+import faulthandler
 import itertools
 import os
 import queue
@@ -16,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from quorker.app_origin import AppIdentity
 from quorker.closed_output import ignore_closed_output
@@ -24,7 +25,7 @@ from quorker.context import JournalWriter, enter_job, job_context
 from quorker.errors import NotConnected
 from quorker.failure import describe, error_line, timed_out
 from quorker.gateway import Ask, disinherit_gateway, inherit_gateway
-from quorker.hooks import start_process, stop_process, with_job_hooks
+from quorker.hooks import start_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
 from quorker.late_imports import import_the_rest
 from quorker.location import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
@@ -44,6 +45,7 @@ from quorker.worker.child_protocol import (
     pack_frame,
     settle_answer,
 )
+from quorker.worker.process_exit import die_with_descendants, prepare_exit
 from quorker.worker.surroundings import call_unchanged
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.new_job import grant_from_wire
@@ -51,7 +53,6 @@ from quorker_transport.clock import wall_ms
 
 _READ_BYTES: Final = 65536
 _NOTES_PAUSE_SECONDS: Final = 0.1
-_EXIT_SECONDS: Final = 1.0
 _ASK_SECONDS: Final = 0.1
 _LEFT: Final = -1
 
@@ -69,6 +70,7 @@ class Pipe:
         self._write_lock = threading.Lock()
         self._answers: dict[int, queue.SimpleQueue[Any]] = {}
         self._numbers = itertools.count()
+        self._is_closed = False
         self.is_busy = False
 
     def start(self) -> None:
@@ -85,6 +87,11 @@ class Pipe:
             raise NotConnected(
                 "a process that a task has forked cannot reach the store: call it in the task itself"
             )
+        if self._is_closed:
+            raise NotConnected(
+                "this worker process is exiting and cannot reach the cluster through its worker: make the call "
+                "inside `with app.connect(address):`"
+            )
         number, answer = next(self._numbers), queue.SimpleQueue[Any]()
         self._answers[number] = answer
         self.send("ask", number, ask)
@@ -93,6 +100,8 @@ class Pipe:
     def leave(self) -> None:
         """For a process forked by a task: if it kept the pipe open, the node would not notice the
         end of the worker process."""
+        if self._write_fd == _LEFT:  # in a nested fork, the numbers may belong to files of the task
+            return
         os.close(self._read_fd)
         os.close(self._write_fd)
         self._write_fd = _LEFT
@@ -109,7 +118,7 @@ class Pipe:
                 while frame:
                     frame = frame[os.write(self._write_fd, frame) :]
         except BrokenPipeError:
-            _die_with_descendants()
+            die_with_descendants()
 
     def _read_until_closed(self) -> None:
         reader = FrameReader()
@@ -120,15 +129,9 @@ class Pipe:
                 else:
                     self._arrived.put(frame)
         if self.is_busy:
-            _die_with_descendants()
+            die_with_descendants()
+        self._is_closed = True
         self._arrived.put(None)
-
-
-def _die_with_descendants() -> NoReturn:
-    """This process leads its own process group, so programs started by the task end too."""
-    if hasattr(os, "killpg") and os.getpgrp() == os.getpid():
-        os.killpg(os.getpgrp(), signal.SIGKILL)
-    os._exit(1)
 
 
 class PipeGateway:
@@ -333,33 +336,59 @@ def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
         log_tasks(log_level, log_format)
     process = WorkerProcess(pipe)
     inherit_gateway(process)
-    Forks(pipe)
+    stop_signals = StopSignals()
+    Forks(pipe, stop_signals)
+    faulthandler.enable(2)  # a crash in C code prints the traceback of the task
     pipe.start()
     pipe.send("ready")
     while (frame := pipe.receive()) is not None:
         pipe.is_busy = True
+        stop_signals.has_arrived = False
         if frame[0] == "load":
             outcome = process.load(ModuleLocation(*frame[1:3]), frame[3] and AppSetup(*frame[3]))
         else:
             outcome, is_as_before = call_unchanged(partial(process.run, ChildCall(*frame[1:])))
             if not is_as_before:
                 pipe.send("spent")
+        if stop_signals.has_arrived:
+            pipe.send("signalled")
         pipe.is_busy = False  # the node may close the pipe as soon as it knows the outcome
         pipe.send(*outcome)
-    stop_process()
-    # A normal exit would wait for leftover threads of tasks, perhaps forever.
-    last = threading.Timer(_EXIT_SECONDS, _die_with_descendants)
-    last.daemon = True
-    last.start()
+    prepare_exit()
+
+
+class StopSignals:
+    """Notes SIGTERM and SIGHUP, which some hosts send to all processes. Only the worker acts on
+    them.
+
+    If the signals were ignored instead, the programs that tasks start would ignore them too.
+    """
+
+    def __init__(self) -> None:
+        self.has_arrived = False
+        # Under `nohup`, SIGHUP stays ignored.
+        is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+        self.numbers = [signal.SIGTERM] if is_nohup else [signal.SIGTERM, signal.SIGHUP]
+        for number in self.numbers:
+            signal.signal(number, self._note)
+
+    def _note(self, *_: object) -> None:
+        self.has_arrived = True
+
+    def restore_defaults(self) -> None:
+        """Handlers that a task has installed stay."""
+        for number in self.numbers:
+            if signal.getsignal(number) == self._note:
+                signal.signal(number, signal.SIG_DFL)
 
 
 class Forks:
     """A process forked by a task is no worker process: it cannot reach the node, and SIGTERM ends
     it."""
 
-    def __init__(self, pipe: Pipe) -> None:
+    def __init__(self, pipe: Pipe, stop_signals: StopSignals) -> None:
         self._pipe = pipe
-        self._on_sigterm = signal.getsignal(signal.SIGTERM)
+        self._stop_signals = stop_signals
         self._blocked_before = threading.local()
         os.register_at_fork(
             before=self._hold_sigterm, after_in_parent=self._let_sigterm, after_in_child=self._leave_node
@@ -367,7 +396,7 @@ class Forks:
 
     def _hold_sigterm(self) -> None:
         """Python loses signals that arrive during a fork, and their sender would wait forever."""
-        self._blocked_before.signals = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        self._blocked_before.signals = signal.pthread_sigmask(signal.SIG_BLOCK, self._stop_signals.numbers)
 
     def _let_sigterm(self) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, self._blocked_before.signals)
@@ -375,6 +404,5 @@ class Forks:
     def _leave_node(self) -> None:
         self._pipe.leave()
         disinherit_gateway()
-        if signal.getsignal(signal.SIGTERM) is self._on_sigterm:  # no task has installed its own handler
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        self._stop_signals.restore_defaults()
         self._let_sigterm()

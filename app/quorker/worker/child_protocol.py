@@ -10,7 +10,8 @@ child -> parent   ["ready"]            once, when it can run tasks
                   ["ask", ...]         a request of the task to the store, such as enqueue()
                   ["notes", ...]       progress and log lines of the task (`context.Notes`)
                   ["spent"]            the outcome follows, and no other task may run here
-                  ["done", bytes]      the encoded result
+                  ["signalled"]        the outcome follows, and SIGTERM or SIGHUP came during the
+                  job ["done", bytes]      the encoded result
                   ["failed", ...]      an exception as text (`failure.Failure`)
 """
 

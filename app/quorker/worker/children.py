@@ -4,8 +4,8 @@ their lease is lost."""
 from __future__ import annotations
 
 import json
+import logging
 import math
-import os
 import random
 import signal
 import subprocess
@@ -20,14 +20,18 @@ from typing import Any, Final, Protocol, TypeAlias
 import trio
 
 from quorker.context import Notes
-from quorker.failure import Failure, error_line, timed_out
+from quorker.errors import ResultNotStored
+from quorker.failure import Failure, error_line, qualified_name, timed_out
 from quorker.gateway import wait_for
 from quorker.location import CodeChanged, PutOff, is_unfinished_change
 from quorker.options import ProcessLimits
 from quorker.task_logging import task_log_options
 from quorker.worker.app_loading import AppSetup
 from quorker.worker.child_protocol import ChildCall, FrameReader, pack_frame
+from quorker.worker.interpreter import python_executable
+from quorker.worker.process_exit import DISMISS_SECONDS
 from quorker.worker.watchdog import KillReason, LeaseOver, Watchdog
+from quorker.worker.watchdog_process import kill_with_descendants
 from quorker_core.errors import ProtocolError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.new_job import grant_from_wire
@@ -35,13 +39,16 @@ from quorker_transport.descriptors import is_exhausted
 from quorker_transport.resident_memory import resident_mib
 from quorker_transport.threads import in_thread
 
+logger = logging.getLogger("quorker.worker")
+
 IDLE_SECONDS_MAX: Final = 300.0
-DISMISS_SECONDS: Final = 10.0  # the app may have functions for the end of a process
+INTERRUPTIONS_MAX: Final = 5
+"""How often a job may return to its queue because of a signal. The task itself may be the
+sender."""
 SPREAD: Final = 0.1
 NO_LIMITS: Final = ProcessLimits()
 _STARTER: Final = (
-    # Systemd sends SIGTERM to all processes, but only the node handles it. If the signal was
-    # ignored here, programs that tasks start would ignore it too.
+    # SIGTERM must not end the process before it has its `StopSignals`.
     # Modules of the app come last until quorker is loaded: they may be called `queue` or `types`.
     "import sys; sys.path[:] = filter(None, sys.path); "
     "import json, signal; signal.signal(signal.SIGTERM, lambda *_: None); "
@@ -49,6 +56,12 @@ _STARTER: Final = (
     "sys.path[:] = path; main(int(sys.argv[2]), sys.argv[3])"
 )
 _EXIT_SECONDS: Final = 1.0
+_CAUSES: Final = {
+    "SIGKILL": " (probably by the kernel, because memory ran out; quorker did not kill it)",
+    "SIGXCPU": " (it reached the limit on CPU time of `ulimit -t`)",
+    "SIGALRM": " (an alarm of the task had no handler)",
+}
+_CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
 
 AnswerAsk: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Carries out a request of the task in the worker process; takes and returns the wire form."""
@@ -89,6 +102,7 @@ async def open_child_pool(
     try:
         async with trio.open_nursery() as pool.nursery:
             pool.nursery.start_soon(watchdog.renew)
+            pool.nursery.start_soon(pool.retire_idle)
             yield pool
             pool.nursery.cancel_scope.cancel()
     finally:  # a process that was starting is idle now or gone, and `renew` cannot restart the watchdog
@@ -118,7 +132,9 @@ class ChildPool:
         self._processes_max = processes_max
         self._processes = 0
         self._growing = False
+        self._has_warned_of_memory = False
         self._idle: list[tuple[Child, float]] = []
+        self._has_idle = trio.Event()
         self._waiting: deque[Future[Child]] = deque()
         self.ended: Counter[str] = Counter()  # processes, by reason
 
@@ -151,7 +167,8 @@ class ChildPool:
             self._dismiss(child)
         else:
             self._give(child)
-        self._retire_old()
+        if child.was_signalled and isinstance(outcome, Failure):
+            _put_off_if_interrupted(call, outcome)
         return outcome
 
     def _is_worn(self, child: Child) -> bool:
@@ -160,7 +177,19 @@ class ChildPool:
         jobs, memory_mib = self._limits.jobs, self._limits.memory_mib
         if jobs is not None and child.jobs >= jobs * (1 - SPREAD * child.luck):
             return True
-        return memory_mib is not None and resident_mib(child.group) > memory_mib
+        if memory_mib is None or (used_mib := resident_mib(child.group)) <= memory_mib:
+            return False
+        is_news = child.jobs == 1 and not self._has_warned_of_memory
+        self._has_warned_of_memory |= is_news
+        logger.log(
+            logging.WARNING if is_news else logging.INFO,
+            "replacing a worker process that uses %.0f MiB of memory after %d job(s), because "
+            "--max-memory-per-process is %d%s",
+            *(used_mib, child.jobs, memory_mib),
+            ". If the app needs that much to start, every job waits for a new process: raise the limit"
+            * is_news,
+        )
+        return True
 
     async def _attempt(
         self, child: Child, call: ChildCall, answer_ask: AnswerAsk, on_notes: OnNotes
@@ -217,6 +246,7 @@ class ChildPool:
             self._waiting.popleft().set_result(child)
         else:
             self._idle.append((child, trio.current_time()))
+            self._has_idle.set()
 
     def _grow_if_needed(self) -> None:
         if self._waiting and not self._growing and self._processes < self._processes_max:
@@ -241,9 +271,18 @@ class ChildPool:
         """Not awaited by the job that ran there: its result is ready."""
         self.nursery.start_soon(child.dismiss)
 
+    async def retire_idle(self) -> None:
+        """End each process that has been idle for `IDLE_SECONDS_MAX`. Runs as long as the pool."""
+        while True:
+            self._has_idle = trio.Event()
+            if not self._idle:
+                await self._has_idle.wait()
+            if self._idle:
+                await trio.sleep_until(self._idle[0][1] + IDLE_SECONDS_MAX)
+            self._retire_old()
+
     def _retire_old(self) -> None:
-        oldest_kept = trio.current_time() - IDLE_SECONDS_MAX
-        while self._idle and self._idle[0][1] < oldest_kept:
+        while self._idle and self._idle[0][1] + IDLE_SECONDS_MAX <= trio.current_time():
             child, _ = self._idle.pop(0)
             self.ended["idle"] += 1
             self._processes -= 1
@@ -257,6 +296,7 @@ class Child:
         assert process.stdin is not None
         assert process.stdout is not None
         self.is_spent = False  # a task changed it for good
+        self.was_signalled = False  # during its latest job
         self.jobs = 0  # so far
         self.luck = random.random()
         self._process = process
@@ -275,14 +315,15 @@ class Child:
         also ends processes started by the task."""
         entries: list[object] = [*sys.path]
         path = json.dumps([each for each in entries if isinstance(each, str)])  # Python skips all else
-        command = [sys.executable, "-c", _STARTER, path, *map(str, task_log_options())]
+        command = [python_executable(), "-c", _STARTER, path, *map(str, task_log_options())]
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
         process = await in_thread(trio.run, start)  # in this loop it would wait for a thread of the program
         child = cls(process, nursery)
         try:
             if await child._receive() != ["ready"]:
-                raise ChildProcessError(f"it {_manner_of_death(await child._exit_code())} while it started")
+                how = _manner_of_death(await child._exit_code())
+                raise ChildProcessError(f"with {command[0]} (from sys.executable), it {how} while it started")
         except ProtocolError:
             await child.kill()
             raise ChildProcessError("something printed to its standard output while it started") from None
@@ -319,6 +360,7 @@ class Child:
 
     async def _serve(self, order: bytes, answer_ask: AnswerAsk, on_notes: OnNotes) -> Done | Failure | None:
         """Send an order and answer the requests of the task until its outcome arrives."""
+        self.was_signalled = False
         try:
             await self._send(order)
             while (frame := await self._receive()) is not None:
@@ -332,13 +374,15 @@ class Child:
                         raise PutOff(f"its worker process could not get ready: {why}")
                     case ["spent"]:
                         self.is_spent = True
+                    case ["signalled"]:
+                        self.was_signalled = True
                     case ["done", bytes(result)]:
                         return Done(result)
                     case ["failed", types, str(message), str(trace)]:
                         return Failure(tuple(types), message, trace)
                     case _:
                         break
-        except trio.BrokenResourceError:
+        except (trio.BrokenResourceError, ProtocolError):
             pass
         return None
 
@@ -361,11 +405,16 @@ class Child:
             scope.cancel()
 
     async def _receive(self) -> Sequence[Any] | None:
+        """Return the next frame, or None if the process has ended. A process that C code has forked
+        keeps the pipe open, so the end of the pipe is not the only sign."""
         while not self._frames:
-            data = await self._from_child.receive_some()
-            if not data:
+            data = None
+            with trio.move_on_after(_EXIT_SECONDS):
+                data = await self._from_child.receive_some()
+            if data:
+                self._frames.extend(self._reader.feed(data))
+            elif data is not None or not self.is_alive:
                 return None
-            self._frames.extend(self._reader.feed(data))
         return self._frames.pop(0)
 
     async def _exit_code(self, seconds: float = _EXIT_SECONDS) -> int | None:
@@ -384,6 +433,8 @@ class Child:
         if verdict is KillReason.TIMEOUT:
             return _timed_out(call)
         message = f"the worker process of task {task} {_manner_of_death(code)} before it answered"
+        if code is not None and -code in _CRASHES:
+            message += ": code written in C has crashed, and the worker's standard error has the traceback"
         return Failure(("WorkerProcessDied",), message, "")
 
     async def dismiss(self) -> None:
@@ -392,30 +443,31 @@ class Child:
         with trio.CancelScope(shield=True):
             await self._to_child.aclose()
             if await self._exit_code(DISMISS_SECONDS) is None:
+                logger.warning(
+                    "killing a worker process whose on_process_stop hooks and atexit handlers took over %g s",
+                    DISMISS_SECONDS,
+                )
                 await self.kill()
             await self._from_child.aclose()
 
     async def kill(self) -> None:
-        """End the process and its whole group now. Cannot be cancelled."""
+        """End the process and the programs that it has started now. Cannot be cancelled."""
         self._stop_answering()
         with trio.CancelScope(shield=True):
-            _kill_group(self._process)
+            kill_with_descendants(self.group)
             await self._process.wait()
             await self._to_child.aclose()
             await self._from_child.aclose()
 
 
-def _kill_group(process: trio.Process) -> None:
-    """Works after the process itself has exited: its children are still in the group and keep the
-    group number in use. A free number is not reused at once, because numbers are assigned in
-    turn."""
-    if hasattr(os, "killpg"):
-        try:
-            os.killpg(process.pid, signal.SIGKILL)
-        except ProcessLookupError:
-            return
-    elif process.poll() is None:
-        process.kill()
+def _put_off_if_interrupted(call: ChildCall, failure: Failure) -> None:
+    """Raise `PutOff` for a job that failed after a stop signal reached its worker process. The
+    signal then also reached the programs of the task, so the job is probably not to blame."""
+    grant = grant_from_wire(call.grant)
+    has_done_its_work = failure.kind == qualified_name(ResultNotStored)
+    if not has_done_its_work and grant.deliveries - grant.attempt < INTERRUPTIONS_MAX:
+        why = error_line(failure.kind, failure.message)
+        raise PutOff(f"it failed after a stop signal to all processes, and returns to its queue: {why}")
 
 
 def _import_failed(call: ChildCall, failure: Failure) -> Failure:
@@ -433,9 +485,8 @@ def _timed_out(call: ChildCall) -> Failure:
 def _manner_of_death(code: int | None) -> str:
     """How a process exited that this node did not kill."""
     if code is None:
-        return "broke its pipe"
+        return "closed or wrote to the file descriptors of its pipe to the worker"
     if code >= 0:
         return f"ended with exit code {code}"
-    name = signal.Signals(-code).name
-    cause = " (probably by the kernel, because memory ran out; quorker did not kill it)"
-    return f"was killed by {name}{cause if name == 'SIGKILL' else ''}"
+    name = next((each.name for each in signal.Signals if each == -code), f"signal {-code}")
+    return f"was killed by {name}{_CAUSES.get(name, '')}"

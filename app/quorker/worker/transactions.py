@@ -1,11 +1,14 @@
-"""Rolls back the database transactions that a plain job has left open in its worker process.
+"""Cleans up database connections between the sync jobs of a worker process.
 
-Those of Django, and of the sessions and connections of SQLAlchemy. Neither is imported here.
+Transactions that a job has left open in Django or SQLAlchemy are rolled back. Django's connections
+are closed when they are dead or older than `CONN_MAX_AGE`, as Django does around each request.
+SQLAlchemy's pools replace dead connections themselves. Neither library is imported here.
 """
 
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -39,10 +42,24 @@ def end_transactions() -> None:
 def _end_those_of_django() -> None:
     """Outside of a transaction, its connections commit each statement unless the settings say
     otherwise."""
-    django: Any = sys.modules.get("django.db")
-    if django is None or not sys.modules["django.conf"].settings.configured:
-        return
-    for connection in django.connections.all(initialized_only=True):
+    for connection in _django_connections():
         if connection.in_atomic_block or not connection.autocommit:
             connection.close()
-            del django.connections[connection.alias]  # or it would still be in its block
+            del sys.modules["django.db"].connections[connection.alias]  # or it would still be in its block
+        else:
+            connection.close_if_unusable_or_obsolete()
+
+
+def close_dead_connections() -> None:
+    """Call this before each job: the database may have restarted while the process was idle."""
+    for connection in _django_connections():
+        with suppress(Exception):  # Django forgets a connection even if closing it fails
+            if connection.connection is not None and not connection.is_usable():
+                connection.close()
+
+
+def _django_connections() -> list[Any]:
+    django: Any = sys.modules.get("django.db")
+    if django is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    return list(django.connections.all(initialized_only=True))

@@ -6,7 +6,6 @@ from __future__ import annotations
 import math
 import os
 import subprocess
-import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from typing import Final
 import trio
 
 from quorker.worker import watchdog_process
+from quorker.worker.interpreter import python_executable
 from quorker.worker.watchdog_process import IDLE, LEASE, ORDER, VERDICT, now
 
 NODE_FIRST_SECONDS: Final = 0.1  # a responsive node stops the job itself before this
@@ -63,7 +63,7 @@ class Watchdog:
             return
         self.close()
         self._process = process = subprocess.Popen(
-            [sys.executable, "-I", "-S", watchdog_process.__file__],
+            [python_executable(), "-I", "-S", watchdog_process.__file__],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -25,6 +25,7 @@ VERDICT: Final = struct.Struct("=q?")
 LEASE: Final = 0
 IDLE: Final = 0.0
 STEP_SECONDS: Final = 0.05
+_SEARCHES_MAX: Final = 100  # a program of another user cannot be stopped, and may start others forever
 _READ_BYTES: Final = 4096 * ORDER.size
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -53,9 +54,9 @@ def watch(orders: int, verdicts: int) -> None:
             del ends[group]
             with suppress(OSError):  # the node may have died just now
                 os.write(verdicts, VERDICT.pack(group, instant >= lease))
-            _kill(group)
+            kill_with_descendants(group)
     for group in ends:
-        _kill(group)
+        kill_with_descendants(group)
 
 
 def _wait_orders(orders: int, *, is_idle: bool) -> list[tuple[int, float]] | None:
@@ -80,13 +81,51 @@ def _wait_orders(orders: int, *, is_idle: bool) -> list[tuple[int, float]] | Non
         found += data
 
 
-def _kill(group: int) -> None:
-    """The worker process and everything started by its function."""
+def kill_with_descendants(leader: int) -> None:
+    """Kill a worker process and the programs that its tasks have started. The process may be the
+    caller.
+
+    The worker process leads a process group and a session. A program may have left both, so on
+    Linux the descendants are looked up in /proc. Each is stopped when it is found, so that it
+    cannot start another program, and its children keep their parent until all are known.
+
+    This also works after the leader has exited: the remaining processes keep its number in use, and
+    a free number is not reused at once, because numbers are assigned in turn.
+    """
+    if leader != os.getpid():
+        _signal(-leader, signal.SIGSTOP)
+    found = {leader}
+    for _ in range(_SEARCHES_MAX):
+        new = _started_by(found) - found
+        if not new:
+            break
+        found |= new
+        for process in new:
+            _signal(process, signal.SIGSTOP)
+    for process in found - {leader}:
+        _signal(process, signal.SIGKILL)
+    _signal(-leader, signal.SIGKILL)
+
+
+def _started_by(known: set[int]) -> set[int]:
+    """Return the processes whose parent, or the leader of whose session, is one of the known
+    ones."""
+    found: set[int] = set()
+    for name in os.listdir("/proc") if os.path.exists("/proc/self/stat") else ():
+        with suppress(OSError, ValueError), open(f"/proc/{int(name)}/stat", "rb") as status:
+            _, parent, _, session = status.read().rpartition(b")")[2].split()[:4]
+            if int(parent) in known or int(session) in known:
+                found.add(int(name))
+    return found
+
+
+def _signal(target: int, number: int) -> None:
     with suppress(ProcessLookupError, PermissionError):
-        os.killpg(group, signal.SIGKILL)
+        os.kill(target, number)
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # like worker processes: the node handles it
+    for stop in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, signal.SIG_IGN)  # like worker processes: the node handles it
     os.set_blocking(0, False)
     watch(0, 1)

@@ -199,6 +199,12 @@ def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
         store = JobStore.restore(disk.open_snapshot(durable.snapshot))
     store.epoch = max(store.epoch, disk.identity.restore_epoch)
     _check_members(config, durable, store)
+    if is_placeholder(store):
+        log.info(
+            "node %s waits for the restored jobs: the cluster cannot begin until node %s has started",
+            config.node_id,
+            min(members.voters),
+        )
     return durable, store
 
 

@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from quorker.cli.backups import backup, restore
+from quorker.cli.members import status
 from quorker.cli.options import ClientOptions
 from quorker_core.errors import NotApplied, Rejected
 from quorker_jepsen_like.calls import count_up, enqueue, read_counter
@@ -75,6 +76,8 @@ async def test_members_wait_for_the_founder_and_then_do_without_it(tmp_path):
                 await read_counter(client)
         with pytest.raises(Rejected, match="member 2 has not received any data yet"):
             await back_up(tmp_path / "nothing", cluster[2], stale=True)
+        with pytest.raises(NotApplied, match="waits for the jobs, which member 1 holds"):
+            await status(client=ClientOptions(address=(cluster[2].address,)))
         assert [node.replica.raft.leader for node in cluster.nodes] == [0, 0]
 
         await cluster.stop(3)

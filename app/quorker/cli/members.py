@@ -29,6 +29,7 @@ from quorker_core.errors import (
     EXIT_REFUSED,
     EXIT_TIMEOUT,
     InvalidInput,
+    NotApplied,
     QuorkerError,
     Rejected,
 )
@@ -36,6 +37,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 from quorker_core.jobs.tables.lifecycle import QUARANTINED, UNFINISHED
 from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.membership import check_change
 from quorker_transport.network.reachability import out_of_reach
@@ -219,6 +221,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
     Exit code 4 means that this member knows no leader.
     """
     async with client.connect() as connection:
+        _require_restored_state(await connection.status())
         counts = (await connection.query("statistics", {})).value
         queues = (await connection.query("queues", {"count": 100, "first": 0})).value
         untaken = await untaken_tasks(connection)
@@ -229,6 +232,15 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
     else:
         print_status(found, counts, queues, untaken)
     return EXIT_OK if found.leader != NOBODY else EXIT_NO_QUORUM
+
+
+def _require_restored_state(found: Status) -> None:
+    """Explain why a restored member answers no query before it has received the jobs."""
+    if found.applied_index == PLACEHOLDER_INDEX and found.node_id in found.learners:
+        raise NotApplied(
+            f"member {found.node_id} was restored and waits for the jobs, which member {min(found.members)} "
+            "holds: start that member and a majority of all members"
+        )
 
 
 async def untaken_tasks(connection: Connection, sample: int = SAMPLE_MAX) -> dict[str, int]:

@@ -49,6 +49,7 @@ from quorker.queues import Queues, Servers
 from quorker.recurring import RecurringJob
 from quorker.retry import NO_RETRY, Retry
 from quorker.schedules import Schedules
+from quorker.task_groups import TaskGroup
 from quorker.tasks import AsyncTask, PlainTask, Task
 from quorker_core.errors import Busy, InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 
@@ -109,6 +110,7 @@ __all__ = [
     "Servers",
     "Succeed",
     "Task",
+    "TaskGroup",
     "Unknown",
     "current_job",
 ]

@@ -92,6 +92,7 @@ if TYPE_CHECKING:  # the less an import of quorker loads, the sooner worker proc
     from pathlib import Path
 
     from quorker.monitoring import Monitoring
+    from quorker.task_groups import TaskGroup
     from quorker.testing import AppUnderTest
     from quorker_transport.member.config import Profile
     from quorker_transport.network.tls import TlsPaths
@@ -392,6 +393,19 @@ class App(WorkerHooks):
             return self._register(decorated, name, settings, runs_in, filters)
 
         return register if function is None else register(function)
+
+    def include(self, *groups: TaskGroup) -> None:
+        """Register the tasks and recurring jobs of each `TaskGroup`, also those that it gets later.
+
+        Raises `ConfigurationError` for a name that is taken.
+        """
+        for group in groups:
+            if not hasattr(group, "add_to"):
+                raise InvalidInput(
+                    f"app.include takes a TaskGroup, not {group!r}: import the group and pass it"
+                )
+            group.add_to(self)
+        self.note_setup_module()
 
     def _register(
         self,

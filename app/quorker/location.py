@@ -165,7 +165,7 @@ def require_same_function(task_name: str, known: Callable[..., Any], other: Call
         )
     raise ConfigurationError(
         f"two tasks are called {task_name!r}: {whereabouts(known)} and "
-        f"{whereabouts(other)}; give one of them @app.task(name=...)"
+        f"{whereabouts(other)}; give one of them @app.task(name=...), or put it into a TaskGroup with a prefix"
     )
 
 

@@ -1,0 +1,159 @@
+"""`TaskGroup` lets a module declare tasks without importing the App.
+
+A group applies each decorator twice. The first time, it uses a private stand-in App, which checks
+the options at once and makes the task object that the module keeps. The second time, it uses each
+App that includes the group, so that the task is registered there like any other and gets the
+defaults of that App. The stand-in passes all calls of its tasks on to the including App.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, ParamSpec, TypeVar, Unpack, overload
+
+from quorker.application import App
+from quorker.checks import checked_option
+from quorker.errors import NotConnected
+from quorker.filters import FilterChain
+from quorker.gateway import Gateway
+from quorker.loop_choice import Loop
+from quorker.options import known_options
+from quorker.task_options import JobOptions, RecurringOptions, TaskOptions
+from quorker.tasks import AsyncTask, PlainTask, RecurringDecorator, Task, TaskDecorator, own_name
+from quorker_core.errors import ConfigurationError
+from quorker_core.jobs.commands import bounds
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TaskGroup:
+    """Tasks that are declared without an App. `app.include(group)` registers them.
+
+    `prefix` and a dot begin the names of the tasks and the ids of their recurring jobs:
+    `TaskGroup("billing")` makes `billing.cleanup`. `defaults` are options for all tasks of the
+    group, which a task can override.
+    """
+
+    def __init__(self, prefix: str = "", **defaults: Unpack[JobOptions]) -> None:
+        self.prefix = prefix if prefix == "" else checked_option("TaskGroup(prefix)", prefix, bounds.TASK)
+        self._defaults = known_options("TaskGroup", defaults, JobOptions)
+        self._stand_in = _StandIn(repr(self))
+        self._stand_in.task(**self._defaults)  # refuses wrong values here, not at the first task
+        self._declarations: list[Callable[[App], Any]] = []
+
+    def __repr__(self) -> str:
+        return f"TaskGroup({self.prefix!r})"
+
+    @property
+    def app(self) -> App:
+        """The App that includes this group, for calls such as `group.app.enqueue_many(...)`. Read
+        it inside a function, because the group is not included yet while its module is imported."""
+        return self._stand_in.including_app() or self._stand_in
+
+    @overload
+    def task(  # type: ignore[overload-overlap]  # the first match is meant: a coroutine function
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> AsyncTask[P, R]: ...
+    @overload
+    def task(self, function: Callable[P, R], /) -> PlainTask[P, R]: ...
+    @overload
+    def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
+    def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
+        """Declare a task. It takes the same options as `App.task`."""
+
+        def decorate(target: Callable[..., Any]) -> Any:
+            given = self._options_of(target, options)
+            return self._declare(lambda app: app.task(**given)(target))
+
+        return decorate if function is None else decorate(function)
+
+    def recurring(
+        self,
+        cron: str | None = None,
+        /,
+        *,
+        id: str | None = None,  # noqa: A002  # what users call it
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        **options: Unpack[RecurringOptions],
+    ) -> RecurringDecorator:
+        """Run a task on a schedule. It takes the same options as `App.recurring`."""
+
+        def decorate(target: Any) -> Any:
+            given: Any = options if isinstance(target, Task) else self._options_of(target, options)
+            call: dict[str, Any] = {"id": id and self._prefixed(id), "args": args, "kwargs": kwargs}
+            return self._declare(lambda app: app.recurring(cron, **call, **given)(target))
+
+        return decorate
+
+    def add_to(self, app: App) -> None:
+        if app in self._stand_in.apps:
+            return
+        self._stand_in.apps.append(app)
+        self._stand_in.payload_bytes_max = app.payload_bytes_max
+        for declare in self._declarations:
+            declare(app)
+
+    def _declare(self, declare: Callable[[App], Any]) -> Any:
+        task = declare(self._stand_in)
+        self._declarations.append(declare)
+        for app in self._stand_in.apps:
+            declare(app)
+        return task
+
+    def _options_of(self, function: Callable[..., Any], options: Mapping[str, Any]) -> dict[str, Any]:
+        return {
+            **self._defaults,
+            **options,
+            "name": self._prefixed(options.get("name") or own_name(function)),
+        }
+
+    def _prefixed(self, name: str) -> str:
+        return f"{self.prefix}.{name}" if self.prefix else name
+
+
+class _StandIn(App):
+    """The App of the task objects of one group.
+
+    A worker process cannot import an App that a function makes, so there the group may be included
+    nowhere. The stand-in then uses the connection of the worker, as any App does.
+    """
+
+    def __init__(self, group: str) -> None:
+        super().__init__(group[:64])
+        self.apps: list[App] = []
+
+    def including_app(self) -> App | None:
+        """Return the App that includes the group. Tests often make an App each, so of several Apps
+        this is the newest one that is connected."""
+        if len(self.apps) < 2:
+            return self.apps[0] if self.apps else None
+        connected = [app for app in self.apps if app.is_connected]
+        if len({app.connected_cluster() for app in connected}) > 1:
+            raise ConfigurationError(
+                f"{self.name} is included by apps that are connected to different clusters: choose one with "
+                f"app.tasks[name].enqueue(...)"
+            )
+        return (connected or self.apps)[-1]
+
+    @property
+    def is_connected(self) -> bool:
+        return (self.including_app() or super()).is_connected
+
+    def gateway(self) -> Gateway:
+        if not self.apps and not self.is_connected:
+            raise NotConnected(
+                f"{self.name} belongs to no app in this process: call app.include(group), and import the module "
+                f"that does so before you enqueue"
+            )
+        return (self.including_app() or super()).gateway()
+
+    def filters_for(self, task: str) -> FilterChain:
+        return (self.including_app() or super()).filters_for(task)
+
+    def read_result(self, task: str, value: Any) -> Any:
+        return (self.including_app() or super()).read_result(task, value)
+
+    def loop_of(self, function: Callable[..., Any]) -> Loop:
+        return (self.including_app() or super()).loop_of(function)

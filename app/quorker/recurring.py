@@ -68,7 +68,9 @@ def read_timing(
         raise InvalidInput(f'grace={grace!r} needs misfire="skip": it limits how late a slot may fire')
     grace_ms = milliseconds(GRACE_SECONDS if grace is None else grace, "grace")
     if (cron is None) == (every is None):
-        raise InvalidInput('give either a cron expression ("0 3 * * *") or every= (seconds or a timedelta)')
+        raise InvalidInput(
+            'give either a cron expression ("0 3 * * *") or every= (a duration, such as "10m")'
+        )
     if every is None:
         return Timing(*_checked_cron(cron, "UTC" if tz is None else tz), 0, misfire, grace_ms)
     if tz is not None:

@@ -17,6 +17,7 @@ TEXT: Final[Schema] = {"type": "string"}
 WHOLE: Final[Schema] = {"type": "integer", "minimum": 0}
 FLAG: Final[Schema] = {"type": "boolean"}
 SECONDS: Final[Schema] = {"type": "number", "minimum": 0}
+DURATION: Final = {"type": ["number", "string"], "minimum": 0}
 
 
 def _object(**properties: Schema) -> Schema:
@@ -46,9 +47,9 @@ NEW_JOB: Final[Schema] = {
         "kwargs": {"type": "object"},
         "queue": TEXT,
         "priority": {"type": "integer", "minimum": -100, "maximum": 100},
-        "delay": {**SECONDS, "description": "Seconds until it may run."},
+        "delay": {**DURATION, "description": "Time until it may run: seconds, or text such as 10m."},
         "at": {**TEXT, "format": "date-time", "description": "When it may run, instead of a delay."},
-        "timeout": {**SECONDS, "description": "Seconds for each attempt."},
+        "timeout": {**DURATION, "description": "Time for each attempt: seconds, or text such as 10m."},
         "retries": {**WHOLE, "description": "Retries after the first attempt."},
         "after": {**TEXT, "description": "Id of a job that has to succeed first."},
         "tags": _list(TEXT),

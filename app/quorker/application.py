@@ -614,7 +614,7 @@ class App(WorkerHooks):
         return ConnectionContext(
             opening if wait else at_once,
             made_by="app.connect",
-            open_at_once=at_once,
+            open_at_once=partial(at_once, shares_http=True),
             client_settings=ClientSettings(addresses, name, secret, tls),
         )
 

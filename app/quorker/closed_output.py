@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import sys
 from typing import Any
 
 
 class _OpenEnded(io.FileIO):
-    """Drops what is written to a closed pipe."""
+    """Drops what is written to a closed pipe or a closed terminal."""
 
     def write(self, data: Any) -> int:
         try:
             return super().write(data)
-        except BrokenPipeError:
+        except OSError as error:
+            if error.errno not in (errno.EPIPE, errno.EIO):
+                raise
             return memoryview(data).nbytes
 
 

@@ -197,10 +197,11 @@ async def open_client_connection(
     *,
     wait: bool = True,
     tells: bool = True,
+    shares_http: bool = False,
     enqueue_seconds: float | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """A client in this event loop. `wait`, `tells`: see `open_client`. `enqueue_seconds`: see
-    `LoopGateway`."""
+    `LoopGateway`. `shares_http`: other processes may have the same `http` address."""
     _refuse_in_worker_process(only_connects=not plan.slots)
     if plan.slots:
         refuse_system()
@@ -218,8 +219,11 @@ async def open_client_connection(
         wait=wait,
         tells=tells,
     )
+    pages = None if http is None else _monitor(http)
     async with (
-        nullcontext() if http is None else _monitor(http).serve() as monitor,
+        nullcontext()
+        if pages is None
+        else (pages.serve_when_free if shares_http else pages.serve)() as monitor,
         opening as connection,
         attach(
             app,

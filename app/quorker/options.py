@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -18,6 +17,7 @@ from quorker.checks import (
     mapping_of,
     milliseconds,
 )
+from quorker.cpus import usable_cpus
 from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
 from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
 from quorker_core.errors import InvalidInput
@@ -326,7 +326,7 @@ class WorkPlan:
 
     @staticmethod
     def default_slots() -> int:
-        return min(5 * (os.cpu_count() or 1), 20)
+        return min(5 * usable_cpus(), 20)
 
 
 def read_work_plan(

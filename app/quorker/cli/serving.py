@@ -70,11 +70,19 @@ async def until_stopped(who: str, *, at_eof: bool) -> AsyncGenerator[trio.Event]
 
 
 async def _stop_on_signal(who: str, stop: trio.Event) -> None:
-    with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
-        number = await anext(aiter(signals))
-        print(f"{who} stops on {signal.Signals(number).name}", flush=True)
-        stop.set()
-        os._exit(128 + await anext(aiter(signals)))
+    """SIGHUP never counts as one of the two signals that end the process at once: a closed terminal
+    sends it twice, and systemd can send it together with SIGTERM. Under `nohup` it stays
+    ignored."""
+    hang_up = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
+    is_second = False
+    with trio.open_signal_receiver(*_STOP_SIGNALS, *hang_up) as signals:
+        async for number in signals:
+            if is_second and number in _STOP_SIGNALS:
+                os._exit(128 + number)
+            is_second = is_second or number in _STOP_SIGNALS
+            if not stop.is_set():
+                print(f"{who} stops on {signal.Signals(number).name}", flush=True)
+                stop.set()
 
 
 async def _stop_at_eof(stop: trio.Event) -> None:

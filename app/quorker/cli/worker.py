@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final, cast
@@ -14,6 +15,7 @@ from cyclopts.config import Env
 
 from quorker.application import App
 from quorker.cli.config_file import Table
+from quorker.cli.empty_queues import wait_until_empty
 from quorker.cli.first_process import continue_in_child
 from quorker.cli.options import (
     DEFAULT_ADDRESS,
@@ -46,6 +48,7 @@ from quorker.environment import tls_paths
 from quorker.options import ProcessLimits, read_work_plan
 from quorker.schedules import declaring
 from quorker.task_logging import log_tasks
+from quorker_core.errors import InvalidInput
 
 if TYPE_CHECKING:
     from quorker_transport.client.client import Client
@@ -81,6 +84,10 @@ class WorkerOptions:
     max_memory_per_process: Annotated[
         int | None, option("Replace a worker process that has more MiB of memory after a job.")
     ] = None
+    exit_when_empty: Annotated[
+        bool,
+        option("Exit when no job runs here or waits in the queues. Jobs scheduled for later do not count."),
+    ] = False
     http: HttpOption = None
     stop_at_eof: StopAtEofOption = False
     log_level: LevelOption = "info"
@@ -99,8 +106,8 @@ worker_program = Program(
 def worker(app: str, *, options: WorkerOptions = WorkerOptions()) -> None:
     """Run the jobs of APP (MODULE:app) for the cluster at --address. A worker stores nothing.
 
-    It waits for the cluster as long as needed. SIGTERM or Ctrl-C stops it after its running jobs;
-    those that take longer than --shutdown-timeout return to their queues.
+    It waits for the cluster as long as needed. SIGTERM, SIGHUP or Ctrl-C stops it after its running
+    jobs; those that take longer than --shutdown-timeout return to their queues.
     """
     continue_in_child()
     ignore_closed_output()
@@ -112,6 +119,8 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
     workers, queues = read_workers(options.workers), read_queues(options.queues)
     limits = ProcessLimits(options.max_jobs_per_process, options.max_memory_per_process)
     plan = replace(read_work_plan(workers, queues, options.shutdown_timeout), process_limits=limits)
+    if options.exit_when_empty and not plan.slots:
+        raise InvalidInput("--exit-when-empty would wait forever with --workers 0: give at least 1")
     addresses = ",".join(options.address).split(",")
     cluster = options.cluster or app.name
     opening = open_client_connection(
@@ -136,10 +145,18 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         work = work_text(workers, queues or app.task_queues)
         ready = f"the worker is up: cluster {cluster} at {', '.join(addresses)}, {work} (Ctrl-C stops)"
         nursery.start_soon(_tell_when_connected, cast("Client", connection.connection), cluster, ready)
+        if options.exit_when_empty:
+            nursery.start_soon(_stop_when_empty, connection, plan.queues or app.task_queues, stop)
         tell_ready()  # not when it is connected: members may start later
         await stop.wait()
         nursery.cancel_scope.cancel()
         tell_waiting(connection, options.shutdown_timeout)
+
+
+async def _stop_when_empty(opened: OpenConnection, queues: Sequence[str], stop: trio.Event) -> None:
+    await wait_until_empty(opened.connection, queues)
+    print("the worker stops because its queues are empty", flush=True)
+    stop.set()
 
 
 async def _tell_when_connected(client: Client, cluster: str, ready: str) -> None:

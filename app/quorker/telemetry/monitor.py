@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from time import perf_counter
 from typing import Final
@@ -19,12 +20,14 @@ from quorker.telemetry.prometheus import CONTENT_TYPE, exposition
 from quorker.telemetry.worker_metrics import client_samples, worker_samples
 from quorker.worker.worker_server import WorkerServer
 from quorker_core.counts import FAST, Histogram
+from quorker_core.errors import ConfigurationError
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
 log = logging.getLogger("quorker.http")
 
 TICK_SECONDS: Final = 0.1
+TAKE_OVER_SECONDS: Final = 1.0
 
 
 class Monitor:
@@ -47,6 +50,38 @@ class Monitor:
                 yield self
             finally:
                 self.registry.sources.pop("connection", None)
+
+    @asynccontextmanager
+    async def serve_when_free(self) -> AsyncGenerator[Monitor]:
+        """Like `serve`, for the processes of a web server, which all have the same address. One of
+        them answers, and another one takes over when it exits."""
+        async with trio.open_nursery() as nursery:
+            if not await nursery.start(self._serve_unless_taken):
+                log.warning(
+                    "another process listens at %s: this one shows no metrics until that one exits",
+                    self.address,
+                )
+                nursery.start_soon(self._take_over)
+            yield self
+            nursery.cancel_scope.cancel()
+
+    async def _serve_unless_taken(
+        self, task_status: trio.TaskStatus[bool] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        try:
+            async with self.serve():
+                task_status.started(value=True)
+                await trio.sleep_forever()
+        except ConfigurationError as error:
+            if getattr(error.__cause__, "errno", None) != errno.EADDRINUSE:
+                raise
+            task_status.started(value=False)
+
+    async def _take_over(self) -> None:
+        while True:
+            await trio.sleep(TAKE_OVER_SECONDS)
+            with suppress(ConfigurationError):
+                await self._serve_unless_taken()
 
     @asynccontextmanager
     async def observe(self) -> AsyncGenerator[Callable[[Node], None]]:

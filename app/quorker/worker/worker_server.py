@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import difflib
 import logging
+import re
 import threading
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
@@ -69,6 +70,8 @@ PUT_OFF_MS: Final = 1_000
 PUT_OFF_MS_MAX: Final = 30_000
 PUT_OFFS_MAX: Final = 24 * 3600 * 1000 // PUT_OFF_MS_MAX
 """Of a job whose task is unknown here: a day. If all servers tell their tasks, the store counts."""
+_DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
+"""Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
 ShortWay: TypeAlias = Callable[[bytes, Callable[[], JobContext]], Coroutine[Any, Any, bytes]]
 
 
@@ -415,6 +418,12 @@ class WorkerServer:
             ended = await self._attempt(job, task, context, chain)
         if isinstance(ended, Done) and chain.elects_failures_only:
             return Succeed(ended.result)
+        if (
+            job.is_shutting_down
+            and isinstance(ended, Failure)
+            and _DEATH_BY_STOP_SIGNAL.search(ended.message)
+        ):
+            self.on_cancel(job.grant.token, "the signal that stops the worker has ended one of its processes")
         if job.stop_reason and not isinstance(ended, Done):
             return GiveBack(job.put_off_ms)  # refused if another worker has the job
         return await elect(chain, job.grant, context, ended, self._app.payload_bytes_max)

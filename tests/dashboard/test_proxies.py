@@ -26,14 +26,19 @@ FORWARDING_HEADERS = {
 NEW_JOB = {"task": "welcome", "unchecked": True}
 
 
+async def refusal(browser, path, headers):
+    """Check the status before the body is read, because an event stream never ends."""
+    async with browser.stream("GET", path, headers=headers) as answer:
+        assert answer.status_code == 403, (path, headers)
+        return (await answer.aread()).decode()
+
+
 @pytest.mark.trio
 async def test_forwarded_requests_are_refused_with_the_remedy(shop, open_dashboard):
     async with open_dashboard(workers=0) as browser:
         for name, value in FORWARDING_HEADERS.items():
             for path in ("/", "/static/live.js", "/api/v1/jobs", "/api/v1/jobs.csv", "/api/v1/events"):
-                async with browser.stream("GET", path, headers={name: value}) as answer:
-                    assert answer.status_code == 403, (name, path)
-                    text = (await answer.aread()).decode()
+                text = await refusal(browser, path, {name: value})
                 assert name.lower() in text
                 assert "--token-file" in text
             answer = await browser.post("/api/v1/jobs", json=NEW_JOB, headers={name: value})

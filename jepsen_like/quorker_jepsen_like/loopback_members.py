@@ -10,6 +10,7 @@ import trio
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.commands.new_job import grant_to_wire
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.rules.dispatch import held_grants
 from quorker_core.jobs.store import JobStore
 from quorker_core.wire import requests
@@ -50,7 +51,7 @@ class Members:
     """`count` members with one store. `hosts`: the connection of each session."""
 
     def __init__(self, count: int, *secrets: bytes) -> None:
-        self.store = JobStore()
+        self.store = JobStore(level=NEWEST)
         self.hosts: dict[int, ClientLink] = {}
         self.all = [Member(self, node, secrets) for node in range(1, count + 1)]
 

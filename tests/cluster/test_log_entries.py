@@ -18,6 +18,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import ClaimDigest, KeepAlive, NewJob, decode
 from quorker_core.jobs.commands.recurring import AdvanceRecurring, SetRecurring
+from quorker_core.member.log_time import batch_in
 from quorker_core.session import RENEW_SHARE
 from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.cases.case import Case, JobsKnobs
@@ -108,7 +109,7 @@ class IdleCluster(JobsCluster):
 
 def entries_of(cluster: JobsCluster) -> list[tuple[int, list[tuple[int, Any]]]]:
     """(log time in ms, [(session, command)]) of each entry committed after the cluster settled."""
-    found = [decode_entry(entry.data) for entry in cluster.world.oracles.committed if entry.data]
+    found = [decode_entry(batch) for entry in cluster.world.oracles.committed if (batch := batch_in(entry))]
     return [
         (entry.lt, [(group.session, decode(wire)) for group in groups for _, wire in group.commands])
         for entry in found

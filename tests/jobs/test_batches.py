@@ -255,7 +255,8 @@ def test_callback_set_to_awaiting_by_the_storage_api_is_resolved_again(lone: Lon
     assert lone.state(made.callbacks[0]) == "Enqueued"
 
 
-def test_pending_member_that_expires_counts_as_deleted(lone: LoneStore) -> None:
+def test_pending_member_that_expires_counts_as_deleted_at_level_3() -> None:
+    lone = LoneStore(level=3)
     made = Made(lone, MEMBER, MEMBER)
     lone.do(ExpireJob(made.members[0], 10))
     lone.pass_time(10)
@@ -405,8 +406,8 @@ def test_cancelling_an_unknown_batch_is_refused(lone: LoneStore) -> None:
 # --- expiring ---
 
 
-def test_expired_members_stay_in_the_counts() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=1000, failed_ttl_ms=10 * DAY))
+def test_expired_members_stay_in_the_counts_at_level_3() -> None:
+    lone = LoneStore(Limits(succeeded_ttl_ms=1000, failed_ttl_ms=10 * DAY), level=3)
     made = Made(lone, MEMBER, MEMBER)
     run(lone)
     lone.pass_time(1000)

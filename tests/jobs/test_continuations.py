@@ -148,7 +148,8 @@ def test_success_continuation_runs_if_a_failed_parent_is_requeued_and_succeeds(l
     assert lone.state(children["deleted"]) == "Deleted"
 
 
-def test_eviction_of_a_failed_parent_deletes_waiting_children(lone: LoneStore) -> None:
+def test_eviction_of_a_failed_parent_deletes_waiting_children_at_level_3() -> None:
+    lone = LoneStore(level=3)
     parent, children = family(lone)
     fail(lone, parent)
     lone.pass_time(7 * DAY)
@@ -195,8 +196,8 @@ def test_long_chain_is_deleted_in_pieces_without_recursion() -> None:
     assert {lone.state(each) for each in ids} == {"Deleted"}
 
 
-def test_parent_is_evicted_only_after_all_its_children_are_resolved() -> None:
-    lone = LoneStore(Limits(piece=5, succeeded_ttl_ms=0))
+def test_parent_is_evicted_only_after_all_its_children_are_resolved_at_level_3() -> None:
+    lone = LoneStore(Limits(piece=5, succeeded_ttl_ms=0), level=3)
     parent, *children = lone.enqueue(NewJob("p", queue="parents"), *[NewJob("c", parent_id="#0")] * 30)
     succeed(lone, parent)
     lone.pass_time(10)

@@ -17,9 +17,12 @@ from quorker_core.jobs.commands.catalogue import (
     SetLimits,
 )
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
+from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_sim.bare.lone_store import FIRST_WT, LoneStore
+
+with_defaults = RULES[NEWEST].add_limits  # adds the limits that level 3 lacks
 
 
 @pytest.fixture
@@ -186,10 +189,10 @@ def test_limits_take_effect_through_the_log() -> None:
     lone = LoneStore()
     wanted = Limits(max_jobs=7)
     lone.store.wanted = lone.twin.wanted = wanted
-    assert lone.store.limits == DEFAULT_LIMITS
+    assert lone.store.limits == with_defaults(DEFAULT_LIMITS)
     assert lone.store.next_due()[0] is not None
     assert lone.maintain() == 1
-    assert lone.store.limits == wanted
+    assert lone.store.limits == with_defaults(wanted)
     assert lone.maintain() == 0
 
 
@@ -206,7 +209,7 @@ def test_limits_come_from_the_log_and_not_from_settings() -> None:
 @pytest.mark.parametrize("values", [(0,), (1,) * 17, (5, 5, 99), (5, 5, 125, 1, 51), (5,) * 17])
 def test_limits_out_of_bounds_are_refused(lone: LoneStore, values: tuple[int, ...]) -> None:
     assert lone.reply(SetLimits(values))[1] == "bad_limits"
-    assert lone.store.limits == DEFAULT_LIMITS
+    assert lone.store.limits == with_defaults(DEFAULT_LIMITS)
 
 
 def test_limits_set_one_by_one_are_kept() -> None:
@@ -214,7 +217,7 @@ def test_limits_set_one_by_one_are_kept() -> None:
     lone.store.wanted = lone.twin.wanted = None
     lone.do(SetLimits((None, None, 150)))
     lone.do(SetLimits((8, *[None] * 17)))
-    assert lone.store.limits == Limits(max_jobs=8, reserve_percent=150)
+    assert lone.store.limits == with_defaults(Limits(max_jobs=8, reserve_percent=150))
     assert lone.store.next_due() == (None, None)
     assert lone.maintain() == 0
     assert lone.reply(SetLimits((None, None, 99)))[1] == "bad_limits"
@@ -222,4 +225,4 @@ def test_limits_set_one_by_one_are_kept() -> None:
 
 def test_omitted_limits_are_defaults(lone: LoneStore) -> None:
     lone.do(SetLimits((7,)))
-    assert lone.store.limits == Limits(max_jobs=7)
+    assert lone.store.limits == with_defaults(Limits(max_jobs=7))

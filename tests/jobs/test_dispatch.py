@@ -291,7 +291,8 @@ def test_job_skips_workers_that_lack_its_task(lone: LoneStore) -> None:
     assert whose(lone) == [new, old, new]
 
 
-def test_job_that_no_free_worker_can_run_goes_to_the_next_in_turn(lone: LoneStore) -> None:
+def test_job_that_no_free_worker_can_run_goes_to_the_next_in_turn_at_level_3() -> None:
+    lone = LoneStore(level=3)
     old, new = able(lone, "old", slots=5), able(lone, "new")
     able(lone, "new", queues=("other",))
     lone.enqueue(NewJob("new"), NewJob("new"), NewJob("nobody.has.it"))
@@ -318,9 +319,7 @@ def test_dispatch_never_searches_the_task_lists_of_workers(lone: LoneStore) -> N
 @pytest.fixture
 def patient() -> LoneStore:
     """A store in which jobs wait for a server that has their task."""
-    lone = LoneStore()
-    lone.raise_level(NEWEST)
-    return lone
+    return LoneStore()
 
 
 def test_job_whose_task_no_server_has_is_put_aside_without_an_attempt(patient: LoneStore) -> None:
@@ -383,14 +382,17 @@ def test_wait_for_a_task_is_a_limit_of_the_store(patient: LoneStore) -> None:
     assert (patient.store.limits.max_jobs, patient.store.limits.untaken_ms) == (7, 5_000)
     patient.pass_time(5_000)
     assert patient.state(new) == "Quarantined"
-    assert LoneStore().reply(SetLimits((*[None] * 18, 5_000)))[1:] == (
+    assert LoneStore(level=3).reply(SetLimits((*[None] * 18, 5_000)))[1:] == (
         "bad_limits",
         "more limits than this version knows",
     )
 
 
 def test_leader_of_a_store_with_limits_proposes_them_once(patient: LoneStore) -> None:
-    for store in (LoneStore(Limits(max_jobs=3)), LoneStore(Limits(max_jobs=3, untaken_ms=5))):
+    for store in (
+        LoneStore(Limits(max_jobs=3), level=3),
+        LoneStore(Limits(max_jobs=3, untaken_ms=5), level=3),
+    ):
         store.raise_level(NEWEST)
         store.maintain()
         assert store.maintain() == 0

@@ -77,7 +77,7 @@ def test_longer_arguments_need_room() -> None:
 
 
 def test_cluster_at_level_3_does_not_know_the_command() -> None:
-    lone = LoneStore()
+    lone = LoneStore(level=3)
     (job_id,) = lone.enqueue(NewJob("t", b"old"))
     with pytest.raises(Rejected, match="bad_command"):
         lone.do(EditJob(job_id, b"new"))

@@ -222,8 +222,8 @@ def test_command_beyond_the_job_limit_creates_no_job() -> None:
     assert lone.store.jobs == {}
 
 
-def test_full_store_accepts_jobs_after_others_expired() -> None:
-    lone = LoneStore(Limits(max_jobs=1))
+def test_full_store_accepts_jobs_after_others_expired_at_level_3() -> None:
+    lone = LoneStore(Limits(max_jobs=1), level=3)
     (job_id,) = lone.enqueue(NewJob("a"))
     lone.do(DeleteJob(job_id))
     assert lone.reply(EnqueueJobs((NewJob("b"),)))[1] == "store_full"

@@ -12,6 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.model.jobs import DAY_MS, ENDED
 from quorker_sim.model.reference_model import ReferenceModel
@@ -47,9 +48,13 @@ RESOURCES = st.sampled_from(["r1", "r2"])
 
 
 class StoreMachine(RuleBasedStateMachine):
+    level = NEWEST
+
     def __init__(self):
         super().__init__()
-        self.store, self.model = JobStore(), ReferenceModel()
+        self.store, self.model = JobStore(level=self.level), ReferenceModel()
+        if self.level > 3:
+            self.model.on_raise(0, wall_follows=True)
         self.state = self.model.state
         self.lt = self.seq = 0
         self.last = None
@@ -117,7 +122,8 @@ class StoreMachine(RuleBasedStateMachine):
         lt, wt, state = self.lt, FIRST_WT + self.lt, self.state
         return (
             any(session.expires <= lt for session in state.sessions.values())
-            or any(0 < job.due_wt <= wt or 0 < job.expires <= lt for job in state.jobs.values())
+            or any(0 < job.due_wt <= wt for job in state.jobs.values())
+            or any(0 < job.expires <= lt and job.id not in state.all_held() for job in state.jobs.values())
             or any(0 < lock.expires <= lt for lock in state.locks.values())
             or any(0 < expires <= lt for _, expires in state.unique.values())
         )
@@ -250,5 +256,11 @@ class StoreMachine(RuleBasedStateMachine):
             assert [row["id"] for row in page["rows"]] == [job_id for _, job_id in there]
 
 
-StoreMachine.TestCase.settings = settings(max_examples=120, stateful_step_count=60, deadline=None)
+class StoreMachineAtLevel3(StoreMachine):
+    level = 3
+
+
+StoreMachine.TestCase.settings = settings(max_examples=100, stateful_step_count=60, deadline=None)
+StoreMachineAtLevel3.TestCase.settings = settings(max_examples=20, stateful_step_count=60, deadline=None)
 TestJobStore = StoreMachine.TestCase
+TestJobStoreAtLevel3 = StoreMachineAtLevel3.TestCase

@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 
 WT = 1_800_000_000_000
@@ -148,7 +149,7 @@ class Naive:
 class StorageApiMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.store = JobStore()
+        self.store = JobStore(level=NEWEST)
         self.naive = Naive()
         self.seq = 0
         self.token = 0

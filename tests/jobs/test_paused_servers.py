@@ -17,7 +17,6 @@ from quorker_core.jobs.commands.catalogue import (
     SuspendSessions,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.rules import sessions
 from quorker_sim.bare.lone_store import LoneStore
 
@@ -98,7 +97,6 @@ def test_pauses_of_absent_servers_are_dropped_at_a_limit(
 
 def test_suspended_session_keeps_its_job_and_takes_none_until_it_sends_a_command(lone: LoneStore) -> None:
     """Its connection is gone."""
-    lone.raise_level(NEWEST)
     gone, idle = lone.worker(slots=2, name="node-1"), lone.open()
     first, _ = lone.enqueue(NewJob("a"), NewJob("b"))
     grant, _ = lone.take_grants()
@@ -112,6 +110,7 @@ def test_suspended_session_keeps_its_job_and_takes_none_until_it_sends_a_command
     assert [each.task for each in lone.take_grants()] == ["c"]
 
 
-def test_first_level_knows_no_suspension(lone: LoneStore) -> None:
+def test_first_level_knows_no_suspension() -> None:
+    lone = LoneStore(level=3)
     with pytest.raises(Rejected, match="bad_command"):
         lone.do(SuspendSessions((lone.worker(),)))

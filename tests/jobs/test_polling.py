@@ -15,6 +15,7 @@ import pytest
 
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, encode
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 
 FEW, MANY = 1_000, 20_000
@@ -38,7 +39,7 @@ WATCHED: dict[str, dict[str, Any]] = {
 
 @cache
 def store_with(count: int) -> JobStore:
-    store = JobStore()
+    store = JobStore(level=NEWEST)
     piece = encode(EnqueueJobs(tuple(NewJob("t") for _ in range(1_000))))
     commands = [encode(OpenSession("worker", 60_000)), *[piece] * (count // 1_000)]
     for seq, command in enumerate(commands, 1):

@@ -37,6 +37,7 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     encode,
 )
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries.catalogue import QUERIES, QueryError, check
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, REQUIRED
 from quorker_core.jobs.store import JobStore
@@ -50,7 +51,7 @@ class Store:
     """A job store that applies one command at a time."""
 
     def __init__(self) -> None:
-        self.store = JobStore()
+        self.store = JobStore(level=NEWEST)
         self.lt = 0
         self.seq = 0
 

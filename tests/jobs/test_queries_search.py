@@ -22,6 +22,7 @@ from quorker_core.jobs.commands.catalogue import (
     RetryPolicy,
     encode,
 )
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries.catalogue import QueryError
 from quorker_core.jobs.queries.search import EXAMINED_MAX, is_like
 from quorker_core.jobs.store import JobStore
@@ -35,7 +36,7 @@ class Store:
     """A job store with a manual clock."""
 
     def __init__(self) -> None:
-        self.store = JobStore()
+        self.store = JobStore(level=NEWEST)
         self.lt = 0
         self.seq = 0
         self.session: int = self.apply(OpenSession("worker", 60_000))

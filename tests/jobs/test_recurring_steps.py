@@ -133,7 +133,6 @@ def test_plan_from_before_a_pause_fires_only_later_slots(lone: LoneStore) -> Non
 
 @pytest.mark.parametrize("misfire", ["once", "all", "skip"])
 def test_no_slot_fires_again_after_the_clock_was_set_back(lone: LoneStore, misfire: Any) -> None:
-    lone.raise_level(4)
     declare(lone, SetRecurring("r", TICK, "* * * * * *", misfire=misfire))
     lone.pass_time(3 * SECOND)
     fired = slots(lone)

@@ -22,6 +22,7 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     Transaction,
 )
+from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_core.jobs.rules.room import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY, SURPLUS_MAX
 from quorker_core.jobs.tables.limits import Limits
 from quorker_sim.bare.lone_store import LoneStore, declare, every, slots
@@ -33,9 +34,7 @@ FULL = (1, "store_full")
 
 
 def store_for(jobs: int, *, careful: bool = True, **limits: int) -> LoneStore:
-    lone = LoneStore(Limits(max_jobs=jobs, **limits), careful=careful)
-    lone.raise_level(4)
-    return lone
+    return LoneStore(Limits(max_jobs=jobs, **limits), careful=careful)
 
 
 def run(lone: LoneStore, job: NewJob = TASK) -> str:
@@ -63,7 +62,7 @@ def test_store_for_50_jobs_runs_10_000_one_after_the_other() -> None:
 
 
 def test_ended_jobs_make_no_room_at_level_3() -> None:
-    lone = LoneStore(Limits(max_jobs=1))
+    lone = LoneStore(Limits(max_jobs=1), level=3)
     lone.worker()
     run(lone)
     assert lone.reply(ONE_MORE) == (*FULL, "the store holds 1 jobs of 1")
@@ -138,12 +137,12 @@ def test_ended_jobs_stay_for_the_least_retention() -> None:
 
 def test_least_retention_that_was_set_before_the_raise_holds() -> None:
     """The old level does not note when jobs end, so they count as ended at the raise."""
-    lone = LoneStore(Limits(max_jobs=1))
+    lone = LoneStore(Limits(max_jobs=1), level=3)
     lone.worker(ttl_ms=24 * HOUR)
     keep_at_least(lone, HOUR)
     lone.pass_time(1)
     kept = run(lone)
-    lone.raise_level(4)
+    lone.raise_level(NEWEST)
     for _ in range(7):
         assert lone.reply(ONE_MORE)[:2] == FULL
         lone.pass_time(HOUR // 8)
@@ -269,7 +268,6 @@ def test_full_memory_makes_room_too() -> None:
 
 def test_lowered_limit_refuses_nothing_while_ended_jobs_can_go() -> None:
     lone = LoneStore(careful=False)
-    lone.raise_level(4)
     count = 2 * SURPLUS_MAX
     for job_id in lone.enqueue(*[TASK] * 1000) + lone.enqueue(*[TASK] * 1000):
         lone.do(DeleteJob(job_id))
@@ -362,12 +360,11 @@ def replace_names(job: NewJob, number: int) -> NewJob:
     )
 
 
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", RULES)
 def test_frequent_commands_make_room_as_single_ones_do(level: int) -> None:
     stores = []
     for size in (4, 1):
-        lone = LoneStore(Limits(max_jobs=6), careful=False)
-        lone.raise_level(level)
+        lone = LoneStore(Limits(max_jobs=6), careful=False, level=level)
         worker = lone.worker()
         for _ in range(3):
             run(lone)

@@ -24,7 +24,6 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import NO, YES
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import WINDOW
 from quorker_core.jobs.tables.limits import Limits
 from quorker_sim.bare.lone_store import LoneStore
@@ -339,7 +338,6 @@ def test_tasks_of_a_worker_are_known_until_it_stops(lone: LoneStore) -> None:
 
 
 def test_renewal_says_whether_anything_would_end_with_the_session(lone: LoneStore) -> None:
-    lone.raise_level(NEWEST)
     holder, waiter = lone.open("holder"), lone.open("waiter")
     assert lone.reply(KeepAlive(), holder) == NO
     _, ticket = lone.do(AcquireLock("report"), holder)

@@ -21,7 +21,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_core.jobs.snapshot import FOOTER_BYTES, BadSnapshot, PackedJobs
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
@@ -79,7 +79,9 @@ def test_restored_store_gives_the_same_bytes() -> None:
 
 
 def test_empty_store_can_be_restored() -> None:
-    assert whole(JobStore.restore(JobStore().snapshot().chunks())) == whole(JobStore())
+    assert whole(JobStore.restore(JobStore(level=NEWEST).snapshot().chunks())) == whole(
+        JobStore(level=NEWEST)
+    )
 
 
 @pytest.mark.parametrize("limit", [1, 2, 44, 45, 1000, 65536, 10**9])
@@ -193,21 +195,21 @@ def resealed(body: bytes, rows: int) -> bytes:
 
 
 def test_unknown_level_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(RULES, 3, replace(RULES[3], mark=(2, 9)))
-    data = whole(JobStore())
+    monkeypatch.setitem(RULES, NEWEST, replace(RULES[NEWEST], mark=(2, 9)))
+    data = whole(JobStore(level=NEWEST))
     monkeypatch.undo()
     assert "begins with (2, 9)" in refused([data])
 
 
 def test_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "FORMAT", "something else")
-    data = whole(JobStore())
+    data = whole(JobStore(level=NEWEST))
     monkeypatch.undo()
     assert "does not begin" in refused([data])
 
 
 def test_wrong_number_of_rows_is_refused() -> None:
-    body = whole(JobStore())[:-FOOTER_BYTES]
+    body = whole(JobStore(level=NEWEST))[:-FOOTER_BYTES]
     assert "rows" in refused([resealed(body, 99)])
 
 
@@ -222,7 +224,7 @@ def test_oversized_counts_are_refused_before_allocation() -> None:
 
 
 def test_invalid_rows_are_refused_despite_a_right_checksum() -> None:
-    head = whole(JobStore())[: -FOOTER_BYTES - 4]
+    head = whole(JobStore(level=NEWEST))[: -FOOTER_BYTES - 4]
     assert head
     for row in (
         b"\x92\x63\x01",

@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.levels import HANDLERS
+from quorker_core.jobs.levels import HANDLERS, NEWEST, RULES
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import tables
 from quorker_core.jobs.tables.records import job_id_of
@@ -191,7 +191,7 @@ def broken(error: Exception) -> Callable[..., Reply]:
 def test_bug_in_a_handler_refuses_only_its_command_and_reports_a_fault(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(HANDLERS, KeepAlive.OP, broken(KeyError("oops")))
+    monkeypatch.setitem(RULES[NEWEST].handlers, KeepAlive.OP, broken(KeyError("oops")))
     lone.careful = False
     replies = lone.entry((0, KeepAlive()), (0, IncrementCounter("k", 1)))
     assert replies == [(1, "internal_error", "KeyError"), (0, 1)]
@@ -213,7 +213,7 @@ def test_bug_in_dispatch_reports_a_fault_and_stops_nothing(
 def test_machine_errors_stop_this_member(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    monkeypatch.setitem(HANDLERS, KeepAlive.OP, broken(error))
+    monkeypatch.setitem(RULES[NEWEST].handlers, KeepAlive.OP, broken(error))
     with pytest.raises(type(error)):
         lone.entry((0, KeepAlive()))
 
@@ -260,7 +260,7 @@ def test_applying_an_old_index_is_an_assertion_error(lone: LoneStore) -> None:
 
 def test_indexes_may_have_gaps() -> None:
     """Raft keeps some entries for itself."""
-    store = JobStore()
+    store = JobStore(level=NEWEST)
     store.apply(5, b"")
     store.apply(9, b"")
     assert store.applied_index == 9

@@ -50,7 +50,8 @@ def fetched_job(lone: LoneStore, job_id: str = "a") -> int:
     return int(lone.do(FetchNext(("default",)))[2])
 
 
-def test_log_time_and_wall_time_never_go_back(lone: LoneStore) -> None:
+def test_log_time_and_wall_time_never_go_back_at_level_3() -> None:
+    lone = LoneStore(level=3)
     lone.advance(1000)
     lone.do(IncrementCounter("k", 1))
     lone.lt, lone.wt = 0, 0
@@ -83,7 +84,8 @@ def test_wall_clock_that_goes_back_does_not_delay_expiry(lone: LoneStore) -> Non
     assert session not in lone.store.sessions
 
 
-def test_log_time_does_not_release_scheduled_jobs(lone: LoneStore) -> None:
+def test_log_time_does_not_release_scheduled_jobs_at_level_3() -> None:
+    lone = LoneStore(level=3)
     (job_id,) = lone.enqueue(NewJob("t", delay_ms=1000))
     lone.lt += HOUR
     lone.maintain()

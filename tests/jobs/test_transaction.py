@@ -27,7 +27,7 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
     TryLock,
 )
-from quorker_core.jobs.levels import HANDLERS
+from quorker_core.jobs.levels import HANDLERS, NEWEST
 from quorker_core.jobs.storage_api import call_alone
 from quorker_core.jobs.tables.limits import Limits
 from quorker_sim.bare.lone_store import LoneStore
@@ -163,12 +163,15 @@ def test_transaction_without_room_for_its_queues_does_nothing() -> None:
     assert lone.store.jobs == {}
 
 
-def test_finishing_jobs_works_in_a_full_store() -> None:
-    lone = LoneStore(Limits(max_state_bytes=500))
+@pytest.mark.parametrize(("level", "answer"), [(3, "store_full"), (NEWEST, "b")])
+def test_finishing_jobs_works_in_a_full_store(level: int, answer: str) -> None:
+    """At the newest level, the finished job then makes room for a new one."""
+    lone = LoneStore(Limits(max_state_bytes=500), level=level)
     lone.do(create("a"))
     done = (SetJobState("a", "Succeeded", "", ()), IncrementCounter("stats:succeeded", 1), ExpireJob("a", 5))
-    assert batch(lone, *done)[0] == 0
     assert lone.reply(create("b"))[1] == "store_full"
+    assert batch(lone, *done)[0] == 0
+    assert lone.reply(create("b"))[1] == answer
 
 
 def test_detail_of_a_failed_precondition_is_bounded(lone: LoneStore) -> None:

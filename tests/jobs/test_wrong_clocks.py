@@ -123,7 +123,7 @@ def test_delay_planned_before_the_clock_is_set_back_ends_in_time(lone: LoneStore
 @pytest.mark.parametrize("plan", DELAYS)
 def test_delay_that_level_3_planned_by_a_clock_ahead_ends_in_time(plan, ahead: int) -> None:
     """As in a directory of 0.1.0, whose wall time stays that of the wrong clock."""
-    lone = LoneStore()
+    lone = LoneStore(level=3)
     lone.wt += ahead
     job_id = plan(lone)
     lone.wt -= ahead
@@ -266,7 +266,7 @@ def test_slots_that_fired_early_do_not_fire_a_year_later(schedule: SetRecurring)
 def test_recurring_job_of_level_3_fires_on_after_a_clock_was_ahead(
     ahead: int, schedule: SetRecurring
 ) -> None:
-    lone = LoneStore(careful=False)
+    lone = LoneStore(careful=False, level=3)
     lone.do(schedule)
     run(lone, 2 * MINUTE)
     lone.wt += ahead
@@ -281,7 +281,7 @@ def test_recurring_job_of_level_3_fires_on_after_a_clock_was_ahead(
 
 def test_plan_that_level_3_moved_ahead_without_firing_is_made_anew() -> None:
     """The clock was ahead, and the slots until then were too old for their grace."""
-    lone = LoneStore(careful=False)
+    lone = LoneStore(careful=False, level=3)
     lone.do(by_cron(misfire="skip", grace_ms=SECOND))
     lone.wt += HOUR + 30 * SECOND
     lone.pass_time(SECOND)
@@ -293,7 +293,7 @@ def test_plan_that_level_3_moved_ahead_without_firing_is_made_anew() -> None:
 
 
 def test_slots_that_level_3_fired_do_not_fire_again() -> None:
-    lone = LoneStore(careful=False)
+    lone = LoneStore(careful=False, level=3)
     lone.do(by_cron())
     run(lone, 2 * HOUR, MINUTE)
     lone.raise_level(NEWEST)
@@ -307,7 +307,7 @@ def test_slots_that_level_3_fired_do_not_fire_again() -> None:
 
 def test_cron_expression_that_follows_an_interval_fires_on_after_a_clock_was_ahead() -> None:
     """Level 3 cannot tell their slots apart, and there are more than it is worth remembering."""
-    lone = LoneStore(careful=False)
+    lone = LoneStore(careful=False, level=3)
     lone.do(every(2 * DAY, misfire="all"))
     run(lone, 3 * STRETCHES_MAX * DAY, DAY)
     lone.do(by_cron())
@@ -320,7 +320,7 @@ def test_cron_expression_that_follows_an_interval_fires_on_after_a_clock_was_ahe
 
 @pytest.mark.parametrize("header", ["", "x", "-1", "²", "9" * 5000])
 def test_level_rises_whatever_headers_clients_gave_their_jobs(header: str) -> None:
-    lone = LoneStore()
+    lone = LoneStore(level=3)
     lone.do(by_cron())
     run(lone, 2 * MINUTE)
     lone.enqueue(NewJob("t", headers=(("quorker-recurring", "r"), ("quorker-slot", header[:250]))))

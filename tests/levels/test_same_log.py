@@ -225,7 +225,7 @@ def logs():
     entries |= {"broken batches": list(broken_entries()), "full entry": [full_entry()]}
     found = {name: [DEFAULT_LIMITS.values(), each] for name, each in entries.items()}
     for seed in range(SEEDS):
-        traffic = [entry for entry, _ in StoreTraffic(seed).entries(TRAFFIC_ENTRIES)]
+        traffic = [entry for entry, _ in StoreTraffic(seed, level=3).entries(TRAFFIC_ENTRIES)]
         found[f"traffic {seed}"] = [SMALL_LIMITS.values(), traffic]
     return found
 

@@ -9,7 +9,9 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.oracles.checks import Violation
 
@@ -17,9 +19,11 @@ RETRY = c.RetryPolicy(attempts=1, delays_ms=(20,))
 
 
 class Pair:
-    def __init__(self):
+    def __init__(self, level=NEWEST):
         self.noted = []
-        self.store, self.model = JobStore(), ReferenceModel(self.noted.append)
+        self.store, self.model = JobStore(level=level), ReferenceModel(self.noted.append)
+        if level > FIRST_LEVEL:
+            self.model.on_raise(0, wall_follows=True)
         self.lt = 0
         self._seq = 0
 
@@ -36,11 +40,6 @@ class Pair:
         tamper(outcome)
         self.model.on_entry(index, decode_entry(data), outcome)
         return outcome
-
-    def raise_level(self, level):
-        index = self.store.applied_index + 1
-        self.store.raise_level(index, level)
-        self.model.on_raise(index, wall_follows=True)
 
     def _next(self):
         self._seq += 1

@@ -13,6 +13,7 @@ from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.levels import Levels
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.host import ignore
 
@@ -38,6 +39,7 @@ def test_members_notice_a_difference_without_any_oracle(monkeypatch: pytest.Monk
         monkeypatch.setattr(JobOracles, check, look_away(getattr(JobOracles, check)))
     for judge in ("on_entry", "on_read", "compare"):
         monkeypatch.setattr(ReferenceModel, judge, ignore)
+    monkeypatch.setattr(Levels, "on_state", ignore)
     with planted(MUTANTS["hash-order-decides"]):
         violations = [run_case(expand(seed, LONG_JOBS)).violation for seed in range(RUNS)]
     found = [each for each in violations if each is not None and each.oracle == OWN]

@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     encode,
 )
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.scenario import load
@@ -133,12 +134,12 @@ def spoken(store: JobStore, session: int, *commands: Any) -> list[Any]:
 
 
 def test_every_malformed_command_is_refused_with_a_reason() -> None:
-    store = JobStore()
+    store = JobStore(level=NEWEST)
     (opened,) = spoken(store, 0, [OpenSession.OP, "c", 60_000])
     replies = spoken(store, opened[1], *MALFORMED, [KeepAlive.OP])
     assert [reply[:2] for reply in replies[:-1]] == [(1, "bad_command")] * len(MALFORMED)
     assert all(reply[2] for reply in replies[:-1]), "it says what is wrong"
-    assert replies[-1] == (0, None)
+    assert replies[-1] == (0, False)
 
 
 def test_client_sends_all_malformed_commands() -> None:

@@ -10,7 +10,6 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.raft.messages import EntryKind
 from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.model.reference_model import ReferenceModel
@@ -75,8 +74,6 @@ def test_some_run_sends_every_command() -> None:
     sent = Sent()
     for seed in count():
         case = replace(expand(seed, LONG_JOBS), dead_in_calm=0)
-        if seed % 2 and case.jobs is not None:
-            case = replace(case, jobs=replace(case.jobs, supports=NEWEST))
         cluster = JobsCluster(case, Trace())
         cluster.run()
         sent.take(cluster)

@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.member.member import Member
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs, Target, at_level
 from quorker_sim.cases.limits import check_case
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
@@ -60,7 +60,8 @@ def test_learner_gets_its_vote_from_the_leader() -> None:
 
 @pytest.mark.parametrize("kind", [FaultKind.ISOLATE, FaultKind.CONNECTION_RESET, FaultKind.CRASH])
 def test_end_of_a_connection_is_noticed_once(monkeypatch: pytest.MonkeyPatch, kind: FaultKind) -> None:
-    """The number of waiting messages does not matter."""
+    """The number of waiting messages does not matter. This is about level 3, because simulated
+    members that can raise their level also poll their connections, which reports an end again."""
     lost: list[tuple[NodeId, NodeId]] = []
 
     def note(member: Member[object], peer: NodeId, tell=Member.peer_unreachable) -> None:
@@ -68,7 +69,7 @@ def test_end_of_a_connection_is_noticed_once(monkeypatch: pytest.MonkeyPatch, ki
         tell(member, peer)
 
     monkeypatch.setattr(Member, "peer_unreachable", note)
-    suffered(Fault(600 * MS, kind, 100 * MS, node=3))
+    suffered(Fault(600 * MS, kind, 100 * MS, node=3), case=at_level(CASE, 3))
     assert lost
     assert all(3 in pair for pair in lost)
     assert len(lost) == len(set(lost))

@@ -105,9 +105,6 @@ def test_job_goes_to_a_server_that_has_its_task(pair):
 
 
 def test_wait_for_a_server_with_the_task_is_foreseen(pair):
-    index = pair.store.applied_index + 1
-    pair.store.raise_level(index, 4)
-    pair.model.on_raise(index, wall_follows=True)
     session = int(pair.do(c.OpenSession("worker", DAY_MS)))
     pair.do(c.Subscribe(("default",), 2, tasks=("other",)), session=session)
     late, found = pair.jobs(2)

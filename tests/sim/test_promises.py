@@ -343,7 +343,6 @@ def test_time_of_a_callback_begins_with_the_end_of_its_batch(pair):
 @pytest.mark.parametrize("gone", [["waiting"], [], ["ended", "waiting"]])
 def test_only_ended_jobs_make_room(pair, gone):
     """Neither waiting ones nor more than it takes."""
-    pair.raise_level(4)
     pair.do(c.SetLimits((2,)))
     waiting, ended = pair.jobs(2)
     pair.do(c.DeleteJob(ended))
@@ -357,7 +356,6 @@ def test_only_ended_jobs_make_room(pair, gone):
 
 
 def test_full_store_refuses_only_what_finds_no_room(pair):
-    pair.raise_level(4)
     pair.do(c.SetLimits((1,)))
     (job,) = pair.jobs(1)
     pair.do(c.EnqueueJobs((c.NewJob("t"),)))  # refused, as the model expects

@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs
 from quorker_sim.cases.expansion import UPGRADES, expand
 from quorker_sim.cases.limits import check_case
@@ -17,7 +19,7 @@ from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.trace import Trace
 
-OLD, NEW = 3, 4
+OLD, NEW = FIRST_LEVEL, NEWEST
 CASE = Case(
     seed=1,
     chaos_ns=2 * SECOND,

@@ -23,10 +23,10 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, LockGrant, Notice, Reply
 from quorker_core.jobs.commands.recurring import SetRecurring
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_sim.oracles.store_invariants import check_store, check_successors
 
 FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC, ms
@@ -42,7 +42,7 @@ class LoneStore:
         *,
         epoch: int = 0,
         careful: bool = True,
-        level: int = FIRST_LEVEL,
+        level: int = NEWEST,
     ) -> None:
         self.careful = careful
         self.store = JobStore(limits or Limits(), epoch, level)

@@ -17,10 +17,10 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
 
 QUEUES: Final = ("default", "low", "high")
 TASKS: Final = ("send", "resize", "report")
@@ -49,7 +49,7 @@ SMALL_LIMITS: Final = Limits(
 class StoreTraffic:
     """Creates entries that fit the state of its store."""
 
-    def __init__(self, seed: int, level: int = FIRST_LEVEL) -> None:
+    def __init__(self, seed: int, level: int = NEWEST) -> None:
         self.random = Random(seed)
         self.store = JobStore(SMALL_LIMITS, level=level)
         self.lt = 0

@@ -137,7 +137,7 @@ OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk damaged", "disk has space again", "disk nearly full",
     "found no room", "full leader handed over",
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
-    "stopped leader handed over", "truncated",
+    "stopped leader handed over", "truncated", "wall clock set back",
 )  # fmt: skip
 """Noted as well; no campaign has to reach them."""
 NOTED: Final = frozenset(

@@ -6,10 +6,12 @@ comments.
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION
 
@@ -332,7 +334,7 @@ class JobsKnobs:
     invisibility_ms: int = within(300_000, 1, 24 * HOUR_MS)
     pending_groups: int = within(0, 0, 1_000)  # groups of commands that may wait at the leader; 0: as usual
     max_lost_deliveries: int = within(10, 1, 1_000)  # then a job is quarantined
-    supports: int = within(3, 3, 4)  # the highest level that members can apply at the start
+    supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the highest level of the members at the start
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
@@ -366,11 +368,21 @@ class Case:
         return range(1, self.voters + self.spares + 1)
 
     @property
+    def changes_versions(self) -> bool:
+        """Whether an operator upgrades or downgrades a member during the run."""
+        return any(fault.kind in (FaultKind.UPGRADE, FaultKind.DOWNGRADE) for fault in self.plan)
+
+    @property
     def rates_ppm(self) -> tuple[int, ...]:
         """Errors of the members' monotonic clocks during the run, above 0 if too fast, and 0."""
         members = (clock.rate_ppm for clock in self.clocks[: len(self.nodes)])
         changes = (fault.amount for fault in self.plan if fault.kind is FaultKind.CLOCK_RATE)
         return (0, *members, *changes)
+
+
+def at_level(case: Case, level: int) -> Case:
+    """Return the case with members that support no level above `level` at the start."""
+    return case if case.jobs is None else replace(case, jobs=replace(case.jobs, supports=level))
 
 
 def by_time(items: Any) -> tuple[Any, ...]:

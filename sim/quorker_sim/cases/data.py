@@ -1,7 +1,9 @@
 """Cases as plain tables, for scenario files and replay tokens.
 
-The records of `quorker_sim.cases.case` are the schema. Default values are left out. `READABLE` is
-for people, `RAW` for tokens.
+The records of `quorker_sim.cases.case` are the schema. `READABLE` is for people, `RAW` for tokens.
+
+Default values are left out, except for the level of the job store. Its default is the newest level,
+which changes between versions, and a saved run must keep the rules under which it failed.
 """
 
 from __future__ import annotations
@@ -94,7 +96,8 @@ def to_table(item: Any, form: bool = READABLE) -> Table:
     said = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
     if isinstance(item, Op) and said[-1].default is MISSING and said[-1] is not slots[-1]:
         said.append(slots[-1])  # an operation without such a key would be number 1
-    return {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in said}
+    table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in said}
+    return {**table, "supports": item.supports} if isinstance(item, JobsKnobs) else table
 
 
 def _write(value: Any, unit: Unit, form: bool) -> Any:

@@ -9,7 +9,8 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, by_time
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, at_level, by_time
 from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.limits import OF_MEMBERSHIP
@@ -33,7 +34,7 @@ def in_bursts(case: Case) -> Case:
         ("one lock and one key", 300_000, _contending),
         ("lagging member", 250_000, _reading_behind),
         ("dying successor", 200_000, _handing_over),
-        ("newest level", 500_000, _at_newest_level),
+        ("older level", 200_000, _at_older_level),
         ("small chunks", 500_000, _in_small_chunks),
     ):
         if (draw := Stream(case.seed, "in bursts", purpose)).chance(share_ppm):
@@ -108,8 +109,9 @@ def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
     return with_plan(case, [Fault(at_ns, FaultKind.TRANSFER, 0, Target.ANY, node), end])
 
 
-def _at_newest_level(_: Stream, case: Case, jobs: JobsKnobs) -> Case:
-    return replace(case, jobs=replace(jobs, supports=NEWEST))
+def _at_older_level(draw: Stream, case: Case, _: JobsKnobs) -> Case:
+    """A cluster stays at an older level until its last member is upgraded."""
+    return at_level(case, draw.between(FIRST_LEVEL, NEWEST - 1))
 
 
 def _in_small_store(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:

@@ -6,7 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Target, by_time
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Target, at_level, by_time
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -111,7 +113,8 @@ def with_upgrades(case: Case) -> Case:
     steps = [(begin_ns + turn * every_ns, K.UPGRADE, node) for turn, node in enumerate(order)]
     if draw.chance(300_000):
         steps.clear()
-        case = replace(case, jobs=replace(case.jobs or JobsKnobs(), supports=4))
+    else:
+        case = at_level(case, Stream(case.seed, "level before the upgrade").between(FIRST_LEVEL, NEWEST - 1))
     case = _with_visitors(_with_clocks_wrong_for_good(case))
     for _ in range(draw.below(4)):
         at_ns, node = draw.below(case.chaos_ns), draw.choice(order)

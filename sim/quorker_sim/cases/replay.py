@@ -16,7 +16,8 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 import quorker_core
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_sim.cases.case import Case, at_level
 from quorker_sim.cases.data import RAW, from_table, to_table
 from quorker_sim.cases.limits import check_case
 
@@ -44,6 +45,8 @@ def case_of(token: str) -> tuple[Case, str]:
     except (ValueError, TypeError, zlib.error, _codec.UnpackException):
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
     case = from_table(Case, table, "token", RAW)
+    if case.jobs is not None and "supports" not in table["jobs"]:  # up to 0.2.0, tokens left out level 3
+        case = at_level(case, FIRST_LEVEL)
     check_case(case, "token")
     return case, _warning(code)
 

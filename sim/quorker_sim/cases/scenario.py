@@ -17,9 +17,10 @@ from typing import Any, Final, cast
 import tomli_w
 
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.text_files import decode_text
 from quorker_sim.campaign.coverage import NOTED
-from quorker_sim.cases.case import Case, within
+from quorker_sim.cases.case import Case, at_level, within
 from quorker_sim.cases.data import Table, from_table, slots_of, to_table
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
@@ -136,6 +137,8 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     body |= {key: _repeated(body[key], f"{where}.{key}") for key in REPEATED if key in body}
     heading = from_table(Heading, {"name": name, **said}, where)
     case = from_table(Case, {"seed": heading.seeds.first, **body}, where)
+    if case.changes_versions and "supports" not in body.get("jobs", {}):
+        case = at_level(case, FIRST_LEVEL)  # members at the newest level could not be upgraded
     if "first" in said.get("seeds", {}) and case.seed != heading.seeds.first:
         raise InvalidInput(f"{where}.seeds.first: {heading.seeds.first} differs from `seed`, {case.seed}")
     check_case(case, where)

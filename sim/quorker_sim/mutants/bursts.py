@@ -9,7 +9,6 @@ from typing import Any, Final
 from quorker_core.jobs import snapshot, storage_api
 from quorker_core.jobs import store as job_store
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.levels import HANDLERS
 from quorker_core.jobs.rules import leases, locks, plain_jobs
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.records import Lock
@@ -20,7 +19,7 @@ from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 from quorker_sim.mutants.cases import bursting
 from quorker_sim.mutants.jobs import DIFFERENT, FENCED, MODEL
-from quorker_sim.mutants.mutant import around, before, bug, instead
+from quorker_sim.mutants.mutant import COMMAND_HANDLERS, around, before, bug, instead
 
 
 def _serve_third_first(_: Tables, lock: Lock) -> None:
@@ -70,7 +69,7 @@ BURSTS: Final = (
     bug("transfers-never-end", "A leader takes no commands while it waits for a successor that has died.",
         around(election, "_tick_leader", _keep_transfer), oracles=("liveness",), budget=120, case=bursting),
     bug("one-lock-too-many", "A store takes one lock more than its limit allows.",
-        around(HANDLERS, c.AcquireLock.OP, _one_lock_more), oracles=MODEL, budget=80, case=bursting),
+        around(COMMAND_HANDLERS, c.AcquireLock.OP, _one_lock_more), oracles=MODEL, budget=80, case=bursting),
     bug("plain-jobs-always-fit", "A full store takes plain jobs all the same.",
         instead(job_store, "enqueue_plain", lambda tables, jobs: (0, tuple(plain_jobs.enqueue_all(tables, jobs)))),
         oracles=MODEL, budget=150, case=bursting),

@@ -24,6 +24,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
     Trap,
+    at_level,
     by_time,
 )
 from quorker_sim.cases.dealt import dealt
@@ -291,6 +292,12 @@ def limited(seed: int) -> Case:
     return replace(case, ops=ops)
 
 
+def busy_at_level_3(seed: int) -> Case:
+    """Like `busy`, at the level at which wall time never goes back and each completion is sent
+    alone. At later levels, some of its bugs are no bugs, and another oracle sees others first."""
+    return at_level(busy(seed), 3)
+
+
 def working(seed: int) -> Case:
     """Clients write journals, change their slot allocation and pause each other."""
     case = busy(seed)
@@ -334,7 +341,7 @@ def keeping_time(seed: int) -> Case:
 
 
 def wrong_for_good(seed: int) -> Case:
-    """At level 4, all wall clocks are ahead for the rest of the time. Schedules fire meanwhile."""
+    """All wall clocks are ahead for the rest of the time. Schedules fire meanwhile."""
     draw, case = Stream(seed, "wrong for good"), keeping_time(seed)
     declared = [
         replace(dealt(at_ms * MS, OpKind.RECUR, 1, 0), name=name, act=act)
@@ -346,7 +353,7 @@ def wrong_for_good(seed: int) -> Case:
     ]
     ahead_ms = draw.between(HOUR_MS, YEAR_MS)
     fault = Fault(600 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, case.chaos_ns, Target.ALL, amount=ahead_ms)
-    return _changed(case, plan=(fault,), ops=(*declared, *work), jobs={"supports": 4})
+    return _changed(case, plan=(fault,), ops=(*declared, *work))
 
 
 # ---------------------------------------------------------------------- leases
@@ -436,7 +443,6 @@ def crowded(seed: int) -> Case:
             clients=3,
             colocated=3,
             work_ms=10,
-            supports=4,
             max_jobs=30,
             least_retention_ms=draw.choice((0, 300)),
         ),
@@ -478,13 +484,13 @@ def trimming(seed: int) -> Case:
 
 
 def visiting(seed: int) -> Case:
-    """At level 4, clients that take no jobs hold locks for longer than idle sessions stay open."""
+    """Clients that take no jobs hold locks for longer than idle sessions stay open."""
     draw, case = Stream(seed, "visiting"), expand(seed, TRIO_JOBS)
     ops = [
         replace(op, hold_ms=draw.between(500, 2_000))
         for op in _asked(draw, _times(case, 100, 300), (OpKind.LOCK,), 4)
     ]
-    jobs = JobsKnobs(clients=4, visitors=3, supports=4)
+    jobs = JobsKnobs(clients=4, visitors=3)
     return _staged(case, ops=tuple(ops), clocks=(), network=NetworkKnobs(), disk=DiskKnobs(), jobs=jobs)
 
 

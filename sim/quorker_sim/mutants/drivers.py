@@ -232,7 +232,7 @@ LOG_TIME: Final = (
         known="Hangfire.Raft, whose commands carry their submitter's time"),
     bug("wall-time-goes-back", "Wall time in the log follows the leader's clock back.",
         instead(LogClock, "stamp", lambda clock, now_ms, wall_ms, _: (clock.lt(now_ms), wall_ms)),
-        oracles=BACK, case=cases.busy),
+        oracles=BACK, case=cases.busy_at_level_3),
     bug("leases-end-by-local-clocks", "Members apply by their own clocks: a lease ends on one only.",
         before(Replica, "_apply_batch", lambda replica, _, __:
             setattr(replica.store, "lt", max(replica.store.lt, replica.now_ms))),

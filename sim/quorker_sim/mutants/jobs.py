@@ -13,7 +13,7 @@ from quorker_core.jobs import store as job_store
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
-from quorker_core.jobs.levels import HANDLERS, NEWEST, RULES, Rules
+from quorker_core.jobs.levels import HANDLERS, Rules
 from quorker_core.jobs.rules import (
     control,
     dispatch,
@@ -33,7 +33,17 @@ from quorker_core.jobs.tables.limiters import Limiter, Limiters
 from quorker_core.jobs.tables.records import Job, JobBatch, Lease, LeaseKind, Queue, Recurring, Session
 from quorker_core.jobs.tables.tables import Tables
 from quorker_sim.mutants import cases
-from quorker_sim.mutants.mutant import Change, after, always, around, before, bug, instead, keeping
+from quorker_sim.mutants.mutant import (
+    COMMAND_HANDLERS,
+    Change,
+    after,
+    always,
+    around,
+    before,
+    bug,
+    instead,
+    keeping,
+)
 
 MODEL: Final = ("witness [C1]",)  # it knows at once what must be granted, cancelled and kept
 DIFFERENT: Final = ("replicas are equal [C5]",)
@@ -47,7 +57,7 @@ def _unfenced(kind: type[Any]) -> Change:
         reply: Reply = handle(tables, replace(command, token=job.token) if job and job.token else command)
         return reply
 
-    return around(HANDLERS, kind.OP, judge)
+    return around(COMMAND_HANDLERS, kind.OP, judge)
 
 
 def _restored(rows: Callable[[JobStore], Iterable[Any]], forget: Callable[[Any], None]) -> Change:
@@ -128,14 +138,14 @@ ROOM: Final = ("only ended jobs make room [J24]",)
 
 STORE: Final = (
     bug("stale-reports-are-accepted", "A completion is accepted from any former holder of the job.",
-        _unfenced(c.CompleteJob), oracles=FENCED, case=cases.busy, known="River, Oban, Faktory, NATS 4786"),
+        _unfenced(c.CompleteJob), oracles=FENCED, case=cases.busy_at_level_3, known="River, Oban, Faktory, NATS 4786"),
     bug("stale-reports-among-others-pass", "A worker that completes many jobs is not told which were no longer its own.",
-        around(RULES[NEWEST].handlers, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
+        around(COMMAND_HANDLERS, c.CompleteJobs.OP, lambda complete, tables, command: (complete(tables, command)[0], ())),
         oracles=FENCED, budget=150, case=cases.bursting),
     bug("stale-failures-are-accepted", "A failure is accepted from any former holder of the job.",
         _unfenced(c.FailJob), oracles=FENCED, budget=100, case=cases.busy, known="River 1302, Oban"),
     bug("what-the-worker-says-of-a-retry-is-dropped", "A retry ignores the delay that the worker asked for.",
-        around(HANDLERS, c.FailJob.OP, lambda fail, tables, command: fail(tables, replace(command, delay_ms=None))),
+        around(COMMAND_HANDLERS, c.FailJob.OP, lambda fail, tables, command: fail(tables, replace(command, delay_ms=None))),
         oracles=MODEL, budget=100, case=cases.busy),
     bug("stale-releases-are-accepted", "Any former holder can release a job.",
         _unfenced(c.ReleaseJob), oracles=FENCED, budget=100, case=cases.busy, known="Faktory, asynq 1089"),
@@ -149,7 +159,7 @@ STORE: Final = (
     bug("requeued-jobs-are-not-revoked", "A running job that is requeued is not taken from its worker.",
         instead(control, "revoke", always(None)), oracles=(ONE_HOLDER, *FENCED, *MODEL), case=cases.busy),
     bug("acknowledged-jobs-are-dropped", "Some jobs whose enqueue was acknowledged are missing.",
-        instead(HANDLERS, c.EnqueueJobs.OP, _drop_some),
+        instead(COMMAND_HANDLERS, c.EnqueueJobs.OP, _drop_some),
         oracles=("acknowledged is not lost [J1]", *MODEL), case=cases.busy, known="dkron 998, NATS 7549"),
     bug("lost-jobs-are-not-put-back", "A job whose worker vanished does not return to its queue.",
         instead(sessions, "lose", lambda tables, lease, _: leases.free(tables, lease)),
@@ -164,8 +174,8 @@ STORE: Final = (
         instead(maintenance, "next_start", always(None)),
         oracles=UNFINISHED, case=cases.busy, known="dkron 998: jobs stop after an election"),
     bug("scheduled-jobs-start-early", "Scheduled jobs start when the next maintenance comes, due or not.",
-        keeping(HANDLERS, c.ReleaseDue.OP, "wt", always(1 << 52)),
-        oracles=("not before it is due [T6]",), case=cases.busy),
+        keeping(COMMAND_HANDLERS, c.ReleaseDue.OP, "wt", always(1 << 52)),
+        oracles=("not before it is due [T6]",), case=cases.busy_at_level_3),
     bug("timeouts-come-early", "A job times out long before the time that it was given.",
         around(Tables, "add_lease", _time_out_early),
         oracles=("no overlap [T3]", *MODEL), budget=100, case=cases.busy),
@@ -185,12 +195,12 @@ STORE: Final = (
     bug("failures-are-not-in-snapshots", "A store restored from a snapshot does not know past failures.",
         _restored(lambda store: [store.jobs], lambda jobs:
             jobs.update({job_id: job._replace(failures=0) for job_id, job in jobs.items()})),
-        oracles=(*DIFFERENT, *MODEL), case=cases.busy),
+        oracles=(*DIFFERENT, *MODEL), case=cases.busy_at_level_3),
     bug("snapshots-are-not-copies", "A snapshot is encoded while the store continues.",
         around(JobStore, "snapshot", _view_later),
         oracles=DIFFERENT, case=cases.busy, known="etcd 13766: a state that is newer than its index"),
     bug("completed-jobs-run-again-unwatched", "Some completions count as releases, so the job runs again.",
-        around(HANDLERS, c.CompleteJob.OP, _complete_or_release),
+        around(COMMAND_HANDLERS, c.CompleteJob.OP, _complete_or_release),
         oracles=("completed once [J7]",), case=cases.busy),
     bug("replies-are-sorted", "The replies of an entry are sorted by session, not by command.",
         around(JobStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
@@ -304,7 +314,7 @@ RECURRING: Final = (
         instead(Recurring, "is_live", lambda entry: not entry.error),
         oracles=(REAL, *MODEL, "store invariant"), case=cases.keeping_time),
     bug("resumed-entries-begin-anew", "A resumed entry starts from the beginning: slots fire twice.",
-        around(HANDLERS, c.PauseRecurring.OP, _resume_from_start),
+        around(COMMAND_HANDLERS, c.PauseRecurring.OP, _resume_from_start),
         oracles=(ONCE, REAL), case=cases.keeping_time),
     bug("slots-fire-early", "Slots fire a little before their time.",
         around(maintenance, "due_steps", lambda due_steps, tables, wt: due_steps(tables, wt + EARLY_MS)),
@@ -370,13 +380,13 @@ SESSIONS: Final = (
         after(JobStore, "_converse", lambda store, session_id, _, __: _set_expiry(store, session_id, 2)),
         oracles=TOO_SHORT, case=cases.cut_off),
     bug("expiry-is-not-checked-again", "A session that was renewed after its end was proposed ends anyway.",
-        instead(HANDLERS, c.ExpireSessions.OP, _expire_unchecked),
+        instead(COMMAND_HANDLERS, c.ExpireSessions.OP, _expire_unchecked),
         oracles=TOO_SHORT, budget=1_000, case=cases.cut_off,
         known="Hangfire.Raft: a reclaim that is decided before and not checked again"),
     bug("repeats-do-not-renew", "Only commands that are new renew their session.",
         around(JobStore, "_converse", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),
     bug("anybody-releases-locks", "Any session can release a lock.",
-        around(HANDLERS, c.ReleaseLock.OP, _release_for_anybody),
+        around(COMMAND_HANDLERS, c.ReleaseLock.OP, _release_for_anybody),
         oracles=("one holder [J10]", "no overlap [T3]", *MODEL), budget=320, case=cases.cut_off,
         known="Hangfire.Raft: locks without a fence"),
     bug("the-dead-wait-for-locks", "A session that ends leaves its place in the line for a lock.",
@@ -387,9 +397,9 @@ SESSIONS: Final = (
         oracles=("store invariant", *MODEL), budget=40, case=cases.cut_off),
     bug("the-dead-are-given-jobs", "A session that ends is still given jobs.",
         instead(sessions, "withdraw_slots", lambda tables, session: setattr(session, "turn", 0)),
-        oracles=("entries make sense", "store invariant"), case=cases.busy),
+        oracles=("entries make sense", "store invariant"), case=cases.busy_at_level_3),
     bug("sessions-open-twice", "A request that opens a session opens another one each time it comes.",
-        before(HANDLERS, c.OpenSession.OP, _forget_nonce), oracles=APPLIED_ONCE, case=cases.busy),
+        before(COMMAND_HANDLERS, c.OpenSession.OP, _forget_nonce), oracles=APPLIED_ONCE, case=cases.busy),
     bug("what-is-unknown-here-has-ended", "A lagging member takes an unknown session for an ended one.",
         instead(Tables, "has_come_to", always(True)),
         oracles=("told ends are true",), budget=80, case=cases.busy),
@@ -451,7 +461,7 @@ BATCHES: Final = (
         after(transitions, "recount", _release_again),
         oracles=(LAST, *MODEL), budget=60, case=cases.in_batches),
     bug("refused-batches-are-half-made", "A refused batch leaves the members that were made before.",
-        around(HANDLERS, c.EnqueueBatch.OP, _make_first),
+        around(COMMAND_HANDLERS, c.EnqueueBatch.OP, _make_first),
         oracles=("batches are whole [J19]", *MODEL), budget=60, case=cases.in_batches),
     bug("expired-members-do-not-count", "An expired member no longer counts: a failed batch succeeds.",
         instead(room, "forget_member", _uncount),
@@ -531,5 +541,5 @@ WORKERS: Final = (
     bug("journals-take-lines-from-anybody", "Any former holder of a job can write in its journal.",
         _unfenced(c.WriteJournal), oracles=MODEL, budget=25, case=cases.working),
     bug("a-new-subscription-ends-a-pause", "A server that subscribes anew takes jobs although it is paused.",
-        after(HANDLERS, c.Subscribe.OP, _give_asked_slots), oracles=MODEL, case=cases.working),
+        after(COMMAND_HANDLERS, c.Subscribe.OP, _give_asked_slots), oracles=MODEL, case=cases.working),
 )  # fmt: skip

@@ -10,9 +10,10 @@ from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from inspect import CO_VARARGS, isfunction
-from typing import Any, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 from unittest.mock import patch
 
+from quorker_core.jobs.levels import RULES
 from quorker_sim.cases.case import Case
 from quorker_sim.mutants.cases import short
 
@@ -27,6 +28,9 @@ Act: TypeAlias = (
 )
 """Any function. With `...` the arguments of a lambda would have no type."""
 
+COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in RULES.values())
+"""Each level has its own table of handlers. A bug in a command is planted in all of them."""
+
 
 class PlantError(Exception):
     """The place of a bug is missing: the code has moved, so the bug must follow."""
@@ -34,8 +38,8 @@ class PlantError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Replaces `name` of `owner`, which is a class, a module or a table such as the message
-    handlers.
+    """Replaces `name` of `owner`, which is a class, a module, a table such as the message
+    handlers, or a tuple of such tables.
 
     `make` gets `act` and the original. `more`: arguments of `act` that the original lacks.
     """
@@ -47,8 +51,13 @@ class Change:
     more: int = 0
 
     def apply(self, undo: ExitStack) -> None:
-        owner, name = self.owner, self.name
-        table = cast("dict[Any, Any] | None", owner if isinstance(self.owner, dict) else None)
+        owners = cast("tuple[Any, ...]", self.owner if isinstance(self.owner, tuple) else (self.owner,))
+        for owner in owners:
+            self._apply_to(owner, undo)
+
+    def _apply_to(self, owner: Any, undo: ExitStack) -> None:
+        name = self.name
+        table = cast("dict[Any, Any] | None", owner if isinstance(owner, dict) else None)
         if name not in (vars(owner) if table is None else table):
             raise PlantError(f"{owner if table is None else 'the table'} has no {name} of its own")
         original = getattr(owner, name) if table is None else table[name]

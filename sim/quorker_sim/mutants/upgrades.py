@@ -49,7 +49,9 @@ def _upgraded(
         raft=RaftKnobs(election_ms=120, heartbeat_ms=20),
         network=NetworkKnobs(median_ns=5 * MS),
         disk=DiskKnobs(median_ns=10 * MS),
-        jobs=JobsKnobs(clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10),
+        jobs=JobsKnobs(
+            supports=NEWEST - 1, clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10
+        ),
         plan=by_time((*steps, *plan)),
         ops=by_time((*work, *changes)),
     )

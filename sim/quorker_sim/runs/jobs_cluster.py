@@ -10,7 +10,6 @@ from typing import Final, cast
 
 from quorker_core.jobs.commands.batch import decode_entry
 from quorker_core.jobs.commands.catalogue import RemoveRecurring, SetQueuePaused, SetServerPaused
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.tables.records import Job
@@ -188,7 +187,7 @@ class JobsCluster(Phases[ReplicaNode]):
                 each.replica.store.wanted = each.limits()
         for node_id in core:
             if isinstance(node := self.nodes[node_id], UpgradableNode):
-                node.install(NEWEST, crash=True)
+                node.install(node.newest, crash=True)
         for client in self.clients.values():
             client.calm = True
             client.resume()

@@ -38,7 +38,6 @@ from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.world import World
 
-OF_UPGRADES: Final = frozenset({FaultKind.UPGRADE, FaultKind.DOWNGRADE})
 RAISE_AFTER_MS: Final = 100
 GREET_NS: Final = 10 * MS  # between two looks at which connections stand
 REFUSED_NS: Final = 20 * MS  # until the needed build is installed
@@ -47,7 +46,7 @@ REFUSED_NS: Final = 20 * MS  # until the needed build is installed
 def has_upgrades(case: Case) -> bool:
     """Whether the members' level can rise."""
     is_new = case.jobs is not None and case.jobs.supports > FIRST_LEVEL
-    return is_new or any(fault.kind in OF_UPGRADES for fault in case.plan)
+    return is_new or case.changes_versions
 
 
 class Builds:
@@ -59,7 +58,8 @@ class Builds:
 
 
 class UpgradableNode(ReplicaNode):
-    """`installed`: the highest level of its next process. `supports`: that of the current one."""
+    """`installed`: the highest level of its next process. `supports`: that of the current one.
+    `newest`: that of the newest build in this run."""
 
     def __init__(
         self,
@@ -72,6 +72,7 @@ class UpgradableNode(ReplicaNode):
     ) -> None:
         super().__init__(world, node_id, clock, disk, jobs)
         self.installed = self.supports = self.knobs.supports
+        self.newest = NEWEST if world.case.changes_versions else self.supports
         self._parties, self._levels = builds.parties, builds.levels
         self._connected: dict[
             NodeId, tuple[int, int]
@@ -88,7 +89,7 @@ class UpgradableNode(ReplicaNode):
             super().start()
         except ConfigurationError:
             self.world.note("older version refused by its disk")
-            self.installed = self.disk.supports = NEWEST
+            self.installed = self.disk.supports = self.newest
             self.world.kernel.after(REFUSED_NS, self._restart, self.incarnation)
 
     def boot(self) -> Raft:
@@ -101,7 +102,7 @@ class UpgradableNode(ReplicaNode):
             state_machine=self.disk.level,
             supports=self.supports,
         )
-        if self.supports < NEWEST:  # what was sent to the process before it may be of a higher level
+        if self.supports < self.newest:  # what was sent to the process before it may be of a higher level
             self.world.network.reset([(other, self.id) for other in self.world.case.nodes])
         self.world.kernel.after(GREET_NS, self._greet, self.incarnation)
         return raft

@@ -33,6 +33,7 @@ from quorker.location import OpenedDuringImport, locate_function
 from quorker.loop_choice import enter_internal_loop
 from quorker.options import WorkPlan
 from quorker.schedules import ScheduleHost, declaring
+from quorker.task_logging import enable_own_loggers
 from quorker.tasks import Registry
 from quorker.unsupported import refuse_green_threads, refuse_system
 from quorker.worker.app_loading import DescribedApp
@@ -268,6 +269,7 @@ async def attach(
 ) -> AsyncGenerator[OpenConnection]:
     """Connect the app while the block runs, and run jobs if the plan has slots. `enqueue_seconds`:
     see `LoopGateway`; that of the app overrides it."""
+    enable_own_loggers()
     async with trio.open_nursery() as nursery:
         gateway = LoopGateway(
             connection,

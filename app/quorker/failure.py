@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import traceback
-from types import FrameType
-from typing import Final, NamedTuple
+from collections.abc import Sequence
+from types import FrameType, TracebackType
+from typing import Any, Final, NamedTuple
 
 from quorker.printable import printable
+from quorker.remote_errors import named_class, outline, stand_in
 from quorker_core.errors import QuorkerError
 
 KIND_CHARS_MAX: Final = 200
@@ -59,6 +61,43 @@ class Failure(NamedTuple):
         return self.error_types[0][:KIND_CHARS_MAX]
 
 
+class RaisedFailure(Failure):
+    """A failure that keeps its exception, for the log and for error trackers. `is_reported` is true
+    if a worker process has sent it to Sentry."""
+
+    error: BaseException | None = None
+    is_reported = False
+
+    def __reduce__(self) -> tuple[type[Failure], tuple[Any, ...]]:
+        return Failure, tuple(self)  # An exception may not allow pickling or copying.
+
+
+def exception_of(failure: Failure) -> BaseException:
+    """Return the exception of the failure. One that was never raised, such as a timeout, gets an
+    exception without a traceback."""
+    if isinstance(failure, RaisedFailure) and failure.error is not None:
+        return failure.error
+    module, _, name = failure.kind.rpartition(".")
+    return named_class(module or "builtins", name)(failure.message)
+
+
+def failure_to_wire(failure: Failure, *, is_reported: bool) -> tuple[Any, ...]:
+    """Return the fields with which a worker process sends a failure to its worker."""
+    return *failure, outline(exception_of(failure)), is_reported
+
+
+def failure_from_wire(
+    error_types: Sequence[str],
+    message: str,
+    trace: str,
+    outlined: Sequence[Any] = (),
+    is_reported: bool = False,
+) -> Failure:
+    failure = RaisedFailure(tuple(error_types), message, trace)
+    failure.error, failure.is_reported = stand_in(outlined) if outlined else None, is_reported
+    return failure
+
+
 def timed_out(task: str, timeout: float | None, but: str = "") -> Failure:
     """The failure of an attempt whose time was up."""
     message = f"{task} was stopped after {timeout} s, its timeout{but}"
@@ -70,6 +109,15 @@ def describe(error: BaseException) -> Failure:
     make them."""
     error = sole_member(error)
     return Failure(type_names(type(error)), _message_of(error), _trace_of(error))
+
+
+def raised_failure(error: BaseException) -> Failure:
+    """Like `describe`, but the failure keeps the exception, whose traceback then starts in the
+    user's code. quorker's own frames would only add noise, and hold the arguments of the job."""
+    error = sole_member(error)
+    failure = RaisedFailure(*describe(error))
+    failure.error = error.with_traceback(_user_traceback(error))
+    return failure
 
 
 def error_line(kind: str, message: str) -> str:
@@ -113,15 +161,19 @@ def _message_of(error: BaseException) -> str:
     return _clean(text)[:MESSAGE_CHARS_MAX]
 
 
-def _trace_of(error: BaseException) -> str:
-    """It starts in the user's code. If it is too long, most of its end is kept, which says what was
-    raised and where."""
+def _user_traceback(error: BaseException) -> TracebackType | None:
     step = error.__traceback__
     while step is not None and _is_runner(step.tb_frame):
         step = step.tb_next
     if step is None and not isinstance(error, QuorkerError):
-        step = error.__traceback__  # a bug in a runner
-    text = _clean("".join(traceback.format_exception(type(error), error, step)))
+        return error.__traceback__  # a bug in a runner
+    return step
+
+
+def _trace_of(error: BaseException) -> str:
+    """It starts in the user's code. If it is too long, most of its end is kept, which says what was
+    raised and where."""
+    text = _clean("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:
         return text

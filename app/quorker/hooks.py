@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast, overload
 from quorker.app_origin import TracedApp
 from quorker.late_imports import trio
 from quorker.loop_choice import Loop, LoopChoice
+from quorker.task_logging import app_may_configure_logging
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
@@ -115,8 +116,9 @@ class WorkerHooks(TracedApp):
             else:
                 await function()
 
-        for hook in self._at_worker_start:
-            await call(*hook)
+        with app_may_configure_logging():
+            for hook in self._at_worker_start:
+                await call(*hook)
         try:
             yield
         finally:

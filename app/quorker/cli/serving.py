@@ -22,6 +22,7 @@ from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
 from quorker.loop_choice import enter_internal_loop
 from quorker.options import QueueChoice, Workers, WorkPlan
+from quorker.task_logging import app_may_configure_logging
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
 from quorker_transport.client.client import Client
 
@@ -127,7 +128,8 @@ async def keep_connecting(client: Client, cluster: str | None) -> None:
 def load_working_app(target: str, workers: str | None) -> App:
     """The App at MODULE:app. Warns if it has no tasks to run: the module that defines them was
     probably not imported."""
-    app = load_app(target)
+    with app_may_configure_logging():
+        app = load_app(target)
     if not app.tasks and workers != "0":
         logger.warning(
             '%s has no tasks, so its jobs will wait: name their modules, as in App("shop", imports=["shop.tasks"])',

@@ -11,6 +11,7 @@ from quorker_transport.client.gathering import SendCounts
 
 _COMMON: Final = ("messaging_system", "messaging_operation_name")
 _QUEUE: Final = (*_COMMON, "messaging_destination_name")
+_ATTEMPT: Final = (*_QUEUE, "error_type")
 _SEND: Final = ("quorker", "send")
 _PROCESS: Final = ("quorker", "process")
 
@@ -22,9 +23,9 @@ SEND: Final = Metric(
 )
 SENT: Final = Metric("messaging_client_sent_messages_total", "counter", "Jobs that it enqueued.", _QUEUE)
 CONSUMED: Final = Metric(
-    "messaging_client_consumed_messages_total", "counter", "Attempts that it finished.", _QUEUE
+    "messaging_client_consumed_messages_total", "counter", "Attempts that it finished.", _ATTEMPT
 )
-PROCESS: Final = Metric("messaging_process_duration_seconds", "histogram", "Running one attempt.", _QUEUE)
+PROCESS: Final = Metric("messaging_process_duration_seconds", "histogram", "Running one attempt.", _ATTEMPT)
 
 
 def sent_samples(counts: SendCounts) -> Iterator[Sample]:
@@ -35,6 +36,7 @@ def sent_samples(counts: SendCounts) -> Iterator[Sample]:
 
 
 def consumed_samples(counts: WorkerCounts) -> Iterator[Sample]:
-    for queue, seconds in counts.seconds.items():
-        yield Sample(CONSUMED, sum(seconds.counts), (*_PROCESS, queue))
-        yield Sample(PROCESS, seconds, (*_PROCESS, queue))
+    for error, by_queue in {"": counts.seconds, **counts.failed_seconds}.items():
+        for queue, seconds in by_queue.items():
+            yield Sample(CONSUMED, sum(seconds.counts), (*_PROCESS, queue, error))
+            yield Sample(PROCESS, seconds, (*_PROCESS, queue, error))

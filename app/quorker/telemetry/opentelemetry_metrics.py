@@ -120,7 +120,10 @@ def opentelemetry_name(metric: Metric) -> tuple[str, str]:
 def _attributes(sample: Sample) -> dict[str, str]:
     is_messaging = sample.metric.name.startswith("messaging_")
     names = [name.replace("_", ".") if is_messaging else name for name in sample.metric.labels]
-    return dict(zip(names, sample.labels, strict=True))
+    attributes = dict(zip(names, sample.labels, strict=True))
+    if attributes.get("error.type") == "":  # The conventions allow it only if the operation failed.
+        del attributes["error.type"]
+    return attributes
 
 
 def _value(sample: Sample) -> Iterator[Observation]:

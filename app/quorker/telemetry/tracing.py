@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 from opentelemetry import context, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from quorker.failure import qualified_name
 from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
+from quorker_core.errors import InvalidInput
+
+logger = logging.getLogger("quorker.filters")
 
 LATER: Final = "trace-begins"
 """A header of jobs that begin a trace of their own."""
+TRACESTATE_CHARS_MAX: Final = 1_000  # of any header of a job
+LARGE_ENTRY_CHARS: Final = 128
 _headers: Final = TraceContextTextMapPropagator()
 
 
@@ -41,10 +48,17 @@ class Tracing(Filter):
         _headers.inject(headers, trace.set_span_in_context(span))
         if not headers:  # nothing records
             return
-        self._enqueuing[headers["traceparent"]] = span
+        if "tracestate" in headers:
+            headers["tracestate"] = _shortened(headers["tracestate"])
         if call.job.delay_ms or call.job.at_wt or call.job.parent_id:
             headers[LATER] = "new"
-        call.change(headers=headers)
+        try:
+            call.change(headers=headers)
+        except InvalidInput as error:  # The job has too many headers. It matters more than its trace.
+            logger.warning("a job of %s is enqueued without its trace: %s", call.task, error)
+            span.end()
+        else:
+            self._enqueuing[headers["traceparent"]] = span
 
     def enqueued(self, call: Enqueued) -> None:
         span = self._enqueuing.pop(call.headers.get("traceparent", ""), None)
@@ -53,7 +67,7 @@ class Tracing(Filter):
         if call.error is None:
             span.set_attribute("messaging.message.id", call.job_id)
         else:
-            span.set_attribute("error.type", type(call.error).__name__)
+            span.set_attribute("error.type", qualified_name(type(call.error)))
             span.set_status(StatusCode.ERROR, str(call.error))
         span.end()
 
@@ -79,6 +93,7 @@ class Tracing(Filter):
     def performed(self, attempt: Performed) -> None:
         span, failure = self._running.pop(attempt.job.fence), attempt.failure
         if attempt.stopped:
+            span.set_attribute("error.type", "stopped")
             span.set_status(StatusCode.ERROR, attempt.stopped)
         elif failure is not None:
             span.set_attribute("error.type", failure.kind)
@@ -92,6 +107,16 @@ class Tracing(Filter):
             )
             span.set_status(StatusCode.ERROR, failure.message)
         span.end()
+
+
+def _shortened(tracestate: str) -> str:
+    """Drop whole entries until the rest fits a header. As W3C Trace Context asks, large entries go
+    first, and then those at the end."""
+    entries = tracestate.split(",")
+    while len(",".join(entries)) > TRACESTATE_CHARS_MAX:
+        large = [entry for entry in entries if len(entry) > LARGE_ENTRY_CHARS]
+        entries.remove((large or entries)[-1])
+    return ",".join(entries)
 
 
 def _attributes(operation: str, queue: str, task: str) -> dict[str, str]:

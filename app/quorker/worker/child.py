@@ -23,7 +23,7 @@ from quorker.app_origin import AppIdentity
 from quorker.closed_output import ignore_closed_output
 from quorker.context import JournalWriter, enter_job, job_context
 from quorker.errors import NotConnected
-from quorker.failure import describe, error_line, timed_out
+from quorker.failure import describe, error_line, failure_to_wire, raised_failure, timed_out
 from quorker.gateway import Ask, disinherit_gateway, inherit_gateway
 from quorker.hooks import start_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
@@ -31,8 +31,9 @@ from quorker.late_imports import import_the_rest
 from quorker.location import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
 from quorker.lock_requests import Held, why_over
 from quorker.payload import decode_call
-from quorker.task_logging import LogFormat, log_tasks
+from quorker.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker.tasks import RegisteredTask
+from quorker.telemetry import sentry
 from quorker.typed_values import packed_result, typed_arguments
 from quorker.worker.app_loading import AppSetup, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
@@ -48,7 +49,7 @@ from quorker.worker.child_protocol import (
 from quorker.worker.process_exit import die_with_descendants, prepare_exit
 from quorker.worker.surroundings import call_unchanged
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.commands.new_job import grant_from_wire
+from quorker_core.jobs.commands.new_job import JobGrant, grant_from_wire
 from quorker_transport.clock import wall_ms
 
 _READ_BYTES: Final = 65536
@@ -257,7 +258,7 @@ class WorkerProcess:
         try:
             self._import(where, setup)
         except BaseException as error:  # noqa: BLE001  # the job fails with it
-            return "failed", *describe(error)
+            return "failed", *failure_to_wire(raised_failure(error), is_reported=False)
         finally:
             self.is_importing = False
         try:
@@ -282,10 +283,14 @@ class WorkerProcess:
 
     def run(self, call: ChildCall) -> tuple[Any, ...]:
         """Run one attempt."""
+        grant = grant_from_wire(call.grant)
+        with sentry.job_scope(grant):
+            return self._attempt(call, grant)
+
+    def _attempt(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
         journal = PipeJournal(self._pipe)
         try:
             task, read_result = find_task(call, self._app)
-            grant = grant_from_wire(call.grant)
             args, kwargs = typed_arguments(task, *decode_call(grant.args))
             parent = Parent(grant, self._gateway, read_result)
             stopping = NodeShutdown(self._gateway)
@@ -294,7 +299,8 @@ class WorkerProcess:
             result = packed_result(task, value, call.result_bytes_max)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
             journal.close()
-            return "failed", *describe(error)
+            failure = raised_failure(error)
+            return "failed", *failure_to_wire(failure, is_reported=sentry.report(failure))
         journal.close()
         if stopping.knows_time_is_up:  # it may have returned early, and the node has not killed it yet
             return "failed", *timed_out(grant.task, call.timeout)
@@ -345,7 +351,8 @@ def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
         pipe.is_busy = True
         stop_signals.has_arrived = False
         if frame[0] == "load":
-            outcome = process.load(ModuleLocation(*frame[1:3]), frame[3] and AppSetup(*frame[3]))
+            with app_may_configure_logging():
+                outcome = process.load(ModuleLocation(*frame[1:3]), frame[3] and AppSetup(*frame[3]))
         else:
             outcome, is_as_before = call_unchanged(partial(process.run, ChildCall(*frame[1:])))
             if not is_as_before:

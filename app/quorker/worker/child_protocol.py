@@ -10,9 +10,9 @@ child -> parent   ["ready"]            once, when it can run tasks
                   ["ask", ...]         a request of the task to the store, such as enqueue()
                   ["notes", ...]       progress and log lines of the task (`context.Notes`)
                   ["spent"]            the outcome follows, and no other task may run here
-                  ["signalled"]        the outcome follows, and SIGTERM or SIGHUP came during the
-                  job ["done", bytes]      the encoded result
-                  ["failed", ...]      an exception as text (`failure.Failure`)
+                  ["signalled"]        the outcome follows; SIGTERM or SIGHUP came during the job
+                  ["done", bytes]      the encoded result
+                  ["failed", ...]      an exception (`failure.failure_to_wire`)
 """
 
 from __future__ import annotations

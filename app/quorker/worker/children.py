@@ -21,7 +21,7 @@ import trio
 
 from quorker.context import Notes
 from quorker.errors import ResultNotStored
-from quorker.failure import Failure, error_line, qualified_name, timed_out
+from quorker.failure import Failure, error_line, failure_from_wire, qualified_name, timed_out
 from quorker.gateway import wait_for
 from quorker.location import CodeChanged, PutOff, is_unfinished_change
 from quorker.options import ProcessLimits
@@ -378,8 +378,8 @@ class Child:
                         self.was_signalled = True
                     case ["done", bytes(result)]:
                         return Done(result)
-                    case ["failed", types, str(message), str(trace)]:
-                        return Failure(tuple(types), message, trace)
+                    case ["failed", types, str(message), str(trace), *details]:
+                        return failure_from_wire(types, message, trace, *details)
                     case _:
                         break
         except (trio.BrokenResourceError, ProtocolError):

@@ -22,15 +22,16 @@ import trio
 
 from quorker.context import JobContext, Journals, enter_job, job_context, timeout_seconds
 from quorker.errors import ResultNotStored
-from quorker.failure import Failure, describe, error_line, timed_out
+from quorker.failure import Failure, describe, raised_failure, timed_out
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.hooks import RunOnAsyncio
 from quorker.jobs import Parent
 from quorker.location import PutOff
 from quorker.options import WorkPlan
-from quorker.printable import printable, printable_lines
-from quorker.task_logging import about
+from quorker.printable import printable
+from quorker.task_logging import log_failure
 from quorker.tasks import RegisteredTask, Registry
+from quorker.telemetry import sentry
 from quorker.worker.app_loading import DescribedApp, describe_app
 from quorker.worker.attempts import (
     Executor,
@@ -52,7 +53,7 @@ from quorker.worker.loops import (
 from quorker.worker.other_apps import RequestRouter
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.watchdog import LeaseOver
-from quorker_core.counts import SLOW, Histograms
+from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -195,8 +196,8 @@ class Successor:
 
 @dataclass(slots=True)
 class WorkerCounts:
-    """Counts of this worker. `seconds`: how long attempts took, by queue; `processes_ended` by
-    reason."""
+    """Counts of this worker. `seconds`: how long attempts took that did not fail, by queue;
+    `failed_seconds`: the others, by type of error and queue; `processes_ended` by reason."""
 
     started: int = 0
     succeeded: int = 0
@@ -205,6 +206,14 @@ class WorkerCounts:
     deleted: int = 0
     seconds: Histograms = field(default_factory=lambda: Histograms(SLOW))
     processes_ended: Counter[str] = field(default_factory=Counter[str])
+    failed_seconds: dict[str, Histograms] = field(default_factory=dict[str, Histograms])
+    _error_types: Labels = field(default_factory=Labels)
+
+    def add_attempt(self, queue: str, seconds: float, failure: Failure | None) -> None:
+        by_queue = self.seconds
+        if failure is not None:
+            by_queue = self.failed_seconds.setdefault(self._error_types[failure.kind], Histograms(SLOW))
+        by_queue[queue].add(seconds)
 
 
 class WorkerServer:
@@ -281,12 +290,12 @@ class WorkerServer:
 
     def _short_way(self, name: str) -> ShortWay | None:
         """What runs this task, if that is done on this event loop and no hook or filter sees a
-        success."""
+        success. With Sentry, each job needs a scope of its own."""
         task = self._app.tasks.get(name)
         if task is None or task.runs_in != "trio" or not isinstance(self._executor, Executor):
             return None
         is_watched = bool(self._app.job_hooks) or not self._app.filters_for(name).ignores_success
-        return None if is_watched else partial(self._executor.run_on_trio, task)
+        return None if is_watched or sentry.active_sdk() else partial(self._executor.run_on_trio, task)
 
     async def _succeed_together(self, handle: WorkerHandle, successor: Successor) -> bool:
         """`_run` in a fifth of the time, for the next jobs of one task while they succeed. They
@@ -384,8 +393,12 @@ class WorkerServer:
             self.counts.started += ended is None
             began = perf_counter() if ended is None else ended.began
             chain, context = self._app.filters_for(job.grant.task), self._context_of(job)
-            outcome = await self._outcome(job, context, chain, ended)
-            self.counts.seconds[job.grant.queue].add(perf_counter() - began)
+            with sentry.job_scope(job.grant):
+                outcome = await self._outcome(job, context, chain, ended)
+                failure = outcome.failure if isinstance(outcome, Fail) else None
+                self.counts.add_attempt(job.grant.queue, perf_counter() - began, failure)
+                if failure is not None:
+                    sentry.report(failure)
             self._journals.close(job.grant)
             await self._report(job.grant, context, outcome, chain, handle)
         except BaseException:
@@ -466,7 +479,7 @@ class WorkerServer:
             ends_worker = part_for_worker(error)
             if ends_worker is not None:
                 raise ends_worker from None
-            return describe(error)
+            return raised_failure(error)
         return None
 
     async def _report(
@@ -489,11 +502,8 @@ class WorkerServer:
         match outcome:
             case Succeed():
                 self.counts.succeeded += 1
-            case Fail(failure):
+            case Fail():
                 self.counts.failed += 1
-                logger.debug(
-                    "job %s (%s) failed: %s", grant.job_id, grant.task, printable_lines(failure.trace)
-                )
             case Delete(reason):
                 self.counts.deleted += 1
                 logger.info(
@@ -525,17 +535,13 @@ class ReportReply:
             return
         if error is not None:  # another worker has the job, or it was reported before
             logger.info("the store refused the outcome of job %s (%s): %s", grant.job_id, grant.task, error)
-        elif isinstance(self._outcome, Fail):
-            failure = self._outcome.failure
-            is_retried = str(value) in UNFINISHED
-            logger.log(
-                logging.WARNING if is_retried else logging.ERROR,
-                "job %s (%s) failed in attempt %d %s: %s",
-                *(grant.job_id, grant.task, grant.attempt),
-                "and is tried again" if is_retried else "for good",
-                error_line(failure.kind, failure.message),
-                extra=about(grant),
-            )
+        if isinstance(self._outcome, Fail):
+            if error is not None:
+                log_failure(grant, self._outcome.failure, logging.WARNING, "which the store did not record")
+            elif str(value) in UNFINISHED:
+                log_failure(grant, self._outcome.failure, logging.WARNING, "and is tried again")
+            else:
+                log_failure(grant, self._outcome.failure, logging.ERROR, "for good")
         if self.arrived is not None:
             self.arrived.set()
 
@@ -546,6 +552,8 @@ class ReportReply:
             return False
         why = f"the job did its work, but its result cannot be stored: {error}; {LEVEL_HINT}"
         self._outcome = Fail(describe(ResultNotStored(why)), may_retry=False)
+        with sentry.job_scope(grant):
+            sentry.report(self._outcome.failure)
         self._gateway.connection.submit_nowait(command_of(self._outcome, grant), self.set)
         return True
 

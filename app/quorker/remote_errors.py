@@ -1,0 +1,97 @@
+"""Carries an exception from a worker process to its worker, for the log and for error trackers.
+
+Logging handlers and error trackers need an exception object with a traceback. The real exception
+cannot cross the pipe, which carries only data. So the worker process sends an outline, from which
+the worker builds a stand-in. The stand-in has the same class name, message, notes, causes and stack
+frames, but is no instance of the real class, and its frames have no local variables.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Generator, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from types import FunctionType, TracebackType
+from typing import Any, Final, cast
+
+EXCEPTIONS_MAX: Final = 20
+"""An outline has at most this many exceptions, counting causes and the members of groups."""
+FRAMES_MAX: Final = 200
+TEXT_CHARS_MAX: Final = 4_000
+
+
+def outline(error: BaseException) -> list[Any]:
+    """Return the exception as plain data, from which `stand_in` builds a similar exception."""
+    seen: set[int] = set()
+
+    def outline_of(each: BaseException | None) -> list[Any] | None:
+        if each is None or id(each) in seen or len(seen) == EXCEPTIONS_MAX:
+            return None
+        seen.add(id(each))
+        frames = [
+            [
+                _text(frame.f_globals.get("__name__")),
+                _text(frame.f_code.co_filename),
+                frame.f_code.co_name,
+                line or 0,
+            ]
+            for frame, line in traceback.walk_tb(each.__traceback__)
+        ]
+        message: object = each
+        members: Sequence[BaseException] = ()
+        if isinstance(each, BaseExceptionGroup):
+            group = cast("BaseExceptionGroup[BaseException]", each)
+            message, members = group.message, group.exceptions
+        notes: Any = getattr(each, "__notes__", None)
+        return [
+            _text(type(each).__module__),
+            _text(type(each).__qualname__),
+            _text(message),
+            [*map(_text, notes[:EXCEPTIONS_MAX])] if type(notes) is list else [],
+            frames[-FRAMES_MAX:],
+            outline_of(each.__cause__),
+            None if each.__suppress_context__ else outline_of(each.__context__),
+            [*filter(None, map(outline_of, members))],
+        ]
+
+    return outline_of(error) or []
+
+
+def _text(value: object) -> str:
+    with suppress(Exception):  # User code runs in `__str__`.
+        return str(value)[:TEXT_CHARS_MAX].encode(errors="backslashreplace").decode()
+    return "<it cannot be shown>"
+
+
+def stand_in(outlined: Sequence[Any]) -> Exception:
+    """Build an exception from an `outline`."""
+    module, name, message, notes, frames, cause, context, members = outlined
+    kind = named_class(module, name, ExceptionGroup if members else Exception)
+    error = kind(message, [*map(stand_in, members)]) if members else kind(message)
+    for note in notes:
+        error.add_note(note)
+    error.__context__ = stand_in(context) if context else None
+    if cause:
+        error.__cause__ = stand_in(cause)
+    for frame in reversed(frames):
+        error.__traceback__ = _traceback(error.__traceback__, *frame)
+    return error
+
+
+@lru_cache(maxsize=256)
+def named_class(module: str, name: str, base: type[Exception] = Exception) -> type[Exception]:
+    """Return an exception class that has this name, without importing the module."""
+    return type(name.rpartition(".")[2], (base,), {"__module__": module, "__qualname__": name})
+
+
+def _never_runs() -> Generator[None]:
+    yield
+
+
+def _traceback(rest: TracebackType | None, module: str, file: str, function: str, line: int) -> TracebackType:
+    """Python has no constructor for frames, but a generator has a frame before it is started."""
+    code = _never_runs.__code__.replace(
+        co_filename=file, co_name=function, co_qualname=function, co_firstlineno=max(line, 1)
+    )
+    return TracebackType(rest, FunctionType(code, {"__name__": module})().gi_frame, -1, line)

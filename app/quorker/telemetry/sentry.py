@@ -1,0 +1,97 @@
+"""Reports failed attempts to Sentry, if the app has called `sentry_sdk.init()`.
+
+Each attempt gets a scope of its own, so that its tags and breadcrumbs do not reach other jobs. Each
+failed attempt becomes one event. A worker process sends the event of a sync task itself, because
+only that process has the local variables and breadcrumbs. The worker sends all other events, also
+for a worker process that has no Sentry client, has died or was killed at its timeout.
+
+This module never imports the SDK, so it costs nothing in an app without Sentry.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
+from typing import Any
+
+from quorker.failure import Failure, RaisedFailure, exception_of
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, JobGrant
+
+logger = logging.getLogger("quorker.worker")
+
+
+def active_sdk() -> Any:
+    """Return the module `sentry_sdk` if it is initialised and at least version 2, or else None."""
+    sdk: Any = sys.modules.get("sentry_sdk")
+    return sdk if hasattr(sdk, "isolation_scope") and sdk.is_initialized() else None
+
+
+def job_scope(grant: JobGrant) -> AbstractContextManager[None]:
+    """Events from the block name the job, and what the block tells Sentry ends with it."""
+    sdk = active_sdk()
+    return nullcontext() if sdk is None else _job_scope(sdk, grant)
+
+
+@contextmanager
+def _job_scope(sdk: Any, grant: JobGrant) -> Generator[None]:
+    with sdk.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        scope.set_user(None)
+        scope.set_new_propagation_context()
+        scope.set_tag("quorker.task", grant.task)
+        scope.set_tag("quorker.queue", grant.queue)
+        scope.set_tag("quorker.job", grant.job_id)
+        scope.set_tag("quorker.attempt", str(grant.attempt))
+        scope.add_event_processor(partial(_clean_event, HIDDEN_HEADER in dict(grant.headers)))
+        sdk.get_current_scope().set_transaction_name(grant.task, source="task")
+        yield
+
+
+def _clean_event(has_hidden_arguments: bool, event: dict[str, Any], hint: object) -> dict[str, Any]:
+    """A hidden argument can be in any local variable, in any form, so none of them is sent."""
+    event.pop("request", None)  # The worker may have been started during a web request.
+    for part in ("exception", "threads") if has_hidden_arguments else ():
+        for value in event.get(part, {}).get("values", ()):
+            stack: dict[str, Any] = value.get("stacktrace") or {}
+            stack["frames"] = [frame | {"vars": {}} for frame in stack.get("frames", ())]
+    return event
+
+
+def report(failure: Failure) -> bool:
+    """Send the failure, unless that was done. Call it in `job_scope`. False without Sentry."""
+    if isinstance(failure, RaisedFailure) and failure.is_reported:
+        return True
+    if (sdk := active_sdk()) is None:
+        return False
+    try:
+        mechanism = {"type": "quorker", "handled": False}
+        event, hint = sdk.utils.event_from_exception(
+            exception_of(failure), **_options(sdk), mechanism=mechanism
+        )
+        sdk.capture_event(event, hint=hint)
+    except Exception:  # The outcome of the job must be reported in any case.
+        logger.warning("the failure of a job could not be sent to Sentry", exc_info=True)
+    return True
+
+
+def _options(sdk: Any) -> dict[str, Any]:
+    """Version 2 of the SDK must be given the options of its client; later ones look them up."""
+    return {"client_options": sdk.get_client().options} if sdk.VERSION.startswith("2.") else {}
+
+
+@contextmanager
+def no_events() -> Generator[None]:
+    """Keep Sentry's logging handler from making events of the log records in the block."""
+    if (sdk := active_sdk()) is None:
+        yield
+        return
+    with sdk.isolation_scope() as scope:
+        scope.add_event_processor(_drop_event)
+        yield
+
+
+def _drop_event(event: object, hint: object) -> None:
+    return None

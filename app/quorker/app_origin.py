@@ -18,11 +18,12 @@ from quorker_core.errors import InvalidInput
 
 
 class AppIdentity(NamedTuple):
-    """The name of an App, and the top-level statement that made it."""
+    """The name of an App, the file whose import made it, and how many Apps of this name that import
+    had made before."""
 
     name: str
     file: str
-    line: int
+    number: int
 
 
 _apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()
@@ -34,10 +35,10 @@ class TracedApp:
 
     def __init__(self, name: str) -> None:
         frame = _top_level_frame()
-        file, line = (
-            ("", 0) if frame is None else (os.path.realpath(frame.f_code.co_filename), frame.f_lineno)
-        )
-        self.identity = AppIdentity(name, file, line)
+        self._made_by = code = None if frame is None else frame.f_code
+        file = "" if code is None else os.path.realpath(code.co_filename)
+        namesakes = [app for app in all_apps() if app._made_by is code and app.identity.name == name]
+        self.identity = AppIdentity(name, file, len(namesakes))
         self.setup_modules: list[str] = []
         self.note_setup_module()
         self.is_made_after_django = _has_django_loaded_before(self.setup_modules)
@@ -68,12 +69,12 @@ def all_apps() -> list[TracedApp]:
 def find_app(identity: AppIdentity) -> TracedApp | None:
     """Return the App of this process that matches an App of another process.
 
-    The file and the line only choose among Apps of the same name, because the file may have been
-    edited between the starts of the two processes.
+    The file and the number only choose among Apps of the same name, because a deploy may have moved
+    the code between the starts of the two processes.
     """
 
-    def likeness(app: TracedApp) -> tuple[bool, int]:
-        return app.identity.file == identity.file, -abs(app.identity.line - identity.line)
+    def likeness(app: TracedApp) -> tuple[bool, bool]:
+        return app.identity.file == identity.file, app.identity.number == identity.number
 
     named = [app for app in reversed(all_apps()) if app.identity.name == identity.name]
     return max(named, key=likeness, default=None)

@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator
-from importlib.machinery import PathFinder
+from importlib.machinery import PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any, Final
 
@@ -22,6 +22,9 @@ from quorker_core.jobs.commands.new_job import JobGrant
 MAIN: Final = "__main__"
 # A worker process loads the script that started it by this name, so `__main__` code does not run.
 MAIN_IN_CHILD: Final = "__mp_main__"
+_WSGI_FILES: Final = ("uwsgi_file_", "_mod_wsgi_")
+"""uWSGI and mod_wsgi load an app's file under a name that begins like this, and that no import
+finds."""
 
 
 @record
@@ -35,6 +38,8 @@ class ModuleLocation:
 def locate_module(name: str) -> ModuleLocation:
     """How another process can import the module that is called `name` here. Raises
     `ConfigurationError`."""
+    if name.startswith(_WSGI_FILES) and name in sys.modules:
+        return ModuleLocation(name, os.path.realpath(sys.modules[name].__file__ or ""))
     if name not in (MAIN, MAIN_IN_CHILD):
         return ModuleLocation(name)
     main = sys.modules[name]
@@ -69,7 +74,10 @@ def import_located(where: ModuleLocation) -> ModuleType:
     known = sys.modules.get(where.name)
     if known is not None and getattr(known, "__file__", None) == where.file:
         return known
-    spec = importlib.util.spec_from_file_location(where.name, where.file)
+    loader = (
+        None if where.file.endswith(".pyc") else SourceFileLoader(where.name, where.file)
+    )  # as for app.wsgi
+    spec = importlib.util.spec_from_file_location(where.name, where.file, loader=loader)
     if spec is None or spec.loader is None:
         raise ConfigurationError(f"{where.file} cannot be imported: it is not a Python file")
     module = importlib.util.module_from_spec(spec)

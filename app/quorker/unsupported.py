@@ -45,6 +45,11 @@ def refuse_system() -> None:
         )
     if platform.system() == "Darwin":
         _warn_of_macos()
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        logger.warning(
+            "uWSGI runs without threads, so this member or worker stands still between requests: start uWSGI with "
+            "its option enable-threads"
+        )
 
 
 @cache

@@ -204,6 +204,36 @@ def test_tasks_run_without_a_module_that_was_loaded_from_a_file(tmp_path):
     assert "this worker process runs without jobs: No module named 'jobs'" in log
 
 
+@pytest.mark.slow
+def test_tasks_of_a_wsgi_file_run_under_uwsgi(tmp_path):
+    """The script does what uWSGI does for its option wsgi-file, without its option
+    enable-threads."""
+    files = {
+        "shop.wsgi": """
+            import quorker
+            app = quorker.App("shop")
+
+            @app.task(retry=quorker.NO_RETRY)
+            def add(a, b):
+                return a + b
+        """,
+        "main.py": """
+            import sys, types
+            sys.executable = "/usr/bin/uwsgi"
+            sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=0)
+            web = sys.modules["uwsgi_file_shop"] = types.ModuleType("uwsgi_file_shop")
+            web.__file__ = "shop.wsgi"
+            exec(compile(open("shop.wsgi").read(), "shop.wsgi", "exec"), vars(web))
+            with web.app.node("data", workers=1):
+                print(web.add.enqueue(1, 2).result(60))
+        """,
+    }
+    result, log = run_project(tmp_path, files)
+    assert result == 3
+    assert "start uWSGI with its option enable-threads" in log
+    assert "runs without uwsgi_file_shop" not in log
+
+
 # ---------------------------------------- around_job
 
 job_of_hook = ContextVar("job_of_hook")

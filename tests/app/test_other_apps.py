@@ -10,9 +10,8 @@ from quorker import App, InvalidInput, JobFailed, NotConnected
 TWO_APPS = """
 from quorker import NO_RETRY, App
 
-shop = App("shop")
+shop, namesake = App("shop"), App("shop")
 mail = App("mail")
-namesake = App("shop")
 tools = App("tools")
 
 

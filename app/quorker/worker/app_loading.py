@@ -60,7 +60,7 @@ class AppSetup(NamedTuple):
 
 def describe_app(app: DescribedApp) -> AppSetup:
     """In the worker: return how a worker process loads this app."""
-    modules = [ModuleLocation(name) for name in app.setup_modules] + _main_script(app)
+    modules = [locate_module(name) for name in app.setup_modules] + _main_script(app)
     return AppSetup(
         identity=app.identity,
         modules=[(module.name, module.file) for module in modules],

@@ -32,14 +32,19 @@ SETTING = re.compile(r"(?<![\w.\-/`'\"?&{])([a-z][a-z_]+)=(?!=)")
 CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
 
 OF_OTHERS = {
+    "--backend": "manage.py quorker",
     "--help": "all commands",
     "--keep": "the beginning of --keep-failed and others",
     "--preload": "gunicorn",
+    "--pythonpath": "manage.py",
     "--seconds": "bench/",
+    "--settings": "manage.py",
     "--worker-class": "gunicorn",
 }
 EXAMPLES = {
     "user_id",
+    "execute",  # of Django
+    "queue_name",  # of Django
     "url_prefix",  # of Flask
     "token",
     "subject",

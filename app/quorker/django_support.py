@@ -1,17 +1,21 @@
 """What an App does differently in a Django project.
 
 This module imports neither Django nor `quorker.contrib.django` unless the process already uses
-Django's tasks, so other programs do not pay for it.
+Django, so other programs do not pay for it.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from importlib import import_module
 from typing import Any, Final
 
 from quorker.tasks import RegisteredTask
+
+logger = logging.getLogger("quorker.worker")
 
 _BACKEND_MODULE: Final = "quorker.contrib.django.backend"
 _TASK_MODULES: Final = ("django.tasks.base", "django_tasks.base")
@@ -39,3 +43,39 @@ def registered_django_task(app: object, target: object) -> RegisteredTask | None
         return None
     task: RegisteredTask = import_module(_BACKEND_MODULE).register_with(app, target)
     return task
+
+
+# ---------------------------------------- database connections of jobs in the worker itself
+
+
+def _uses_django_databases() -> bool:
+    return "django.db" in sys.modules and is_django_project()
+
+
+def close_django_connections() -> None:
+    """Close Django's database connections of this thread, after a job.
+
+    Django keeps a connection for each thread, and replaces a broken one only between requests.
+    Without this call, all later jobs of the thread would fail after a restart of the database.
+    """
+    if _uses_django_databases():
+        try:
+            sys.modules["django.db"].connections.close_all()
+        except Exception:  # the job has done its work, so it must not fail
+            logger.warning("cannot close Django's database connections after a job", exc_info=True)
+
+
+def django_request_scope() -> AbstractAsyncContextManager[None]:
+    """Return a block that treats an asyncio job as Django treats an ASGI request: the job's queries
+    run in a thread of its own, whose connections are closed at the end."""
+    return _own_database_thread() if _uses_django_databases() else nullcontext()
+
+
+@asynccontextmanager
+async def _own_database_thread() -> AsyncGenerator[None]:
+    asgiref: Any = import_module("asgiref.sync")
+    async with asgiref.ThreadSensitiveContext():
+        try:
+            yield
+        finally:
+            await asgiref.sync_to_async(close_django_connections)()

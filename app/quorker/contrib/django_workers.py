@@ -59,10 +59,13 @@ def _import_urlconf() -> None:
 
 
 def _is_not_printed_by_root(record: logging.LogRecord) -> bool:
-    printers = [each for each in logging.getLogger().handlers if isinstance(each, logging.StreamHandler)]
-    return not logging.getLogger("django").propagate or not any(
-        each.level <= record.levelno and not isinstance(each, logging.FileHandler) for each in printers
+    return not (
+        logging.getLogger("django").propagate and any(_prints(each, record) for each in logging.root.handlers)
     )
+
+
+def _prints(handler: logging.Handler, record: logging.LogRecord) -> bool:
+    return handler.level <= record.levelno and getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
 
 
 def _print_log_lines_once() -> None:

@@ -143,7 +143,8 @@ class _ConnectionJobs:
         assert outermost is not None
         if outermost not in _connection_jobs:
             _connection_jobs[outermost] = cls()
-            outermost.__class__ = _reporting_commits(type(outermost))
+            kind: Any = type(outermost)
+            outermost.__class__ = _reporting_commits(kind)
         if not event.contains(connection, "savepoint", _on_savepoint):
             event.listen(connection, "savepoint", _on_savepoint)
             event.listen(connection, "release_savepoint", _on_release)

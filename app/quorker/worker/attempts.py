@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol, cast
 import trio
 
 from quorker.context import JobContext, TellsStop, enter_job, timeout_seconds
+from quorker.django_support import close_django_connections, django_request_scope
 from quorker.errors import ResultNotStored
 from quorker.failure import Failure, qualified_name
 from quorker.filters import (
@@ -247,7 +248,8 @@ class Executor:
     ) -> Any:
         async def attempt() -> Any:
             call = _call(task, args, kwargs)
-            return await (told_when_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
+            async with django_request_scope():
+                return await (told_when_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
 
         return await self._asyncio_loop.run(attempt)
 
@@ -256,9 +258,14 @@ class Executor:
     ) -> Any:
         """A thread cannot be killed. If the job is stopped, the thread can read
         `current_job.is_cancelled`, and its result is dropped."""
-        return await trio.to_thread.run_sync(
-            lambda: task.job_function()(*args, **kwargs), abandon_on_cancel=True, limiter=self._threads
-        )
+
+        def attempt() -> Any:
+            try:
+                return task.job_function()(*args, **kwargs)
+            finally:
+                close_django_connections()
+
+        return await trio.to_thread.run_sync(attempt, abandon_on_cancel=True, limiter=self._threads)
 
     def _child_call(self, task: RegisteredTask, grant: JobGrant) -> ChildCall:
         module = locate_function(task.function, task.name)

@@ -4,6 +4,7 @@
 
 import asyncio
 import gc
+import os
 import threading
 from contextlib import suppress
 
@@ -12,16 +13,22 @@ import pytest
 
 django.setup()
 
+from asgiref.sync import sync_to_async
+from django.apps import apps
 from django.core import checks
+from django.core.management import CommandError, call_command
 from django.db import connections, transaction
 from django.test import TestCase, override_settings
 from store.jobs import app
-from store.tasks import app_echo, call_api, echo, price, report, send_receipt, task
+from store.tasks import app_echo, async_echo, call_api, echo, price, report, send_receipt, task
 
-from quorker import App, BadPayload, BlockingCall, InvalidInput, NotConnected
+from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected
 from quorker.contrib.django import as_app_task, enqueue_on_commit, enqueue_on_commit_of, task_options
+from quorker.contrib.django.apps import QuorkerConfig
+from quorker.contrib.django.management.commands.quorker import Command
 from quorker.contrib.django.tasks_api import InvalidTask, InvalidTaskBackend, task_backends
 from quorker.contrib.per_process_connection import PerProcessConnection
+from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
 
 both_kinds = pytest.mark.parametrize("either", [echo, app_echo], ids=["django", "app"])
@@ -96,6 +103,12 @@ def test_django_task_joins_a_batch_as_an_app_task(quorker):
         as_app_task(echo).using(batch=batch).enqueue("first")
     quorker.drain()
     assert sorted(echo.get_result(job.id).return_value for job in quorker.jobs()) == ["first", "last"]
+
+
+def test_async_django_task_runs_in_a_test(quorker):
+    result = async_echo.enqueue(5)
+    quorker.drain()
+    assert async_echo.get_result(result.id).return_value == 5
 
 
 def test_decorator_may_supply_arguments(quorker):
@@ -228,6 +241,58 @@ def test_first_use_of_any_kind_opens_the_one_connection_of_the_process(tmp_path)
         assert len(member.monitoring.jobs()) == 8 + 4 + 3 * len(first_uses)
 
 
+def query_and_lose_the_connection():
+    with connections["default"].cursor() as cursor:
+        cursor.execute("select 1")
+    connections["default"].connection.close()  # as a restart of the database would
+    return "queried"
+
+
+def test_jobs_in_threads_and_on_asyncio_get_working_database_connections(tmp_path):
+    other = App("other")
+    in_thread = other.task(runs_in="thread")(query_and_lose_the_connection)
+
+    @other.task(runs_in="asyncio")
+    async def on_asyncio():
+        return await sync_to_async(query_and_lose_the_connection)()
+
+    with other.node(tmp_path, workers=1, profile="fast"):
+        for each in (in_thread, on_asyncio):
+            assert [each.using(retry=NO_RETRY).enqueue().result(120) for _ in range(3)] == ["queried"] * 3
+
+
+# ---------------------------------------- the management command
+
+
+def test_installed_app_has_the_label_quorker():
+    assert isinstance(apps.get_app_config("quorker"), QuorkerConfig)
+
+
+def test_command_uses_the_addresses_cluster_and_secret_of_the_settings(tmp_path, capsys):
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text("0123456789abcdef" * 4)
+    member = App("store")
+    with member.node(tmp_path / "data", cluster="eu", secret=secret, workers=0, profile="fast") as node:
+
+        def connect(secret):
+            return lambda app: app.connect(*free_addresses(1), node.address, cluster="eu", secret=secret)
+
+        with backend_with(app="store.jobs:app", open=connect(secret)):
+            call_command(Command(), "job", "enqueue", "store.tasks.send_receipt", "7")
+        (job,) = member.monitoring.jobs()
+        assert member.monitoring.job(job.id).unique_key == "receipt:7"
+        with backend_with(app="store.jobs:app", open=connect(secret.read_text())), pytest.raises(SystemExit):
+            call_command(Command(), "job", "ls", "--timeout", "1")
+    assert "give --secret-file" in capsys.readouterr().err
+    assert "QUORKER_APP" not in os.environ
+
+
+def test_command_needs_a_backend_of_quorker():
+    with override_settings(TASKS=IMMEDIATE), pytest.raises(CommandError, match="has no backend of quorker"):
+        call_command("quorker", "worker")
+
+
 # ---------------------------------------- transactions
 
 
@@ -296,6 +361,13 @@ def test_wrong_uses_of_on_commit_are_explained(quorker):
 
 class TestInsideDjangosTestCase(TestCase):
     databases = frozenset(connections)
+
+    def test_job_leaves_the_transaction_of_the_test_open(self):
+        with app.testing() as quorker:
+            echo.enqueue(1)
+            quorker.drain()
+        with connections["default"].cursor() as cursor:
+            assert cursor.execute("select 1").fetchone() == (1,)
 
     def test_callbacks_of_the_default_database_enqueue_the_job(self):
         with app.testing() as quorker:

@@ -68,7 +68,7 @@ def _databases_in_transaction() -> list[str]:
     Django's `TestCase` wraps each test in a transaction of every database. These transactions do
     not count, or a test would have to run the commit callbacks of databases that it never uses.
     """
-    opened: list[Any] = connections.all(initialized_only=True)
+    opened: Sequence[Any] = connections.all(initialized_only=True)
     return [
         connection.alias
         for connection in opened

@@ -90,7 +90,8 @@ def register(app: App, task: AnyTask, defaults: Mapping[str, Any]) -> Registered
     """
     path, own = task.module_path, _own_options(task.func)
     if path not in app.tasks:
-        options = {**defaults, **own, "name": path, "queue": task.queue_name, "priority": task.priority}
+        options: dict[str, Any] = {**defaults, **own}
+        options.update(name=path, queue=task.queue_name, priority=task.priority)
         app.task(**options)(runner_with(_signature_of(task)))
     # Django's `using` makes copies that have another queue, priority, start time or backend.
     start = task.run_after

@@ -9,7 +9,6 @@ from typing import Any
 
 import django
 from django.apps import apps
-from django.db import close_old_connections
 
 from quorker.context import current_job
 from quorker.contrib.django.results import change, error_of, now, running_result, task_at
@@ -40,7 +39,7 @@ def runner_with(signature: inspect.Signature) -> Callable[..., Any]:
 
 
 def run_django_task(*args: Any, **kwargs: Any) -> Any:
-    """Runs every Django task: the name of the job's task is the path of the Django task."""
+    """Run the Django task whose path is the name of the current job's task."""
     if not apps.ready:
         django.setup()
     job = current_job.get()
@@ -48,7 +47,6 @@ def run_django_task(*args: Any, **kwargs: Any) -> Any:
     task = task_at(job.task)
     result = running_result(task, job, args, kwargs)
     sender = type(task.get_backend())
-    close_old_connections()
     task_started.send(sender, task_result=result)
     try:
         context = (TaskContext(task_result=result),) if task.takes_context else ()
@@ -62,8 +60,6 @@ def run_django_task(*args: Any, **kwargs: Any) -> Any:
         change(result, _return_value=value)
         _finish(sender, result, TaskResultStatus.SUCCESSFUL)
         return value
-    finally:
-        close_old_connections()
 
 
 def _finish(sender: type[BaseTaskBackend], result: AnyResult, status: TaskResultStatus) -> None:

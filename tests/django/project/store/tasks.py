@@ -18,6 +18,11 @@ def echo(value):
     return value
 
 
+@task
+async def async_echo(value):
+    return value
+
+
 @app.task
 def app_echo(value):
     return value

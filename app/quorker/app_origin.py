@@ -38,7 +38,7 @@ class TracedApp:
         self._made_by = code = None if frame is None else frame.f_code
         file = "" if code is None else os.path.realpath(code.co_filename)
         namesakes = [app for app in all_apps() if app._made_by is code and app.identity.name == name]
-        self.identity = AppIdentity(name, file, len(namesakes))
+        self.identity: AppIdentity = AppIdentity(name, file, len(namesakes))
         self.setup_modules: list[str] = []
         self.note_setup_module()
         self.is_made_after_django = _has_django_loaded_before(self.setup_modules)

@@ -91,8 +91,8 @@ class WorkerHooks(TracedApp):
         raised there. The job fails if the task or the function raises, even if the function catches
         the task's exception. The first function that is registered is the outermost one.
         """
-        inner = inspect.unwrap(function)
-        if not callable(function) or inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):
+        inner: object = inspect.unwrap(function)
+        if not callable(inner) or inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):
             raise ConfigurationError(
                 f"around_job cannot use {function!r}: give it a sync generator function that yields once, which "
                 f"wraps async tasks too. To await something around each job, write a Filter"

@@ -132,7 +132,7 @@ def _is_default(handler: logging.Handler) -> bool:
     return isinstance(handler, _DefaultHandler) or (is_plain and is_stderr and has_default_format)
 
 
-def _only_collects(handler: logging.Handler) -> bool:
+def only_collects(handler: logging.Handler) -> bool:
     """Whether it is a handler that programs add to their log, and that is not the log itself."""
     package = type(handler).__module__.partition(".")[0]
     return isinstance(handler, logging.NullHandler | JobLogHandler) or package in (
@@ -152,7 +152,7 @@ def _remove_default_handlers() -> None:
         logging.root.removeHandler(handler)
 
 
-def _all_loggers() -> list[logging.Logger]:
+def all_loggers() -> list[logging.Logger]:
     return [
         each for each in list(logging.root.manager.loggerDict.values()) if isinstance(each, logging.Logger)
     ]
@@ -163,18 +163,18 @@ def log_tasks(level: int, log_format: LogFormat = "text") -> None:
     global _level, _format
     _level, _format = level, log_format
     _remove_default_handlers()
-    if logging.root.level == logging.WARNING and all(map(_only_collects, logging.root.handlers)):
+    if logging.root.level == logging.WARNING and all(map(only_collects, logging.root.handlers)):
         logging.root.setLevel(level)
     _complete_configuration()
 
 
 def _complete_configuration() -> None:
     _remove_default_handlers()
-    if all(map(_only_collects, logging.root.handlers)):
+    if all(map(only_collects, logging.root.handlers)):
         logging.root.addHandler(_new_handler())
     if _level != DEFAULT_LEVEL:
         logging.root.setLevel(_level)
-    for logger in (logging.root, *_all_loggers()) if _format == "json" else ():
+    for logger in (logging.root, *all_loggers()) if _format == "json" else ():
         for handler in filter(_is_console, logger.handlers):
             handler.setFormatter(JsonFormatter())
 
@@ -198,7 +198,7 @@ def app_may_configure_logging() -> Generator[None]:
 def enable_own_loggers() -> None:
     """By default, `dictConfig` and `fileConfig` disable all loggers that exist, which would hide
     failed jobs and lost members. An app that wants less from quorker sets a level instead."""
-    for logger in _all_loggers():
+    for logger in all_loggers():
         if logger.name.partition(".")[0] == "quorker":
             logger.disabled = False
 

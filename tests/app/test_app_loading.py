@@ -85,6 +85,44 @@ def test_worker_process_loads_everything_that_built_the_app(tmp_path):
     assert log.count("own format: reporting") == 2
 
 
+@pytest.mark.slow
+def test_handlers_that_only_the_worker_has_get_the_records_of_tasks(tmp_path):
+    files = {
+        "main.py": """
+            import json, logging
+            from quorker import App
+
+            app = App("shop")
+            audit = logging.getLogger("audit")
+            audit.addHandler(logging.FileHandler("audit.log"))
+            audit.propagate = False
+
+            @app.task
+            def work():
+                audit.warning("once")
+                logging.getLogger("noisy").info("hidden")
+                try:
+                    raise KeyError("x")
+                except KeyError:
+                    logging.getLogger("shop").info("order %d", 7, exc_info=True, extra={"user": app})
+
+            if __name__ == "__main__":
+                handler = logging.FileHandler("shop.log")
+                handler.setFormatter(logging.Formatter("%(name)s %(user)s: %(message)s", defaults={"user": ""}))
+                logging.basicConfig(level=logging.INFO, handlers=[handler])
+                logging.getLogger("noisy").setLevel(logging.ERROR)
+                with app.node("data", workers=1):
+                    print(json.dumps(work.enqueue().result(60)))
+        """
+    }
+    assert run_project(tmp_path, files) == (None, "")
+    log = (tmp_path / "shop.log").read_text()
+    assert log.count("shop App('shop', 1 tasks): order 7\nTraceback") == 1
+    assert "KeyError: 'x'" in log
+    assert "hidden" not in log
+    assert (tmp_path / "audit.log").read_text() == "once\n"
+
+
 DJANGO = {
     "shop/__init__.py": "",
     "shop/settings.py": """

@@ -25,6 +25,7 @@ from quorker.app_origin import AppIdentity, django_settings_module, find_app
 from quorker.hooks import WorkerHooks, hook_name
 from quorker.location import MAIN, ModuleLocation, OpenedDuringImport, import_located, locate_module
 from quorker.tasks import RegisteredTask
+from quorker.worker.log_forwarding import describe_loggers
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
@@ -56,6 +57,7 @@ class AppSetup(NamedTuple):
     is_django_first: bool
     process_hooks: Sequence[str]
     job_hooks: Sequence[str]
+    loggers: Sequence[Sequence[Any]]  # each is a `LoggerSetup`
 
 
 def describe_app(app: DescribedApp) -> AppSetup:
@@ -70,6 +72,7 @@ def describe_app(app: DescribedApp) -> AppSetup:
         is_django_first=app.is_made_after_django,
         process_hooks=[*map(hook_name, app.process_hooks)],
         job_hooks=[*map(hook_name, app.job_hooks)],
+        loggers=describe_loggers(),
     )
 
 

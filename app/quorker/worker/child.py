@@ -46,6 +46,7 @@ from quorker.worker.child_protocol import (
     pack_frame,
     settle_answer,
 )
+from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.process_exit import die_with_descendants, prepare_exit
 from quorker.worker.surroundings import call_unchanged
 from quorker_core.errors import ConfigurationError
@@ -120,6 +121,13 @@ class Pipe:
                     frame = frame[os.write(self._write_fd, frame) :]
         except BrokenPipeError:
             die_with_descendants()
+
+    def send_log(self, logger: str, record: str) -> bool:
+        """Send a log record if the worker reads the pipe now. Returns whether it does."""
+        is_read = self.is_busy and self._write_fd != _LEFT
+        if is_read:
+            self.send("log", logger, record)
+        return is_read
 
     def _read_until_closed(self) -> None:
         reader = FrameReader()
@@ -254,6 +262,7 @@ class WorkerProcess:
     def load(self, where: ModuleLocation, setup: AppSetup | None) -> tuple[Any, ...]:
         """Load the app and import the module of a task. The job's timeout does not include this
         time."""
+        is_first = self._setup is None
         self.is_importing = True
         try:
             self._import(where, setup)
@@ -266,6 +275,8 @@ class WorkerProcess:
         except BaseException as error:  # noqa: BLE001  # the job waits for another process
             failure = describe(error)
             return "unready", error_line(failure.kind, failure.message)
+        if is_first and setup is not None:
+            follow_loggers(setup.loggers, self._pipe.send_log)
         return "done", b""
 
     def _import(self, where: ModuleLocation, setup: AppSetup | None) -> None:

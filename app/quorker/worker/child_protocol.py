@@ -9,6 +9,7 @@ parent -> child   ["load", name, file, setup]
 child -> parent   ["ready"]            once, when it can run tasks
                   ["ask", ...]         a request of the task to the store, such as enqueue()
                   ["notes", ...]       progress and log lines of the task (`context.Notes`)
+                  ["log", ...]         a log record for handlers that only the worker has
                   ["spent"]            the outcome follows, and no other task may run here
                   ["signalled"]        the outcome follows; SIGTERM or SIGHUP came during the job
                   ["done", bytes]      the encoded result

@@ -29,6 +29,7 @@ from quorker.task_logging import task_log_options
 from quorker.worker.app_loading import AppSetup
 from quorker.worker.child_protocol import ChildCall, FrameReader, pack_frame
 from quorker.worker.interpreter import python_executable
+from quorker.worker.log_forwarding import write_forwarded
 from quorker.worker.process_exit import DISMISS_SECONDS
 from quorker.worker.watchdog import KillReason, LeaseOver, Watchdog
 from quorker.worker.watchdog_process import kill_with_descendants
@@ -372,6 +373,8 @@ class Child:
                         on_notes(Notes(progress and tuple(progress), tuple(lines), dropped))
                     case ["unready", str(why)]:
                         raise PutOff(f"its worker process could not get ready: {why}")
+                    case ["log", str(name), str(fields)]:
+                        write_forwarded(name, fields)
                     case ["spent"]:
                         self.is_spent = True
                     case ["signalled"]:

@@ -1,0 +1,84 @@
+"""Passes the log records of a worker process to handlers that only its worker has.
+
+A program may configure logging where no import repeats it: under `if __name__ == "__main__":`, or
+through the options of its web server. Handlers cannot be copied into another process. So if a
+logger has handlers in the worker and none in the loaded worker process, the process sends the
+records of that logger through its pipe. Loggers that the app's imports have configured are left
+alone.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from quorker.task_logging import all_loggers, only_collects
+
+
+class LoggerSetup(NamedTuple):
+    """One logger of the worker. The name of the root logger is ""."""
+
+    name: str
+    level: int
+    has_handlers: bool
+    propagates: bool
+
+
+def describe_loggers() -> list[LoggerSetup]:
+    """In the worker: return the loggers that have a level or handlers."""
+    return [
+        LoggerSetup(
+            "" if each is logging.root else each.name, each.level, bool(_writers(each)), each.propagate
+        )
+        for each in (logging.root, *all_loggers())
+        if each.level or _writers(each)
+    ]
+
+
+def follow_loggers(loggers: Sequence[Sequence[Any]], send: Callable[[str, str], bool]) -> None:
+    """In a worker process: give its loggers what they lack, compared with those of the worker.
+
+    `send` takes the name of a logger and a record, and returns whether the worker is listening.
+    """
+    for name, level, has_handlers, propagates in loggers:
+        logger = logging.getLogger(name)
+        is_forwarded = has_handlers and not _writers(logger)
+        if is_forwarded:
+            logger.addHandler(_Forwarder(name, send))
+            logger.propagate = propagates
+        if is_forwarded or not logger.level:
+            logger.setLevel(level or logger.level)
+
+
+def write_forwarded(name: str, fields: str) -> None:
+    """In the worker: give a record to the handlers of one logger. The worker process has already
+    applied the levels of loggers, and it forwards the record separately for each ancestor."""
+    record = logging.makeLogRecord(json.loads(fields))
+    for handler in _writers(logging.getLogger(name)):
+        if record.levelno >= handler.level:
+            handler.handle(record)
+
+
+def _writers(logger: logging.Logger) -> list[logging.Handler]:
+    return [handler for handler in logger.handlers if not only_collects(handler)]
+
+
+class _Forwarder(logging.Handler):
+    """Writes to standard error instead when the worker does not read the pipe, as between jobs."""
+
+    def __init__(self, name: str, send: Callable[[str, str], bool]) -> None:
+        super().__init__()
+        self._logger_name = name
+        self._send = send
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            text = self.format(record)  # this also sets `message` and `exc_text`
+            fields = {**vars(record), "msg": record.message, "args": None, "exc_info": None}
+            if not self._send(self._logger_name, json.dumps(fields, default=str, skipkeys=True)):
+                print(text, file=sys.stderr)
+        except Exception:  # noqa: BLE001  # a log handler must not fail the code that logs
+            self.handleError(record)

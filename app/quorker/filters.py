@@ -337,6 +337,8 @@ class FilterChain:
         self.applied = self._hooks("applied")[::-1]
         pairs = [(_hook(each, "performing"), _hook(each, "performed")) for each in self.filters]
         self.around_attempts = [pair for pair in pairs if pair != (None, None)]
+        in_worker = (*self.electing, *self.applied, *(hook for pair in pairs for hook in pair))
+        self.has_async_worker_hooks = any(map(inspect.iscoroutinefunction, in_worker))
         self.is_for_clients = bool(self.enqueuing or self.enqueued)
         others = [each for each in self.filters if not isinstance(each, RetryRules | RetryDelays)]
         self.elects_failures_only = not any(_hook(each, "electing") for each in others)

@@ -279,6 +279,7 @@ class Registry(JobHost, Protocol):
 
     @property
     def tasks(self) -> Mapping[str, RegisteredTask]: ...
+    def loop_of(self, function: Callable[..., Any]) -> Loop: ...
 
 
 class PlainTask(Task[P, R]):

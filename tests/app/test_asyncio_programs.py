@@ -110,6 +110,33 @@ def test_task_sees_the_context_variables_of_filters(app, tmp_path):
         assert read.enqueue().result(30) == "acme"
 
 
+@pytest.mark.parametrize("is_in_test", [False, True])
+def test_async_hooks_of_filters_run_on_the_loop_of_the_task(app, tmp_path, caplog, is_in_test):
+    tenant, seen = contextvars.ContextVar("tenant", default=""), []
+
+    class Audit(Filter):
+        async def performing(self, attempt):
+            await asyncio.sleep(0)
+            self.token = tenant.set("acme")
+
+        async def performed(self, attempt):
+            tenant.reset(self.token)
+            seen.append(asyncio.get_running_loop())
+
+        async def electing(self, election):
+            raise asyncio.CancelledError
+
+    @app.task(filters=[Audit()], retry=NO_RETRY)
+    async def read():
+        seen.append(asyncio.get_running_loop())
+        return tenant.get()
+
+    with app.testing() if is_in_test else app.node(tmp_path, profile="fast"):
+        assert read.enqueue().result(30) == "acme"
+    assert seen == [seen[0]] * 2
+    assert "Audit.electing raised; it is ignored" in caplog.text
+
+
 def test_sleeping_moves_the_clock_of_a_test(app, quorker):
     @app.task
     async def wait():

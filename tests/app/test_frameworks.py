@@ -38,6 +38,15 @@ for backend in ("asyncio", "trio"):
     assert not app.is_connected
 print("all of it ran")
 """
+SHARED_POOL = """
+from fastapi.testclient import TestClient
+from shared_pool import announce, web
+
+with TestClient(web) as client:
+    announce.using(delay=0.1).enqueue("open")
+    assert client.get("/news").json() == "open"
+print("all of it ran")
+"""
 WSGI = """
 from flask_app import app, opener, web
 
@@ -123,6 +132,10 @@ def run(project: Path, script: str, **environment: str) -> None:
 
 def test_fastapi_app_of_the_guide_runs(project: Path) -> None:
     run(project, ASGI)
+
+
+def test_fastapi_app_of_the_guide_shares_a_queue_with_its_task(project: Path) -> None:
+    run(project, SHARED_POOL)
 
 
 def test_flask_app_of_the_guide_runs(project: Path) -> None:

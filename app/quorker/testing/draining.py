@@ -20,7 +20,6 @@ from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
 from quorker.connection_context import Attachable
 from quorker.context import JobContext, enter_job
-from quorker.gateway import plain_code
 from quorker.loop_choice import enter_internal_loop
 from quorker.options import WorkPlan
 from quorker.payload import decode_call
@@ -31,7 +30,6 @@ from quorker.testing.stepped_loop import (
     SteppedLoop,
     open_stepped_loop,
     outside_of_loops,
-    stepped_loop,
 )
 from quorker.typed_values import packed_result, typed_arguments
 from quorker.worker.children import Done
@@ -202,6 +200,7 @@ class InlineExecutor:
         stop: Callable[[BaseException], None],
     ) -> None:
         self.loop = loop
+        self.run_on_asyncio = SteppedAsyncioLoop(loop).run
         self._result_bytes_max = result_bytes_max
         self._attempts_max = attempts_max
         self._stop = stop
@@ -229,11 +228,7 @@ class InlineExecutor:
             enter_worker_process()
         try:
             if task.runs_in == "asyncio":
-                stepped_loop.set(self.loop)
-                with plain_code():  # The task inherits this, and so quorker sees asyncio there.
-                    return await SteppedAsyncioLoop(self.loop).run(
-                        partial(task.job_function(), *args, **kwargs)
-                    )
+                return await self.run_on_asyncio(partial(task.job_function(), *args, **kwargs))
             with outside_of_loops():
                 return task.job_function()(*args, **kwargs)
         except KeyboardInterrupt as interrupt:  # it ends the test run, not only the task

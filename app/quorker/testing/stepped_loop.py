@@ -24,7 +24,7 @@ import sniffio
 import trio
 
 from quorker.gateway import plain_code
-from quorker.worker.loops import AsyncioLoop
+from quorker.worker.loops import AsyncioLoop, Start
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
 """It is set in asyncio jobs, and in the threads to which they hand work."""
@@ -142,9 +142,21 @@ class SteppedLoop(asyncio.SelectorEventLoop):
 class SteppedAsyncioLoop(AsyncioLoop):
     """Runs tasks on a `SteppedLoop`, although that does not count as running between its steps."""
 
+    def __init__(self, loop: SteppedLoop) -> None:
+        super().__init__(loop)
+        self._stepped = loop
+
     @property
     def is_borrowed(self) -> bool:
         return True
+
+    async def run(self, start: Start) -> Any:
+        before = stepped_loop.set(self._stepped)
+        try:
+            with plain_code():  # The task inherits this, and so quorker sees asyncio there.
+                return await super().run(start)
+        finally:
+            stepped_loop.reset(before)
 
 
 _WAITS_INSIDE: Final = (asyncio.sleep.__code__, SteppedLoop.wait_in_trio.__code__)

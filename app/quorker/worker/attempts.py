@@ -33,6 +33,7 @@ from quorker.filters import (
     call_hooks,
     log_error,
 )
+from quorker.hooks import RunOnAsyncio
 from quorker.location import locate_function
 from quorker.payload import NO_RESULT, decode_call
 from quorker.tasks import RegisteredTask
@@ -198,6 +199,10 @@ def _is_ctrl_c(error: KeyboardInterrupt) -> bool:
 class RunsAttempts(Protocol):
     """Calls the functions of tasks."""
 
+    @property
+    def run_on_asyncio(self) -> RunOnAsyncio | None:
+        """What runs the asyncio hooks of filters. With None, they run on trio."""
+
     async def run(self, task: RegisteredTask, grant: JobGrant, job: JobContext) -> Done | Failure: ...
 
 
@@ -209,6 +214,7 @@ class Executor:
     ) -> None:
         self._pool = pool
         self._asyncio_loop = asyncio_loop
+        self.run_on_asyncio = asyncio_loop.run
         self._answer_ask = answer_ask
         self._result_bytes_max = result_bytes_max
         # Slots limit the threads of tasks. Hanging ones would use up trio's 40, which the node

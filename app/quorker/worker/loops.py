@@ -70,7 +70,7 @@ class AsyncioLoop:
                 here.run_sync_soon(ended.set)
 
         def begin() -> None:
-            tasks.append(loop.create_task(_outcome_of(start)))
+            tasks.append(loop.create_task(outcome_of(start)))
             tasks[0].add_done_callback(tell_end)
 
         context = copy_context()
@@ -133,7 +133,7 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
                 )
 
 
-async def _outcome_of(start: Start) -> Callable[[], Any]:
+async def outcome_of(start: Start) -> Callable[[], Any]:
     """Returns a function that returns what the coroutine returned, or raises its error: a
     `SystemExit` here would end the loop for all."""
     import asyncio

@@ -33,6 +33,7 @@ from quorker.task_logging import log_failure
 from quorker.tasks import RegisteredTask, Registry
 from quorker.telemetry import sentry
 from quorker.worker.app_loading import DescribedApp, describe_app
+from quorker.worker.asyncio_filters import with_asyncio_hooks
 from quorker.worker.attempts import (
     Executor,
     FilteredAttempt,
@@ -392,7 +393,7 @@ class WorkerServer:
         try:
             self.counts.started += ended is None
             began = perf_counter() if ended is None else ended.began
-            chain, context = self._app.filters_for(job.grant.task), self._context_of(job)
+            chain, context = self._filters_for(job.grant.task), self._context_of(job)
             with sentry.job_scope(job.grant):
                 outcome = await self._outcome(job, context, chain, ended)
                 failure = outcome.failure if isinstance(outcome, Fail) else None
@@ -409,6 +410,12 @@ class WorkerServer:
         finally:
             del self._running[job.grant.token]
             self._tell_if_idle()
+
+    def _filters_for(self, task: str) -> FilterChain:
+        chain, run = self._app.filters_for(task), self._executor.run_on_asyncio
+        if run is None or not chain.has_async_worker_hooks:
+            return chain
+        return with_asyncio_hooks(chain, self._app.loop_of, run)
 
     def _tell_if_idle(self) -> None:
         if not self._running and self._shutdown.is_set():

@@ -28,6 +28,8 @@ class TellsRunning(Strikes, Protocol):
 class GreenletExecutor:
     """Runs attempts where faults can strike."""
 
+    run_on_asyncio = None
+
     def __init__(self, run: TellsRunning, process: Process, result_bytes_max: int) -> None:
         self._run = run
         self._process = process

@@ -40,7 +40,9 @@ class WorkerHooks(TracedApp):
     def on_worker_start(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
     @overload
     def on_worker_start(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
-    def on_worker_start(self, function: Hook | None = None, *, runs_in: Loop | None = None) -> Any:
+    def on_worker_start(
+        self, function: Callable[[], Any] | None = None, *, runs_in: Loop | None = None
+    ) -> Any:
         """Run the function when a worker starts, before its first job. If it raises, the worker
         does not start.
 
@@ -53,12 +55,16 @@ class WorkerHooks(TracedApp):
     def on_worker_stop(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
     @overload
     def on_worker_stop(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
-    def on_worker_stop(self, function: Hook | None = None, *, runs_in: Loop | None = None) -> Any:
+    def on_worker_stop(
+        self, function: Callable[[], Any] | None = None, *, runs_in: Loop | None = None
+    ) -> Any:
         """Run the function when a worker has stopped its jobs. `runs_in` is as for
         `on_worker_start`."""
         return self._add_worker_hook(self._at_worker_stop, function, runs_in)
 
-    def _add_worker_hook(self, hooks: list[WorkerHook], function: Hook | None, runs_in: Loop | None) -> Any:
+    def _add_worker_hook(
+        self, hooks: list[WorkerHook], function: Callable[[], Any] | None, runs_in: Loop | None
+    ) -> Any:
         def add(hook: Hook) -> Hook:
             is_async = inspect.iscoroutinefunction(inspect.unwrap(hook)) or inspect.iscoroutinefunction(hook)
             if runs_in is not None and (runs_in not in ("asyncio", "trio") or not is_async):

@@ -22,7 +22,7 @@ from functools import lru_cache
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec, resolve_name
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 _NEVER_ENTERED: Final = sys.stdlib_module_names | {
     "__main__",
@@ -117,7 +117,7 @@ def _requires_trio(package: str) -> bool:
 def _used_in(namespace: Mapping[str, Any]) -> Iterator[str]:
     """Yield the modules whose objects a loaded module holds. This works without its source."""
     for value in list(namespace.values()):
-        kind = type(value)  # `isinstance` would evaluate lazy objects, such as Django's settings.
+        kind = type(cast(object, value))  # `isinstance` would evaluate Django's lazy objects.
         if kind is ModuleType:
             # A package holds those of its modules that any code in this process has imported.
             if not value.__name__.startswith(f"{namespace.get('__name__')}."):

@@ -38,17 +38,13 @@ def outline(error: BaseException) -> list[Any]:
             ]
             for frame, line in traceback.walk_tb(each.__traceback__)
         ]
-        message: object = each
-        members: Sequence[BaseException] = ()
-        if isinstance(each, BaseExceptionGroup):
-            group = cast("BaseExceptionGroup[BaseException]", each)
-            message, members = group.message, group.exceptions
-        notes: Any = getattr(each, "__notes__", None)
+        message, members = _message_and_members(each)
+        notes = getattr(each, "__notes__", None)
         return [
             _text(type(each).__module__),
             _text(type(each).__qualname__),
             _text(message),
-            [*map(_text, notes[:EXCEPTIONS_MAX])] if type(notes) is list else [],
+            [*map(_text, cast("list[object]", notes)[:EXCEPTIONS_MAX])] if type(notes) is list else [],
             frames[-FRAMES_MAX:],
             outline_of(each.__cause__),
             None if each.__suppress_context__ else outline_of(each.__context__),
@@ -56,6 +52,13 @@ def outline(error: BaseException) -> list[Any]:
         ]
 
     return outline_of(error) or []
+
+
+def _message_and_members(error: BaseException) -> tuple[object, Sequence[BaseException]]:
+    if not isinstance(error, BaseExceptionGroup):
+        return error, ()
+    group = cast("BaseExceptionGroup[BaseException]", error)
+    return group.message, group.exceptions
 
 
 def _text(value: object) -> str:

@@ -126,8 +126,8 @@ def _is_console(handler: logging.Handler) -> bool:
 
 def _is_default(handler: logging.Handler) -> bool:
     """Whether quorker or a bare `basicConfig()` made it. `logging.info(...)` calls that too."""
-    is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
+    is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
     has_default_format = getattr(handler.formatter, "_fmt", None) in (FORMAT, logging.BASIC_FORMAT)
     return isinstance(handler, _DefaultHandler) or (is_plain and is_stderr and has_default_format)
 

@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final
 
 import sniffio
@@ -82,7 +83,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
                 stepped_loop.reset(before)
 
         is_thread = executor is None or isinstance(executor, ThreadPoolExecutor)
-        return super().run_in_executor(executor, *((call,) if is_thread else (func, *args)))
+        return super().run_in_executor(executor, call if is_thread else partial(func, *args))
 
     def _end_step(self, idle_seconds: float) -> None:
         self._idle_seconds = idle_seconds

@@ -81,7 +81,8 @@ class TaskGroup:
         """Run a task on a schedule. It takes the same options as `App.recurring`."""
 
         def decorate(target: Any) -> Any:
-            given: Any = options if isinstance(target, Task) else self._options_of(target, options)
+            is_task = isinstance(target, Task)
+            given: Any = options if is_task else self._options_of(target, options)
             call: dict[str, Any] = {"id": id and self._prefixed(id), "args": args, "kwargs": kwargs}
             return self._declare(lambda app: app.recurring(cron, **call, **given)(target))
 
@@ -139,7 +140,8 @@ class _StandIn(App):
 
     @property
     def is_connected(self) -> bool:
-        return (self.including_app() or super()).is_connected
+        app = self.including_app()
+        return super().is_connected if app is None else app.is_connected
 
     def gateway(self) -> Gateway:
         if not self.apps and not self.is_connected:
@@ -147,13 +149,17 @@ class _StandIn(App):
                 f"{self.name} belongs to no app in this process: call app.include(group), and import the module "
                 f"that does so before you enqueue"
             )
-        return (self.including_app() or super()).gateway()
+        app = self.including_app()
+        return super().gateway() if app is None else app.gateway()
 
     def filters_for(self, task: str) -> FilterChain:
-        return (self.including_app() or super()).filters_for(task)
+        app = self.including_app()
+        return super().filters_for(task) if app is None else app.filters_for(task)
 
     def read_result(self, task: str, value: Any) -> Any:
-        return (self.including_app() or super()).read_result(task, value)
+        app = self.including_app()
+        return super().read_result(task, value) if app is None else app.read_result(task, value)
 
     def loop_of(self, function: Callable[..., Any]) -> Loop:
-        return (self.including_app() or super()).loop_of(function)
+        app = self.including_app()
+        return super().loop_of(function) if app is None else app.loop_of(function)

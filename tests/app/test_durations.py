@@ -2,11 +2,14 @@
 
 import math
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
 from quorker import InvalidInput, Rate, Retry
 from quorker.checks import milliseconds
+from quorker.cli.enqueueing import EnqueueOptions, new_job
+from quorker.cli.options import ClientOptions, client_program
 from quorker.options import read_options, read_work_plan
 
 
@@ -73,3 +76,18 @@ def test_calls_take_text(app, quorker):
         batch.add(tick)
     assert batch.wait_ended("1m").succeeded == 1
     assert [job.result(timeout) for timeout in ("1m", timedelta(minutes=1), math.inf, -1)] == ["tick"] * 4
+
+
+def test_http_body_command_line_and_file_take_text(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for given in ("10m", 600):
+        assert new_job("send", [], {}, EnqueueOptions(delay=given)).delay_ms == 600_000
+    program, defaults = client_program("test"), (EnqueueOptions(), ClientOptions())
+
+    @program.default
+    def show(*, job: EnqueueOptions = defaults[0], client: ClientOptions = defaults[1]):
+        return job.delay, job.wait, client.timeout
+
+    assert program(["--delay", "1h30m", "--wait", "2m", "--timeout", "500ms"]) == (5400, 120, 0.5)
+    Path("quorker.toml").write_text('[client]\ntimeout = "1m"\n')
+    assert program([]) == (None, None, 60)

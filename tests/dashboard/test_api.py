@@ -127,7 +127,7 @@ async def test_wrong_requests_are_explained(open_dashboard):
             (b'{"task": "welcome", "kwargs": []}', 400, "write an object"),
             (b'{"task": "welcome", "queue": {}}', 400, "queue"),
             (b'{"task": "welcome", "priority": "high"}', 400, "priority"),
-            (b'{"task": "welcome", "delay": "1h"}', 400, "delay"),
+            (b'{"task": "welcome", "delay": "soon"}', 400, "delay"),
             (b'{"task": "welcome", "retries": -1}', 400, "retries"),
             (b'{"task": "welcome", "after": []}', 400, "after"),
             (b'{"task": "welcome", "tags": "new"}', 400, "tags"),

@@ -11,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from quorker.checks import parse_duration
 from quorker.cli.jobs import CANCEL, DELETE, JOBS, REQUEUE, JobVerb
 from quorker.cli.resources import ask
 from quorker.dashboard.api_cluster import ClusterApi
@@ -98,7 +99,7 @@ class Api:
     async def result(self, request: Request) -> Response:
         """Wait until the job has finished, or the time is up."""
         (job_id,) = JOBS.checked([request.path_params["job_id"]])
-        wait = _number(request, "wait", 0, 0, WAIT_SECONDS_MAX)
+        wait = _wait_seconds(request)
         handle: JobHandle[Any] = JobHandle(job_id, ConnectionHost(self.pages.connection))
         found = {"id": job_id, "outcome": "succeeded", "result": None, "message": ""}
         try:
@@ -168,6 +169,15 @@ def make_api(pages: Pages, reporters: Reporters) -> Starlette:
         ],
         exception_handlers=dict.fromkeys((QuorkerError, HTTPException, Exception), answer_error),
     )
+
+
+def _wait_seconds(request: Request) -> float:
+    """Return the duration in the parameter `wait`. Raises `InvalidInput`."""
+    text = request.query_params.get("wait") or "0"
+    seconds = parse_duration(text)
+    if seconds is None or not 0 <= seconds <= WAIT_SECONDS_MAX:  # also false for nan
+        raise InvalidInput(f"wait is {text!r}: give 0 to {WAIT_SECONDS_MAX} seconds, as in 20 or 500ms")
+    return seconds
 
 
 def _number(request: Request, name: str, default: float, lowest: float, highest: float) -> float:

@@ -16,8 +16,7 @@ WAIT_SECONDS_MAX: Final = 30
 TEXT: Final[Schema] = {"type": "string"}
 WHOLE: Final[Schema] = {"type": "integer", "minimum": 0}
 FLAG: Final[Schema] = {"type": "boolean"}
-SECONDS: Final[Schema] = {"type": "number", "minimum": 0}
-DURATION: Final = {"type": ["number", "string"], "minimum": 0}
+DURATION: Final[Schema] = {"type": ["number", "string"], "minimum": 0}
 
 
 def _object(**properties: Schema) -> Schema:
@@ -204,7 +203,11 @@ SEARCH: Final = (
     _parameter("limit", "Jobs on a page.", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX}),
     _parameter("after", "`next` of the page before.", TEXT),
 )
-WAIT: Final = _parameter("wait", "Seconds to wait for the job.", {**SECONDS, "maximum": WAIT_SECONDS_MAX})
+WAIT: Final = _parameter(
+    "wait",
+    "Time to wait for the job: seconds, or text such as 500ms.",
+    {**DURATION, "maximum": WAIT_SECONDS_MAX},
+)
 REASON: Final = _parameter("reason", "Shown to others.", TEXT)
 RECURRING_ID: Final = _parameter("recurring_id", "Id of the recurring job.", TEXT, "path")
 MEMBER_ID: Final = _parameter("member_id", "Id of the member.", WHOLE, "path")

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
+from quorker.app_origin import AppOrigin
 from quorker.failure import error_line, sole_member, type_names
 from quorker.gateway import (
     AskStatus,
@@ -36,7 +37,6 @@ from quorker.schedules import ScheduleHost, declaring
 from quorker.task_logging import enable_own_loggers
 from quorker.tasks import Registry
 from quorker.unsupported import refuse_green_threads, refuse_system
-from quorker.worker.app_loading import DescribedApp
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
 
@@ -54,7 +54,7 @@ if TYPE_CHECKING:  # clients and worker processes do not need these
 logger = logging.getLogger("quorker.worker")
 
 
-class Attachable(ScheduleHost, Registry, DescribedApp, Protocol):
+class Attachable(ScheduleHost, Registry, AppOrigin, Protocol):
     """The parts of an app that connections need."""
 
     @property

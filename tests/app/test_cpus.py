@@ -30,7 +30,7 @@ def test_quota_of_a_cgroup_limits_the_cpus(tmp_path, monkeypatch, cgroups, files
     for name, text in (texts | ({"proc/self/cgroup": cgroups} if cgroups else {})).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    assert usable_cpus(tmp_path) == cpus
+    assert usable_cpus(str(tmp_path)) == cpus
 
 
 def test_default_workers_follow_the_affinity(monkeypatch):

@@ -17,33 +17,22 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol
 
-from quorker.app_origin import AppIdentity, django_settings_module, find_app
+from quorker.app_origin import AppIdentity, AppOrigin, django_settings_module, find_app
 from quorker.hooks import WorkerHooks, hook_name
 from quorker.location import MAIN, ModuleLocation, OpenedDuringImport, import_located, locate_module
-from quorker.tasks import RegisteredTask
+from quorker.tasks import Registry
 from quorker.worker.log_forwarding import describe_loggers
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
 
 
-class DescribedApp(Protocol):
+class DescribedApp(AppOrigin, Registry, Protocol):
     """The parts of an App that its worker processes are told about."""
-
-    identity: AppIdentity
-    setup_modules: list[str]
-    is_made_after_django: bool
-    process_hooks: list[Any]
-    job_hooks: list[Any]
-
-    @property
-    def imports(self) -> Sequence[str]: ...
-    @property
-    def tasks(self) -> Mapping[str, RegisteredTask]: ...
 
 
 class AppSetup(NamedTuple):

@@ -30,7 +30,7 @@ from quorker.location import PutOff
 from quorker.options import WorkPlan
 from quorker.printable import printable
 from quorker.task_logging import log_failure
-from quorker.tasks import RegisteredTask, Registry
+from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
 from quorker.worker.app_loading import DescribedApp, describe_app
 from quorker.worker.asyncio_filters import with_asyncio_hooks
@@ -77,7 +77,7 @@ _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by 
 ShortWay: TypeAlias = Callable[[bytes, Callable[[], JobContext]], Coroutine[Any, Any, bytes]]
 
 
-class WorkerApp(Registry, DescribedApp, Protocol):
+class WorkerApp(DescribedApp, Protocol):
     """The parts of an app that its worker needs."""
 
     @property

@@ -183,7 +183,8 @@ def _exit_without_suppressing(manager: AbstractContextManager[object], *error: A
 def _context_manager_of(hook: Callable[[], Any]) -> AbstractContextManager[object]:
     made: Any = hook()
     if inspect.isgenerator(made):
-        return contextmanager(lambda: made)()
+        steps = cast("Generator[object]", made)
+        return contextmanager(lambda: steps)()
     if not hasattr(made, "__enter__"):
         raise ConfigurationError(
             f"the around_job hook {hook_name(hook)} returned {made!r}: write `yield` where the task should run, "

@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from quorker import App, InvalidInput, JobFailed, NotConnected
+from quorker.contrib.per_process_connection import PerProcessConnection
 
 TWO_APPS = """
 from quorker import NO_RETRY, App
@@ -123,6 +124,18 @@ def test_apps_that_share_a_cluster_need_one_connection(apps, tmp_path, caplog):
         assert queues(apps.shop) == {"mail", "other"}
         assert run(apps, "lock") == "locked"
     assert "app 'tools' is not connected in this worker, and it has no tasks" in caplog.text
+
+
+@pytest.mark.slow
+def test_start_hook_connects_the_other_app_for_all_jobs(apps, tmp_path):
+    mail_member = App("mail")  # stands for another machine
+    with mail_member.node(tmp_path / "mail", workers=0) as node:
+        opener = PerProcessConnection(apps.mail, connection=apps.mail.connect(node.address))
+        apps.shop.on_worker_start(opener.open)
+        apps.shop.on_worker_stop(opener.close)
+        with apps.shop.node(tmp_path / "shop", workers=1):
+            run(apps, "enqueue")
+            assert (queues(apps.shop), queues(mail_member)) == (set(), {"mail"})
 
 
 def test_testing_keeps_the_jobs_of_two_apps_apart(apps):

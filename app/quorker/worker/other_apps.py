@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Protocol, cast, runtime_checkable
 
 from quorker.app_origin import AppIdentity, find_app
 from quorker.errors import NotConnected
@@ -63,7 +63,7 @@ class RequestRouter:
 
     def _gateway_of(self, identity: AppIdentity) -> Gateway | None:
         app: object = find_app(identity)
-        if app is self._app:
+        if app is cast("object", self._app):
             return self._gateway
         if isinstance(app, ConnectableApp) and app.is_connected:
             return app.gateway()

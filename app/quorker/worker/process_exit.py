@@ -6,7 +6,7 @@ import atexit
 import os
 import threading
 from collections.abc import Callable
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from quorker.hooks import stop_process
 from quorker.worker.watchdog_process import kill_with_descendants
@@ -36,7 +36,8 @@ def prepare_exit() -> None:
 
     def exit_despite_threads() -> None:
         if running_handlers.acquire(blocking=False):
-            atexit._run_exitfuncs()
+            handlers: Any = atexit  # the module has no public way to run them
+            handlers._run_exitfuncs()
             die_with_descendants()
 
     atexit.register(running_handlers.acquire)  # the handler that is registered last runs first

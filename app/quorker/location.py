@@ -145,6 +145,27 @@ def import_or_explain(module_name: object) -> ModuleType:
                 f"importing {module_name!r} failed: it needs {error.name!r}, not installed"
             ) from error
         raise _no_module(error.name) from None
+    except Exception as error:
+        if remedy := _remedy_for_django(error):
+            raise ConfigurationError(f"importing {module_name!r} failed, because {remedy}") from error
+        raise
+
+
+def _remedy_for_django(error: Exception) -> str:
+    """Explain an error that comes from using Django before it is set up. Return "" for others."""
+    errors: Any = sys.modules.get("django.core.exceptions")
+    conf: Any = sys.modules.get("django.conf")
+    if errors is None or conf is None:
+        return ""
+    has_settings = conf.settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE")
+    if isinstance(error, errors.ImproperlyConfigured) and not has_settings:
+        return "Django does not know its settings: set DJANGO_SETTINGS_MODULE, for example to shop.settings"
+    if isinstance(error, errors.AppRegistryNotReady):
+        return (
+            "it uses models before Django is set up: create the App in a module that imports no models, "
+            'and begin its imports with "quorker.contrib.django_workers"'
+        )
+    return ""
 
 
 def _parts_of(module_name: object) -> list[str]:

@@ -346,6 +346,7 @@ print("all of it ran")
 """
 
 
+@pytest.mark.slow
 def test_options_transaction_and_test_of_the_django_guide_run(project: Path) -> None:
     run(project, REST_OF_THE_DJANGO_GUIDE, DJANGO_SETTINGS_MODULE="shop.settings")
 

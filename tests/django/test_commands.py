@@ -83,6 +83,11 @@ def test_development_server_runs_a_task(tmp_path, only_manage_py, run):
 @pytest.mark.slow
 def test_mistakes_get_one_line_and_an_exit_code(run):
     mistakes = [
+        (
+            run("quorker", "worker", "store.tasks:app", DJANGO_SETTINGS_MODULE=""),
+            "set DJANGO_SETTINGS_MODULE",
+        ),
+        (run("quorker", "worker", "store.tasks:app"), "it uses models before Django is set up"),
         (run("quorker", "node", "store.jobs:app", DJANGO_SETTINGS_MODULE=""), "set DJANGO_SETTINGS_MODULE"),
         (
             run("quorker", "worker", "store.jobs:app", DJANGO_SETTINGS_MODULE="store.setings"),

@@ -145,6 +145,8 @@ def test_testing_keeps_the_jobs_of_two_apps_apart(apps):
         with apps.mail.testing() as mail:
             run(apps, "enqueue")
             assert [job.task for job in mail.jobs()] == ["send"]
+            with pytest.raises(JobFailed, match="it cannot wait for another job there"):
+                run(apps, "enqueue_and_wait")
         assert shop.jobs(task="send") == []
 
 

@@ -100,7 +100,8 @@ class MemoryGateway:
             if (loop := stepped_loop.get()) is not None and loop.is_stepped:  # a thread of an asyncio job
                 return trio.from_thread.run_sync(self._answer, ask, trio_token=loop.token)
             return self._answer(ask)
-        if not self._drains.is_draining:
+        # A trio loop in this thread means that a sync task of another App is waiting.
+        if not self._drains.is_draining and not trio.lowlevel.in_trio_run():
             self._drains.drain()
         return self._require_finished(ask)
 

@@ -46,6 +46,8 @@ EXAMPLES = {
     "execute",  # of Django
     "queue_name",  # of Django
     "url_prefix",  # of Flask
+    "dsn",  # of Sentry
+    "extra",  # of logging
     "token",
     "subject",
     "mail",

@@ -59,12 +59,12 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
-            **getattr(record, ABOUT, {}),
+            **(vars(record) | about_current_job()).get(ABOUT, {}),
         }
-        if (job := current_job.get()) is not None:
-            line |= _about(job.id, job.task, job.headers)
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
+        elif record.exc_text:  # A worker process has forwarded the record.
+            line["exception"] = record.exc_text
         if record.stack_info:
             line["stack"] = record.stack_info
         for name, value in vars(record).items():
@@ -100,12 +100,18 @@ def about(grant: JobGrant) -> dict[str, Any]:
     return {ABOUT: _about(grant.job_id, grant.task, dict(grant.headers))}
 
 
+def about_current_job() -> dict[str, Any]:
+    """Like `about`, for the running job. It is empty outside of a job."""
+    job = current_job.get()
+    return {} if job is None else {ABOUT: _about(job.id, job.task, job.headers)}
+
+
 def _about(job_id: str, task: str, headers: Mapping[str, str]) -> dict[str, str]:
     found = TRACEPARENT.fullmatch(headers.get("traceparent", ""))
     return {"job": job_id, "task": task} | ({"trace": found[1]} if found else {})
 
 
-class _DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # It is generic only in the stubs.
+class DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # It is generic only in the stubs.
     """Writes to standard error, except for records that a handler of the app has written there."""
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -129,7 +135,7 @@ def _is_default(handler: logging.Handler) -> bool:
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
     is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
     has_default_format = getattr(handler.formatter, "_fmt", None) in (FORMAT, logging.BASIC_FORMAT)
-    return isinstance(handler, _DefaultHandler) or (is_plain and is_stderr and has_default_format)
+    return isinstance(handler, DefaultHandler) or (is_plain and is_stderr and has_default_format)
 
 
 def only_collects(handler: logging.Handler) -> bool:
@@ -142,7 +148,7 @@ def only_collects(handler: logging.Handler) -> bool:
 
 
 def _new_handler() -> logging.Handler:
-    handler = _DefaultHandler()
+    handler = DefaultHandler()
     handler.setFormatter(JsonFormatter() if _format == "json" else JobFormatter(FORMAT))
     return handler
 

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from quorker.task_logging import all_loggers, only_collects
+from quorker.task_logging import DefaultHandler, about_current_job, all_loggers, only_collects
 
 
 class LoggerSetup(NamedTuple):
@@ -63,7 +63,10 @@ def write_forwarded(name: str, fields: str) -> None:
 
 
 def _writers(logger: logging.Logger) -> list[logging.Handler]:
-    return [handler for handler in logger.handlers if not only_collects(handler)]
+    """Return the handlers that write the log. Each process has a default handler of its own."""
+    return [
+        each for each in logger.handlers if not only_collects(each) and not isinstance(each, DefaultHandler)
+    ]
 
 
 class _Forwarder(logging.Handler):
@@ -77,7 +80,13 @@ class _Forwarder(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             text = self.format(record)  # this also sets `message` and `exc_text`
-            fields = {**vars(record), "msg": record.message, "args": None, "exc_info": None}
+            fields = {
+                **vars(record),
+                **about_current_job(),
+                "msg": record.message,
+                "args": None,
+                "exc_info": None,
+            }
             if not self._send(self._logger_name, json.dumps(fields, default=str, skipkeys=True)):
                 print(text, file=sys.stderr)
         except Exception:  # noqa: BLE001  # a log handler must not fail the code that logs

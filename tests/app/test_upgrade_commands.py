@@ -10,6 +10,7 @@ import trio
 from quorker.cli import members
 from quorker.cli.program import run
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
+from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.local_cluster import local_cluster
 
 pytestmark = pytest.mark.trio
@@ -29,7 +30,7 @@ def upgrade(capsys):
 
 async def start_newer(cluster, number):
     await cluster.stop(number)
-    cluster.configs[number] = replace(cluster.configs[number], supports=4)
+    cluster.configs[number] = replace(cluster.configs[number], supports=NEWEST)
     await cluster.start(number)
     await cluster.wait_leader()
 
@@ -50,7 +51,7 @@ async def test_operators_follow_hold_and_finish_an_upgrade(tmp_path, upgrade):
         assert code == EXIT_OK
         assert text.splitlines() == [
             "level       3",
-            "supported   level 4 by 1, level 4 by 2, level 3 by 3",
+            f"supported   level {NEWEST} by 1, level {NEWEST} by 2, level 3 by 3",
             "next level  waits for node 3",
         ]
         assert await upgrade(cluster[2], "finish") == (
@@ -67,11 +68,11 @@ async def test_operators_follow_hold_and_finish_an_upgrade(tmp_path, upgrade):
         assert 290_000 < shown.pop("raise_in_ms") <= 300_000
         assert shown == {
             "level": 3,
-            "members": [{"id": node, "supports": 4} for node in (1, 2, 3)],
+            "members": [{"id": node, "supports": NEWEST} for node in (1, 2, 3)],
             "raise_waits_for": "",
         }
-        assert await upgrade(cluster[3], "finish") == (EXIT_OK, "the cluster is at level 4\n")
-        assert await upgrade(cluster[3], "finish") == (EXIT_OK, "the cluster is at level 4\n")
+        assert await upgrade(cluster[3], "finish") == (EXIT_OK, f"the cluster is at level {NEWEST}\n")
+        assert await upgrade(cluster[3], "finish") == (EXIT_OK, f"the cluster is at level {NEWEST}\n")
         await cluster.wait_equal()
 
 

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from quorker_core.errors import EXIT_USAGE, ConfigurationError
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import finish, hold
 from quorker_jepsen_like.calls import count_up, read_counter
 from quorker_jepsen_like.local_cluster import LocalCluster, local_cluster
@@ -40,7 +41,7 @@ async def wait_level(cluster: LocalCluster, level: int) -> None:
 
 async def test_new_cluster_begins_at_the_newest_level(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
-        await wait_level(cluster, NEW)
+        await wait_level(cluster, NEWEST)
         await cluster.wait_equal()
 
 
@@ -106,7 +107,7 @@ async def test_member_that_was_away_delays_the_raise(tmp_path: Path) -> None:
 
 
 async def test_member_without_data_learns_the_level_from_a_snapshot(tmp_path: Path) -> None:
-    async with local_cluster(tmp_path, snapshot_after_entries=20, keep_entries=1) as cluster:
+    async with local_cluster(tmp_path, supports=NEW, snapshot_after_entries=20, keep_entries=1) as cluster:
         await wait_level(cluster, NEW)
         await cluster.stop(3)
         for _ in range(60):

@@ -164,6 +164,7 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
     assert (commands.EnqueueBatch.OP, commands.CancelBatch.OP) == (89, 90)
     assert (commands.WriteJournal.OP, commands.SetServerPaused.OP) == (98, 99)
     assert (commands.SuspendSessions.OP, commands.EditJob.OP, commands.CompleteJobs.OP) == (100, 101, 102)
+    assert (commands.EnqueueUnique.OP, commands.SetDatedRecurring.OP) == (103, 104)
     assert {each.__name__ for each in commands.COMMANDS.values()} == {
         *STORAGE_API,
         *COMPOUND,
@@ -172,6 +173,8 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
         "SuspendSessions",
         "EditJob",
         "CompleteJobs",
+        "EnqueueUnique",
+        "SetDatedRecurring",
         "ClaimDigest",
         "EnqueueBatch",
         "CancelBatch",

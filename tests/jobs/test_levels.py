@@ -67,7 +67,9 @@ def row_lines(rules: Rules) -> Iterator[str]:
             yield f"row {name} {value}"
     named = {**vars(journal), **vars(new_job), **vars(records), "Limits": Limits}
     for _, value in sorted(named.items()):
-        if is_record(value):
+        if value is records.Recurring and commands.SetDatedRecurring.OP not in rules.commands:
+            yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
+        elif is_record(value):
             yield f"record {shape_of(value)}"
         elif value is Limits:
             known = len(JobStore(level=rules.level).limits.values())

@@ -54,7 +54,7 @@ class StoreMachine(RuleBasedStateMachine):
         super().__init__()
         self.store, self.model = JobStore(level=self.level), ReferenceModel()
         if self.level > 3:
-            self.model.on_raise(0, wall_follows=True)
+            self.model.on_raise(0, self.level)
         self.state = self.model.state
         self.lt = self.seq = 0
         self.last = None

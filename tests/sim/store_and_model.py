@@ -23,7 +23,7 @@ class Pair:
         self.noted = []
         self.store, self.model = JobStore(level=level), ReferenceModel(self.noted.append)
         if level > FIRST_LEVEL:
-            self.model.on_raise(0, wall_follows=True)
+            self.model.on_raise(0, level)
         self.lt = 0
         self._seq = 0
 

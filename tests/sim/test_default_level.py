@@ -49,7 +49,7 @@ def test_run_ends_at_the_level_that_its_case_names(level):
 @pytest.mark.parametrize("level", RULES)
 def test_tokens_and_saved_scenarios_name_their_level(level):
     case = at_level(CASE, level)
-    assert to_table(case, RAW)["jobs"] == {"supports": level}
+    assert to_table(case, RAW)["jobs"] == {"supports": level, "upgrades_to": NEWEST}
     assert case_of(token_of(case))[0] == case
     assert f"supports = {level}" in dump(Scenario("saved", case))
 
@@ -57,7 +57,7 @@ def test_tokens_and_saved_scenarios_name_their_level(level):
 def test_token_without_a_level_runs_level_3():
     packed = msgpack.packb(["other sources", {"seed": 1, "jobs": {}}])
     case, _ = case_of(PREFIX + base64.b85encode(zlib.compress(packed)).decode())
-    assert case == at_level(CASE, 3)
+    assert case.jobs == JobsKnobs(supports=3, upgrades_to=4)
 
 
 def test_scenario_with_an_upgrade_begins_at_level_3_unless_it_names_another():

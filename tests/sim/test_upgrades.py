@@ -60,6 +60,14 @@ def test_level_rises_when_the_last_member_is_upgraded() -> None:
     assert levels(suffered(supports=NEW)) == {NEW}
 
 
+@pytest.mark.parametrize("before", range(OLD + 1, NEW))
+def test_cluster_of_a_later_release_is_rolled_back_and_upgraded(before: int) -> None:
+    rolled_back = suffered(*upgrade(1, 2), downgrade(1, 900), supports=before)
+    assert levels(rolled_back) == {before}
+    assert "older version refused by its disk" not in rolled_back.world.sometimes
+    assert levels(suffered(*upgrade(1, 2, 3), supports=before)) == {NEW}
+
+
 @pytest.mark.parametrize("files", [False, True])
 def test_member_is_taken_back_only_before_the_raise(files: bool) -> None:
     refused = "older version refused by its disk"

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from itertools import islice
 from typing import Final
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, available_timezones
 
 from cronsim import CronSim, CronSimError
 
@@ -53,6 +53,7 @@ FIELDS: Final = {
     "day of week": (0, 6),
 }
 """The first and the last value of each."""
+_PERIODS: Final = dict(zip(FIELDS, ("minute", "hour", "day", "month", "year", "week"), strict=True))
 _RANGE: Final = re.compile(r"([0-9]{1,2}|[A-Z]{3})-([0-9]{1,2}|[A-Z]{3})(?:/([0-9]{1,2}))?")
 _NEAR_A_DAY: Final = re.compile(r"L-[0-9]+W?|[0-9]+W")
 
@@ -64,6 +65,37 @@ class BadSchedule(InvalidInput):
 def check(cron: str, zone: str) -> None:
     """Raises `BadSchedule` for what cannot be evaluated here, or never happens."""
     next_slot(cron, zone, 0)
+
+
+def mistakes(cron: str) -> list[str]:
+    """Describe the steps of a valid expression that are too large to have any effect.
+
+    A step counts within its field, so `*/90` in the minutes means minute 0 of every hour. `*/60` is
+    no mistake: it means the same, and that is what its author wants.
+    """
+    found: list[str] = []
+    for name, part in zip(reversed(FIELDS), reversed(cron.upper().split()), strict=False):
+        for term in part.split(","):
+            values, _, step = term.partition("/")
+            if step.isdecimal() and int(step) > _count_values(name, values):
+                found.append(
+                    f"cron {cron!r}: the step in {term} is larger than its range of the field {name!r}, so only "
+                    f"the first value of that range matches. A step starts again in each "
+                    f"{_PERIODS[name]}: for a longer interval, use every= instead of a cron expression"
+                )
+    return found
+
+
+def _count_values(name: str, values: str) -> int:
+    """Return how many values the range before a step has. `5/15` is a shifted `*/15`."""
+    first, last = FIELDS[name]
+    size = last - first + 1
+    found = _RANGE.fullmatch(values)
+    if found is None:
+        return size
+    known = {text: value for value, text in enumerate(NAMES.get(name, ()), first)}
+    begin, end = (int(text) if text.isdecimal() else known.get(text, first) for text in found.group(1, 2))
+    return end - begin + 1 + (size if end < begin else 0)
 
 
 def next_slot(cron: str, zone: str, after_wt: int) -> int:
@@ -248,6 +280,32 @@ def _first_showing(shown: datetime, zone: tzinfo) -> datetime:
 
 def _as_shown(shown: datetime, zone: tzinfo) -> datetime:
     return shown.replace(tzinfo=zone, fold=0).astimezone(UTC)
+
+
+def zone_name(zone: str | tzinfo) -> str:
+    """Return the name under which members look up a zone. Raises `BadSchedule`.
+
+    A name that is only known in other upper or lower case, such as `utc`, is corrected.
+    """
+    if isinstance(zone, str):
+        return "UTC" if zone.upper() == "UTC" else _spelled_correctly(zone)
+    name: object = getattr(zone, "key", None) or getattr(zone, "zone", None)  # of zoneinfo and of pytz
+    if isinstance(name, str):
+        return name
+    if isinstance(zone, timezone) and not zone.utcoffset(None):
+        return "UTC"
+    raise BadSchedule(
+        f"zone {zone!r} has no name that the members could look up: write a name such as Europe/Berlin, "
+        'or ZoneInfo("Europe/Berlin")'
+    )
+
+
+def _spelled_correctly(name: str) -> str:
+    try:
+        zone_of(name)
+    except BadSchedule:
+        return next((each for each in available_timezones() if each.lower() == name.lower()), name)
+    return name
 
 
 @lru_cache(maxsize=64)

@@ -1,6 +1,6 @@
 """What the job store does at each level. All members agree on the level through the log.
 
-A rule that changes gets a new level: `LEVEL_5 = replace(LEVEL_4, ...)`. The former rule stays until
+A rule that changes gets a new level: `LEVEL_6 = replace(LEVEL_5, ...)`. The former rule stays until
 no supported version needs it. Only this file knows how levels differ (docs/contributing.md).
 """
 
@@ -66,6 +66,8 @@ HANDLERS: Final[dict[int, Handler]] = {
     commands.SetServerPaused.OP: sessions.set_server_paused,
     commands.SuspendSessions.OP: sessions.suspend_sessions,
     commands.EditJob.OP: control.edit_job,
+    commands.EnqueueUnique.OP: enqueue.enqueue_unique,
+    commands.SetDatedRecurring.OP: recurring.set_recurring,
 }
 """By operation number."""
 
@@ -77,6 +79,7 @@ TOKEN_MAKERS: Final = frozenset(
         commands.OpenSession.OP,
         commands.FetchJobs.OP,
         commands.EnqueueJobs.OP,
+        commands.EnqueueUnique.OP,
         commands.AcquireLock.OP,
         commands.Transaction.OP,
         commands.TriggerRecurring.OP,
@@ -97,7 +100,8 @@ class Rules:
     level 3 lacks, by name. `follows_clock`: wall time goes back with the leader's clock, and
     nothing waits for what the clock was (`rules/clocks.py`). `makes_room`: ended jobs make room for
     new ones (`rules/room.py`). `knows_waits`: the latency of a job counts from when it could start,
-    not from its creation.
+    not from its creation. `keeps_unique_jobs`: the default retention of a job is at least as long
+    as its unique key is held.
     """
 
     level: int
@@ -111,6 +115,7 @@ class Rules:
     follows_clock: bool = False
     makes_room: bool = False
     knows_waits: bool = False
+    keeps_unique_jobs: bool = False
 
     def add_limits(self, limits: Limits) -> Limits:
         """With those that begin with this level."""
@@ -121,11 +126,15 @@ class Rules:
         return latest if self.follows_clock else max(known, latest)
 
 
+def _commands_at(level: int) -> dict[int, type[commands.Command]]:
+    return {op: each for op, each in commands.COMMANDS.items() if commands.FROM_LEVEL.get(op, 0) <= level}
+
+
 LEVEL_3: Final = Rules(
     FIRST_LEVEL,
     since="0.1.0",
     mark=(1,),
-    commands={op: command for op, command in commands.COMMANDS.items() if op not in commands.FROM_LEVEL},
+    commands=_commands_at(FIRST_LEVEL),
     handlers=HANDLERS,
     decode=commands.decode_narrow,
 )
@@ -135,7 +144,7 @@ LEVEL_4: Final = replace(
     level=4,
     since="0.2.0",
     mark=(2, 4),
-    commands=commands.COMMANDS,
+    commands=_commands_at(4),
     handlers={**HANDLERS, commands.KeepAlive.OP: sessions.keep_alive_saying_if_used},
     decode=commands.decode,
     untaken_ms=24 * 3600 * 1000,
@@ -145,5 +154,15 @@ LEVEL_4: Final = replace(
     knows_waits=True,
 )
 
-RULES: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4)}
+LEVEL_5: Final = replace(
+    LEVEL_4,
+    level=5,
+    since="0.3.0",
+    mark=(2, 5),
+    commands=_commands_at(5),
+    handlers={**LEVEL_4.handlers},
+    keeps_unique_jobs=True,
+)
+
+RULES: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4, LEVEL_5)}
 NEWEST: Final = max(RULES)

@@ -116,14 +116,15 @@ def _due(
         return slot
 
     if entry.next_wt == NOT_PLANNED:
-        return (), unfired(entry.plan_wt)
+        return (), unfired(max(entry.plan_wt, entry.start_wt - 1))
+    until_wt = min(wt, entry.end_wt or wt)
     if entry.misfire == "once":
-        latest = _latest(entry.next_wt, wt, after)
+        latest = _latest(entry.next_wt, until_wt, after)
         return () if has_fired(fired, latest) else (latest,), unfired(latest)
     first = entry.next_wt
     if entry.misfire == "skip" and first < wt - entry.grace_ms:
         first = unfired(wt - entry.grace_ms - 1)
-    return _each(first, wt, limit, unfired)
+    return _each(first, until_wt, limit, unfired)
 
 
 def _latest(first: int, wt: int, after: After) -> int:

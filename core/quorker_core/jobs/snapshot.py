@@ -147,7 +147,7 @@ def _behind_jobs(tables: Tables) -> Callable[[], Iterator[Row]]:
         yield from ((snapshot_rows.JOURNAL, job_id, *journal) for job_id, journal in journals)
         yield from snapshot_rows.segments(snapshot_rows.START_BY, start_by)
         yield from snapshot_rows.segments(snapshot_rows.UNRESOLVED, unresolved)
-        yield from ((snapshot_rows.RECURRING, *entry) for entry in recurring)
+        yield from ((snapshot_rows.RECURRING, *entry.stored_fields()) for entry in recurring)
         yield from ((snapshot_rows.FIRED_SLOTS, name, *stretches) for name, stretches in fired_slots)
         yield (snapshot_rows.END, queues_to_dispatch, *ages)
 

@@ -101,7 +101,7 @@ class JobStore(Tables):
         self.level = level
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
-        self.knows_waits = self.rules.knows_waits
+        self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
         if self.makes_room and not self.index.keeps_parents:
             self.index.keep_parents()
 

@@ -138,6 +138,7 @@ OTHER_TURNS: Final = (
     "found no room", "full leader handed over",
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
     "stopped leader handed over", "truncated", "wall clock set back",
+    "enqueue reported an existing job", "slot of a schedule with dates",
 )  # fmt: skip
 """Noted as well; no campaign has to reach them."""
 NOTED: Final = frozenset(

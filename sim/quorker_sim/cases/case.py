@@ -232,6 +232,7 @@ class Op:
     delay_ms: int = within(0, 0, HOUR_MS)
     unique: bool = False  # at most one job of this `key` at a time
     key: int = within(0, 0, DRAW_MAX)
+    asks_existed: bool = False  # the reply says whether the key returned an existing job; needs level 5
     jitter: bool = False  # retries wait for a random time
     poison: bool = False  # the job kills its worker, if that has a process of its own
     patience_ms: int = within(10_000, 0, HOUR_MS)  # how long the client waits for an answer
@@ -248,6 +249,8 @@ class Op:
     cron: str = "* * * * * *"
     misfire: str = one_of("once", "all", "skip")
     grace_ms: int = within(1_000, 0, HOUR_MS)
+    start_ms: int = within(0, 0, HOUR_MS)  # the start date, from now; 0: none. Dates need level 5
+    end_ms: int = within(0, 0, HOUR_MS)  # the end date, from now; 0: none
     limited: bool = False  # one at a time, together with other jobs of the client
 
 
@@ -335,6 +338,7 @@ class JobsKnobs:
     pending_groups: int = within(0, 0, 1_000)  # groups of commands that may wait at the leader; 0: as usual
     max_lost_deliveries: int = within(10, 1, 1_000)  # then a job is quarantined
     supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the highest level of the members at the start
+    upgrades_to: int = within(NEWEST, FIRST_LEVEL + 1, NEWEST)  # their highest level after an `upgrade`
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos

@@ -2,8 +2,8 @@
 
 The records of `quorker_sim.cases.case` are the schema. `READABLE` is for people, `RAW` for tokens.
 
-Default values are left out, except for the level of the job store. Its default is the newest level,
-which changes between versions, and a saved run must keep the rules under which it failed.
+Default values are left out, except for the levels of the job store. Their default is the newest
+level, which changes between versions, and a saved run must keep the rules that it had.
 """
 
 from __future__ import annotations
@@ -97,7 +97,9 @@ def to_table(item: Any, form: bool = READABLE) -> Table:
     if isinstance(item, Op) and said[-1].default is MISSING and said[-1] is not slots[-1]:
         said.append(slots[-1])  # an operation without such a key would be number 1
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in said}
-    return {**table, "supports": item.supports} if isinstance(item, JobsKnobs) else table
+    if isinstance(item, JobsKnobs):
+        table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}
+    return table
 
 
 def _write(value: Any, unit: Unit, form: bool) -> Any:

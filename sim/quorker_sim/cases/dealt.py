@@ -32,6 +32,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "key": (10, range(2)),
         "jitter": (11, FLAG),
         "patience_ms": (12, (80, 400, 2_000, 10_000)),
+        "asks_existed": (0, (False,)),  # one value, so that old numbers keep their meaning
         "poison": (20, FLAG),  # no seed draws so high a number
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},
@@ -55,6 +56,8 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "grace_ms": (10, (0, 50, 200, 1_000)),
         "queue": (12, QUEUES),
         "unique": (13, (*7 * (False,), True)),
+        "start_ms": (0, (0,)),
+        "end_ms": (0, (0,)),
         "limited": (16, FLAG),
     },
 }

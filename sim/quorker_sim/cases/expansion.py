@@ -28,7 +28,12 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion_bursts import in_bursts
-from quorker_sim.cases.expansion_clients import OF_LEADERS, asking_for_everything, asking_for_more
+from quorker_sim.cases.expansion_clients import (
+    OF_LEADERS,
+    asking_for_everything,
+    asking_for_more,
+    using_level_5,
+)
 from quorker_sim.cases.expansion_faults import (
     draw_fault,
     on_files,
@@ -164,6 +169,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
         case = with_damage(case, profile.damage_max)
     if profile.upgrades:
         case = with_upgrades(case)
+    if profile.jobs:
+        case = using_level_5(case)
     case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))
     is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
     return replace(case, steady=is_steady)

@@ -170,3 +170,20 @@ def _strike(draw: Stream, case: Case, kind: FaultKind) -> Fault:
         draw.between(1, case.voters),
         draw.between(*rule_of(kind).bounds),
     )
+
+
+def using_level_5(case: Case) -> Case:
+    """Some schedules get dates, and some enqueues ask whether their job existed. A cluster that is
+    still at an older level refuses both."""
+    if case.jobs is None or (case.jobs.supports < 5 and not case.changes_versions):
+        return case
+    draw = Stream(case.seed, "level 5")
+
+    def changed(op: Op) -> Op:
+        if op.kind is OpKind.ENQUEUE and op.unique:
+            return replace(op, asks_existed=draw.chance(500_000))
+        if op.kind is OpKind.RECUR and draw.chance(300_000):
+            return replace(op, start_ms=draw.choice((0, 1, 150, 600)), end_ms=draw.choice((0, 400, 1_500)))
+        return op
+
+    return replace(case, ops=tuple(map(changed, case.ops)))

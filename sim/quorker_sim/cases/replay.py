@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import zlib
+from dataclasses import replace
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final
@@ -16,13 +17,14 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 import quorker_core
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
-from quorker_sim.cases.case import Case, at_level
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.data import RAW, from_table, to_table
 from quorker_sim.cases.limits import check_case
 
 PREFIX: Final = "rs1:"
 CASE_BYTES_MAX: Final = 1 << 24
+LEVELS_OF_0_2: Final = {"supports": 3, "upgrades_to": 4}
+"""The defaults up to version 0.2.0, whose tokens leave them out."""
 _codec: Any = msgpack
 
 
@@ -45,8 +47,11 @@ def case_of(token: str) -> tuple[Case, str]:
     except (ValueError, TypeError, zlib.error, _codec.UnpackException):
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
     case = from_table(Case, table, "token", RAW)
-    if case.jobs is not None and "supports" not in table["jobs"]:  # up to 0.2.0, tokens left out level 3
-        case = at_level(case, FIRST_LEVEL)
+    if case.jobs is not None:
+        omitted: dict[str, Any] = {
+            key: level for key, level in LEVELS_OF_0_2.items() if key not in table["jobs"]
+        }
+        case = replace(case, jobs=replace(case.jobs, **omitted))
     check_case(case, "token")
     return case, _warning(code)
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
@@ -102,6 +102,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "pending_groups": (0, 0, 0, 1, 4),
         "max_lost_deliveries": (10, 1, 2),
         "supports": tuple(sorted(RULES, reverse=True)),
+        "upgrades_to": (NEWEST,),
         "max_jobs": (1_000_000, 1_000_000, 5),
         "least_retention_ms": (0, 200),
         "max_locks": (100_000, 1),

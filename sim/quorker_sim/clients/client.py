@@ -493,9 +493,10 @@ class SimClient:
         job, order = self.new_job(op)
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
-            self.on_enqueued((order,), value, error)
+            self.on_enqueued((order,), value[0] if op.asks_existed and value else value, error)
 
-        self.submit(c.EnqueueJobs((job,)), op.patience_ms, on_answer)
+        kind = c.EnqueueUnique if op.asks_existed else c.EnqueueJobs
+        self.submit(kind((job,)), op.patience_ms, on_answer)
         return order
 
     def new_job(self, op: Op) -> tuple[NewJob, Order]:

@@ -249,7 +249,11 @@ class JobAsks(Asks):
         by_cron = op.act == "cron" and least_ms <= 1_000
         cron, interval_ms = (op.cron, 0) if by_cron else ("", max(op.interval_ms, least_ms))
         misfire: MISFIRE = op.misfire  # type: ignore[assignment]  # one of its words
-        return c.SetRecurring(op.name, job, cron, "UTC", interval_ms, misfire, op.grace_ms)
+        fields = op.name, job, cron, "UTC", interval_ms, misfire, op.grace_ms
+        if not op.start_ms and not op.end_ms:
+            return c.SetRecurring(*fields)
+        now = self.client.wall_ms()
+        return c.SetDatedRecurring(*fields, op.start_ms and now + op.start_ms, op.end_ms and now + op.end_ms)
 
     # ------------------------------------------------------------------ odd commands
 

@@ -57,6 +57,7 @@ class ModelCommands:
             c.Subscribe: self._subscribe,
             c.FetchJobs: self._fetch,
             c.EnqueueJobs: self._enqueue,
+            c.EnqueueUnique: self._enqueue_unique,
             c.CompleteJob: self._complete,
             c.CompleteJobs: self._complete_all,
             c.FailJob: self._fail,
@@ -75,6 +76,7 @@ class ModelCommands:
             c.ClaimDigest: lambda _: (0, None),
             c.Transaction: self._transact,
             c.SetRecurring: self._set_recurring,
+            c.SetDatedRecurring: self._set_dated_recurring,
             c.RemoveRecurring: lambda command: (0, self.recurring.remove(command.recurring_id)),
             c.TriggerRecurring: self._trigger_recurring,
             c.PauseRecurring: self._pause_recurring,
@@ -289,6 +291,22 @@ class ModelCommands:
             self.state.note("more than 256 queues")
         return (0, made)
 
+    def _enqueue_unique(self, command: c.EnqueueUnique) -> Reply:
+        """From level 5 on, the reply also says which of the jobs were not created."""
+        if self.state.level < 5:
+            return (1, "bad_command", "")
+        told, known = self.told, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
+        value: Any = told[1]
+        self.told = told if told[0] else (0, value[0])
+        reply = self._enqueue(command)
+        if reply[0]:
+            return reply
+        ids: Any = reply[1]
+        existed = tuple(job_id in known or job_id in ids[:place] for place, job_id in enumerate(ids))
+        if any(existed):
+            self.state.note("enqueue reported an existing job")
+        return (0, (ids, existed))
+
     def _make_all(self, jobs: tuple[c.NewJob, ...], ids: Any) -> tuple[str, ...]:
         made: list[str] = []
         self.state.make_room(len(jobs), [job.parent_id for job in jobs])
@@ -446,6 +464,13 @@ class ModelCommands:
         count = len(self.state.jobs)
         found = self._make(spec, job_id, [], by_slot=True)
         return found, len(self.state.jobs) > count
+
+    def _set_dated_recurring(self, command: c.SetDatedRecurring) -> Reply:
+        if self.state.level < 5:
+            return (1, "bad_command", "")
+        if command.end_wt and command.end_wt < command.start_wt:
+            return (1, "bad_schedule", "")
+        return self._set_recurring(command)
 
     def _set_recurring(self, command: c.SetRecurring) -> Reply:
         if bool(command.cron) == bool(command.every_ms):

@@ -100,6 +100,7 @@ class Model:
     def __init__(self, note: Callable[[str], None]) -> None:
         self.note = note  # reports situations, for coverage
         self.lt = self.wt = self.index = self.term = 0  # of the current entry
+        self.level = 3
         self.follows_clock = False  # the leader's, also backwards
         self.lost_max = LOST_MAX
         self.history_max = 50
@@ -177,7 +178,8 @@ class Model:
         asked = job.spec.retention_ms
         by_end = RetentionByEnd(asked, asked) if isinstance(asked, int) else asked
         own = dict(zip(self.kept, by_end, strict=True))
-        return own[job.state] or self.kept[job.state]
+        key_ms = job.spec.unique_ms if job.spec.unique_key and self.level >= 5 else 0
+        return own[job.state] or max(self.kept[job.state], key_ms)
 
     def start(self, job: ModelJob) -> None:
         if job.spec.at_wt is None and job.spec.delay_ms:

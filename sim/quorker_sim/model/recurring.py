@@ -11,8 +11,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.bounds import INSTANT_MAX
 
-SHOWN: Final = ("revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "paused", "error")
+SHOWN: Final = ("revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "paused", "error", "ended")
 
 
 @dataclass
@@ -32,6 +33,16 @@ class ModelEntry:
     error: str = ""
     slots: dict[int, str] = field(default_factory=dict[int, str])
 
+    @property
+    def dates(self) -> range:
+        """The instants at which it may have slots."""
+        start, end = c.dates_of(self.declared)
+        return range(start, (end or INSTANT_MAX) + 1)
+
+    @property
+    def ended(self) -> bool:
+        return (self.next_wt or 0) >= self.dates.stop
+
 
 class ModelRecurring:
     """`make` makes a job from a template: (job id, whether it is new)."""
@@ -44,7 +55,7 @@ class ModelRecurring:
     def declare(self, command: c.SetRecurring, index: int, wt: int) -> bool:
         name = command.recurring_id
         entry = self.entries.get(name, ModelEntry(command, wt))
-        if entry.revision and entry.declared == command and not entry.error:
+        if entry.revision and c.encode(entry.declared)[1:] == c.encode(command)[1:] and not entry.error:
             return False
         slots = entry.slots if command.cron else {}
         self.entries[name] = replace(
@@ -86,6 +97,8 @@ class ModelRecurring:
         """Whether the step matches this entry and can be right."""
         if entry.paused or entry.error or step.revision != entry.revision:
             return False
+        if entry.ended or any(slot not in entry.dates for slot in step.slots):
+            return False
         if step.from_wt != (entry.next_wt or 0) or (step.slots and step.error):
             return False
         if step.error:
@@ -114,8 +127,9 @@ class ModelRecurring:
         """Intervals move with the clock, by whole seconds and 1 ms. Others are planned anew."""
         whole_ms = (by_ms - 1) // 1000 * 1000 + 1
         for entry in self.entries.values():
-            if entry.declared.every_ms and (entry.next_wt or 0) > wt:
-                back_ms = min(whole_ms, (entry.next_wt or 0) - wt)
+            earliest = max(wt, entry.dates.start + 1) if entry.dates.start else wt
+            if entry.declared.every_ms and (entry.next_wt or 0) > earliest:
+                back_ms = min(whole_ms, (entry.next_wt or 0) - earliest)
                 entry.since, entry.next_wt = entry.since - back_ms, (entry.next_wt or 0) - back_ms
             elif entry.since > wt:
                 entry.since, entry.next_wt, entry.revision = wt, None, index
@@ -129,7 +143,8 @@ class ModelRecurring:
     def rows(self) -> dict[str, Any]:
         """What the store must show of each."""
         return {
-            name: [getattr(entry, each) for each in SHOWN] for name, entry in sorted(self.entries.items())
+            name: [None if entry.ended and each == "next_wt" else getattr(entry, each) for each in SHOWN]
+            for name, entry in sorted(self.entries.items())
         }
 
 

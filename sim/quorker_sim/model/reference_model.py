@@ -75,18 +75,23 @@ class ReferenceModel(ModelCommands):
         self._judge_notices(outcome)
         self._remember(index)
 
-    def on_raise(self, index: int, *, wall_follows: bool) -> None:
-        """Other rules hold from here on. `wall_follows`: the leader's clock, also backwards."""
+    def on_raise(self, index: int, level: int) -> None:
+        """The rules of `level` hold from here on."""
         state = self.state
-        state.index, state.untaken_ms = index, DAY_MS
+        state.index, state.level = index, max(state.level, level)
+        if not state.follows_clock:
+            self._begin_level_4()
+
+    def _begin_level_4(self) -> None:
+        state = self.state
+        state.untaken_ms = DAY_MS
         state.begin_to_make_room()
         self.limits = replace(self.limits, untaken_ms=DAY_MS)
-        if wall_follows and not state.follows_clock:
-            state.follows_clock = self.recurring.follows_clock = True
-            for job in state.jobs.values():
-                if job.due_wt and job.due_wt != job.spec.at_wt:
-                    job.due_lt = max(1, job.due_wt + state.lt - state.wt)
-            self.recurring.carry_over(state.jobs, state.wt)
+        state.follows_clock = self.recurring.follows_clock = True
+        for job in state.jobs.values():
+            if job.due_wt and job.due_wt != job.spec.at_wt:
+                job.due_lt = max(1, job.due_wt + state.lt - state.wt)
+        self.recurring.carry_over(state.jobs, state.wt)
 
     def _renew(self, session_id: int, acked_below: int) -> None:
         session = self.state.sessions.get(session_id)

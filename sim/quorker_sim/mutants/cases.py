@@ -340,6 +340,13 @@ def keeping_time(seed: int) -> Case:
     return _staged(case, plan=tuple(plan), ops=tuple(ops), clocks=(), network=network, jobs=jobs)
 
 
+def keeping_dates(seed: int) -> Case:
+    """Like `keeping_time`, with a start date and an end date on every schedule."""
+    case = keeping_time(seed)
+    ops = [replace(op, start_ms=50, end_ms=300) if op.kind is OpKind.RECUR else op for op in case.ops]
+    return replace(case, ops=tuple(ops))
+
+
 def wrong_for_good(seed: int) -> Case:
     """All wall clocks are ahead for the rest of the time. Schedules fire meanwhile."""
     draw, case = Stream(seed, "wrong for good"), keeping_time(seed)

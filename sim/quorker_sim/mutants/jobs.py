@@ -316,6 +316,12 @@ RECURRING: Final = (
     bug("resumed-entries-begin-anew", "A resumed entry starts from the beginning: slots fire twice.",
         around(COMMAND_HANDLERS, c.PauseRecurring.OP, _resume_from_start),
         oracles=(ONCE, REAL), case=cases.keeping_time),
+    bug("end-dates-are-ignored", "A recurring job keeps firing after its end date.",
+        instead(Recurring, "has_ended", always(False)),
+        instead(Recurring, "is_within_dates", always(True)),
+        around(recurring_plan, "_step", lambda step, entry, wt, limit, after, fired:
+            step(entry._replace(end_wt=0), wt, limit, after, fired)),
+        oracles=(REAL, *MODEL), case=cases.keeping_dates),
     bug("slots-fire-early", "Slots fire a little before their time.",
         around(maintenance, "due_steps", lambda due_steps, tables, wt: due_steps(tables, wt + EARLY_MS)),
         keeping(recurring, "_fits", "wt", lambda wt: wt + EARLY_MS),

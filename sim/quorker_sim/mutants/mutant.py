@@ -6,7 +6,7 @@ knows nothing of it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from inspect import CO_VARARGS, isfunction
@@ -51,13 +51,13 @@ class Change:
     more: int = 0
 
     def apply(self, undo: ExitStack) -> None:
-        owners = cast("tuple[Any, ...]", self.owner if isinstance(self.owner, tuple) else (self.owner,))
-        for owner in owners:
+        is_several = isinstance(self.owner, tuple)
+        for owner in self.owner if is_several else (self.owner,):
             self._apply_to(owner, undo)
 
     def _apply_to(self, owner: Any, undo: ExitStack) -> None:
         name = self.name
-        table = cast("dict[Any, Any] | None", owner if isinstance(owner, dict) else None)
+        table = cast("dict[Any, Any]", owner) if isinstance(owner, Mapping) else None
         if name not in (vars(owner) if table is None else table):
             raise PlantError(f"{owner if table is None else 'the table'} has no {name} of its own")
         original = getattr(owner, name) if table is None else table[name]

@@ -50,7 +50,7 @@ def _upgraded(
         network=NetworkKnobs(median_ns=5 * MS),
         disk=DiskKnobs(median_ns=10 * MS),
         jobs=JobsKnobs(
-            supports=NEWEST - 1, clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10
+            supports=FIRST_LEVEL, clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10
         ),
         plan=by_time((*steps, *plan)),
         ops=by_time((*work, *changes)),

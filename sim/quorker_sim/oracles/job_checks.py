@@ -200,7 +200,7 @@ class JobOracles:
                     self._wall_follows = True
                     self.schedules.follow_wall(() if self.model is None else self.model.state.jobs)
                 if self.model is not None:
-                    self.model.on_raise(entry.index, wall_follows=self._wall_follows)
+                    self.model.on_raise(entry.index, level)
 
     def _judge_time(self, entry: Entry, lt: int, wt: int) -> None:
         now_ns = self._made_ns[entry.index, entry.term]
@@ -240,6 +240,8 @@ class JobOracles:
         match command:
             case c.KeepAlive():
                 self.lease_gaps.on_renewal(session, seq)
+            case c.EnqueueUnique(jobs) if value:
+                self._on_enqueued(jobs, value[0])
             case c.EnqueueJobs(jobs) if value:
                 self._on_enqueued(jobs, value)
             case c.EnqueueBatch() if value:

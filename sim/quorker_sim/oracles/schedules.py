@@ -5,12 +5,13 @@ declaration, or since the epoch for the two cron expressions that clients use.
 
 * A slot is later than the last one fired under this name, the newest declaration and the last
   pause. If wall time can go back, a removed schedule that is declared again may repeat its slots.
-* It belongs to the newest declaration and is due by the wall time of its entry.
+* It belongs to the newest declaration, lies between its dates, and is due
+  by the wall time of its entry.
 * After the clock was set back, any instant may be the next slot of an interval, and any slot that
   has not fired the next one of a cron expression.
 * `all` fires the next slot, `once` the latest due one, `skip` none older than its grace.
 * A granted job has the headers of its slot.
-* At the end, each active schedule has fired again, at most 500 ms late.
+* At the end, each active schedule without dates has fired again, at most 500 ms late.
 
 The reference model judges which steps count and what the store keeps.
 """
@@ -27,6 +28,7 @@ from quorker_core.jobs.commands.catalogue import (
     RemoveRecurring,
     SetRecurring,
     TriggerRecurring,
+    dates_of,
 )
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Reply
@@ -55,11 +57,15 @@ class Schedule:
     last: int = 0
     anew: bool = False
     fired: set[int] = field(default_factory=set[int])
+    start_wt: int = 0
+    end_wt: int = 0
 
     def is_slot(self, instant: int) -> bool:
-        return self.period_ms > 0 and (instant - self.anchor_wt) % self.period_ms == 0
+        is_between_dates = self.start_wt <= instant <= (self.end_wt or instant)
+        return is_between_dates and self.period_ms > 0 and (instant - self.anchor_wt) % self.period_ms == 0
 
     def after(self, instant: int) -> int:
+        instant = max(instant, self.start_wt - 1)
         slot = instant + self.period_ms - (instant - self.anchor_wt) % self.period_ms
         while slot in self.fired:
             slot += self.period_ms
@@ -122,15 +128,18 @@ class Schedules:
     def _on_declared(self, command: SetRecurring, wt: int) -> None:
         known = self._entries.get(command.recurring_id)
         period_ms = command.every_ms or PERIODS_MS.get(command.cron, 0)
+        start_wt, end_wt = dates_of(command)
         self._entries[command.recurring_id] = Schedule(
             period_ms,
-            wt if command.every_ms else 0,
+            (start_wt or wt) if command.every_ms else 0,
             command.misfire,
             command.grace_ms,
             wt,
             known is not None and known.paused,
             0 if known is None else self._last_before(known, wt),
             fired=known.fired if known is not None and command.cron else set(),
+            start_wt=start_wt,
+            end_wt=end_wt,
         )
 
     def _on_advanced(self, fired: Any, wt: int, term: int) -> None:
@@ -140,6 +149,8 @@ class Schedules:
                 raise Violation(REAL, f"{name} fires {slot} at {wt} and is {schedule}")
             self._judge(name, schedule, slot, wt)
             self._last[name] = schedule.last = slot
+            if schedule.start_wt or schedule.end_wt:
+                self._note("slot of a schedule with dates")
             if self.wall_follows and not schedule.anchor_wt:
                 schedule.fired.add(slot)
             if self._terms.setdefault(name, term) != term:
@@ -206,7 +217,7 @@ def _is_as_declared(schedule: Schedule, first: int, slot: int, wt: int) -> bool:
     if schedule.misfire == "all":
         return slot == first
     if schedule.misfire == "once":
-        return schedule.after(slot) > wt
+        return schedule.after(slot) > min(wt, schedule.end_wt or wt)
     before = slot - schedule.period_ms
     while before in schedule.fired:
         before -= schedule.period_ms
@@ -221,5 +232,5 @@ def _next_slot(schedule: Schedule, wall_ms: int, since_wt: int) -> int:
 
 def _must_fire(schedule: Schedule) -> bool:
     """Whether it is due every few seconds, and late slots are not skipped."""
-    soon = 0 < schedule.period_ms <= max(PERIODS_MS.values())
+    soon = 0 < schedule.period_ms <= max(PERIODS_MS.values()) and not schedule.start_wt + schedule.end_wt
     return soon and not schedule.paused and (schedule.misfire != "skip" or schedule.grace_ms > PATIENCE_MS)

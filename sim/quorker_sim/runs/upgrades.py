@@ -12,7 +12,6 @@ from dataclasses import replace
 from typing import Any, Final, cast
 
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.snapshot import level_of
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.effects import LevelNeeded
@@ -59,7 +58,7 @@ class Builds:
 
 class UpgradableNode(ReplicaNode):
     """`installed`: the highest level of its next process. `supports`: that of the current one.
-    `newest`: that of the newest build in this run."""
+    `newest`, `oldest`: that of the builds that an upgrade and a downgrade install."""
 
     def __init__(
         self,
@@ -72,7 +71,8 @@ class UpgradableNode(ReplicaNode):
     ) -> None:
         super().__init__(world, node_id, clock, disk, jobs)
         self.installed = self.supports = self.knobs.supports
-        self.newest = NEWEST if world.case.changes_versions else self.supports
+        self.newest = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
+        self.oldest = min(self.supports, self.newest - 1)
         self._parties, self._levels = builds.parties, builds.levels
         self._connected: dict[
             NodeId, tuple[int, int]
@@ -220,14 +220,12 @@ class UpgradableNode(ReplicaNode):
 def strikes() -> dict[FaultKind, Strike]:
     """An operator installs another version on a member."""
 
-    def installing(supports: int) -> Strike:
-        def strike(node: Host, fault: Fault) -> End | None:
-            done = cast("UpgradableNode", node).install(supports, crash=fault.amount > 0)
-            return None if done else missed
+    def install(host: Host, fault: Fault) -> End | None:
+        node = cast("UpgradableNode", host)
+        supports = node.newest if fault.kind is FaultKind.UPGRADE else node.oldest
+        return None if node.install(supports, crash=fault.amount > 0) else missed
 
-        return strike
-
-    return {FaultKind.UPGRADE: installing(NEWEST), FaultKind.DOWNGRADE: installing(FIRST_LEVEL)}
+    return {FaultKind.UPGRADE: install, FaultKind.DOWNGRADE: install}
 
 
 def owed_raise(leader: ReplicaNode) -> str:

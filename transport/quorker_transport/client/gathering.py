@@ -64,7 +64,7 @@ class SendCounts:
         self._queues = Labels()
 
     def on_answer(self, command: Command, since: float, error: QuorkerError | None, calls: int = 1) -> None:
-        if type(command) is not EnqueueJobs and type(command) is not EnqueueBatch:
+        if not isinstance(command, (EnqueueJobs, EnqueueBatch)):
             return
         self.seconds["" if error is None else type(error).__name__].add(perf_counter() - since, calls)
         for job in command.jobs if error is None else ():

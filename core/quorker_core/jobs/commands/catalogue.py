@@ -19,8 +19,14 @@ from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
 
 COMMANDS: Final = commands_in(globals())
-FROM_LEVEL: Final = {SuspendSessions.OP: 4, EditJob.OP: 4, CompleteJobs.OP: 4}
-"""The commands that the first level lacks."""
+FROM_LEVEL: Final = {
+    SuspendSessions.OP: 4,
+    EditJob.OP: 4,
+    CompleteJobs.OP: 4,
+    EnqueueUnique.OP: 5,
+    SetDatedRecurring.OP: 5,
+}
+"""The commands that the first level lacks, with the first level that has each."""
 
 
 def encode(command: Command) -> Wire:

@@ -164,6 +164,14 @@ class EnqueueJobs(Command):
 
 
 @record
+class EnqueueUnique(EnqueueJobs):
+    """Enqueue jobs like `EnqueueJobs`. Value: their ids, and for each job whether its unique key
+    was taken, so that the id is that of an existing job."""
+
+    OP: ClassVar[int] = 103
+
+
+@record
 class CompleteJob(Command):
     OP: ClassVar[int] = 71
     job_id: JobId

@@ -1,5 +1,5 @@
-"""The commands for recurring jobs, numbers 84 to 88: declare, remove, trigger, pause, and advance
-plans.
+"""The commands for recurring jobs, numbers 84 to 88 and 104: declare, remove, trigger, pause, and
+advance plans.
 
 A recurring job is a template with a schedule: a cron expression in a time zone, or an interval.
 Only the leader evaluates schedules, when it proposes, because time zone data may differ between
@@ -100,6 +100,21 @@ class SetRecurring(RecurringCommand):
     every_ms: Annotated[int, _every] = 0
     misfire: Annotated[bounds.MISFIRE, bounds.misfire] = "once"
     grace_ms: Duration = 60_000
+
+
+@record
+class SetDatedRecurring(SetRecurring):
+    """Declare a recurring job that has no slots before `start_wt` or after `end_wt`. 0 means no
+    limit. An interval counts from `start_wt`. A later `SetRecurring` removes both dates."""
+
+    OP: ClassVar[int] = 104
+    start_wt: Instant = 0
+    end_wt: Instant = 0
+
+
+def dates_of(command: SetRecurring) -> tuple[int, int]:
+    """Return the start and the end of a declaration, each 0 if it has none."""
+    return (command.start_wt, command.end_wt) if isinstance(command, SetDatedRecurring) else (0, 0)
 
 
 @record

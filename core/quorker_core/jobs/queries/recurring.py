@@ -1,6 +1,6 @@
 """Reads of recurring jobs: one, and pages by id, which have only the beginning of long arguments.
 
-`next_wt` is None while a recurring job is paused, has an error or is not planned yet.
+`next_wt` is None while a recurring job is paused, has an error, has ended or is not planned yet.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ def _fields(entry: Recurring) -> Fields:
         **fields_of(entry.job, "queue", "priority", "unique_key", "tags"),
         "headers": dict(entry.job.headers),
         **fields_of(entry, "revision", "created_wt", "anchor_wt"),
-        "next_wt": entry.next_wt or None,
+        "start_wt": entry.start_wt or None,
+        "end_wt": entry.end_wt or None,
+        "ended": entry.has_ended(),
+        "next_wt": None if entry.has_ended() else entry.next_wt or None,
         "last_slot_wt": entry.last_slot_wt or None,
         "last_fired_wt": entry.last_fired_wt or None,
         **fields_of(entry, "last_job_id", "fired", "paused"),

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from operator import attrgetter, itemgetter
-from typing import Final
+from typing import Any, Final
 
-from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs
+from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, EnqueueUnique
 from quorker_core.jobs.commands.new_job import NewJob, PlainJob, is_plain
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.rules import plain_jobs
@@ -63,6 +63,21 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     if refusal is not None:
         return refusal
     return (0, make_jobs(tables, jobs))
+
+
+def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
+    """Value: the ids, and for each whether it was returned for a unique key that was taken."""
+    keys = [spec.unique_key for spec in command.jobs if is_taken(tables, spec.unique_key)]
+    known = {tables.unique_keys[key].job_id for key in keys}
+    reply = enqueue_jobs(tables, command)
+    if reply[0]:
+        return reply
+    ids: Any = reply[1]
+    existed: list[bool] = []
+    for job_id in ids:
+        existed.append(job_id in known)
+        known.add(job_id)  # a later job of this command may have the same key
+    return done((ids, tuple(existed)))
 
 
 def enqueue_plain(tables: Tables, jobs: list[PlainJob]) -> Reply:

@@ -21,6 +21,7 @@ from quorker_core.jobs.commands.recurring import (
     SetRecurring,
     Step,
     TriggerRecurring,
+    dates_of,
 )
 from quorker_core.jobs.rules.clocks import NOT_PLANNED, go_on, has_fired
 from quorker_core.jobs.rules.enqueue import make
@@ -38,6 +39,9 @@ def set_recurring(tables: Tables, command: SetRecurring) -> Reply:
     """Value: did it change."""
     if bool(command.cron) == bool(command.every_ms):
         return rejected("bad_schedule", "exactly one of cron and every_ms must be given")
+    start_wt, end_wt = dates_of(command)
+    if 0 < end_wt < start_wt:
+        return rejected("bad_schedule", "the end date is before the start date")
     old = tables.recurring.get(command.recurring_id)
     if old is not None and not old.error and _declared(old) == _declared(command):
         return NO
@@ -51,7 +55,8 @@ def set_recurring(tables: Tables, command: SetRecurring) -> Reply:
 
 
 def _declared(entry: Recurring | SetRecurring) -> dict[str, Any]:
-    return {name: getattr(entry, name) for name in DECLARED}
+    start_wt, end_wt = (entry.start_wt, entry.end_wt) if isinstance(entry, Recurring) else dates_of(entry)
+    return {**{name: getattr(entry, name) for name in DECLARED}, "start_wt": start_wt, "end_wt": end_wt}
 
 
 def _no_recurring_room(tables: Tables, old: Recurring | None) -> Reply | None:
@@ -67,7 +72,7 @@ def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Re
     return entry._replace(
         **_declared(command),
         revision=tables.applied_index,
-        anchor_wt=tables.wt,
+        anchor_wt=dates_of(command)[0] or tables.wt,
         plan_wt=_plan_from(tables, entry),
         next_wt=NOT_PLANNED,
         error="",
@@ -154,6 +159,7 @@ def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
         and step.revision == entry.revision
         and step.from_wt == entry.next_wt
         and (len(step.slots) <= 1 or entry.misfire != "once")
+        and all(map(entry.is_within_dates, step.slots))
         and not any(has_fired(tables.fired_slots.get(entry.id, ()), slot) for slot in step.slots)
     )
     return same and _goes_forward(entry, step) and all(slot <= tables.wt for slot in step.slots[-1:])

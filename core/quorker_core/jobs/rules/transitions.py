@@ -167,6 +167,8 @@ def expiry_of(tables: Tables, spec: NewJob, name: str) -> int:
         ttl = own_ms or tables.limits.failed_ttl_ms
     else:
         return 0
+    if tables.keeps_unique_jobs and spec.unique_key and not own_ms:
+        ttl = max(ttl, spec.unique_ms)  # `enqueue` returns this job for as long as it holds its key
     return tables.lt + ttl or 1
 
 

@@ -295,7 +295,8 @@ class Recurring(NamedTuple):
 
     `plan_wt`: no slot up to then fires any more. `next_wt`: the next slot, 0 if not planned yet.
     After an `error` no slot fires until it is declared again. `last_slot_wt`: the last slot that
-    fired; `last_fired_wt`, `last_job_id`, `fired`: of all its jobs, also triggered ones.
+    fired; `last_fired_wt`, `last_job_id`, `fired`: of all its jobs, also triggered ones. There are
+    no slots before `start_wt` or after `end_wt`; both are 0 for no limit, and below level 5.
     """
 
     id: str
@@ -319,10 +320,25 @@ class Recurring(NamedTuple):
     reason: str = ""
     author: str = ""
     error: str = ""
+    start_wt: int = 0
+    end_wt: int = 0
 
     def is_live(self) -> bool:
-        """Neither paused nor in error: its slots fire."""
-        return not self.paused and not self.error
+        """Return whether its slots fire: it is not paused, has no error and has not ended."""
+        return not self.paused and not self.error and not self.has_ended()
+
+    def has_ended(self) -> bool:
+        """Return whether the next slot is after the end date. The slot stays planned, so that the
+        schedule continues if a wall clock that was ahead is corrected."""
+        return 0 < self.end_wt < self.next_wt
+
+    def is_within_dates(self, slot: int) -> bool:
+        return self.start_wt <= slot and not 0 < self.end_wt < slot
+
+    def stored_fields(self) -> tuple[object, ...]:
+        """Return the fields of its row in a snapshot. Dates are left out if there are none, because
+        the rows of levels 3 and 4 have no such fields."""
+        return self if self.start_wt or self.end_wt else self[: self._fields.index("start_wt")]
 
     @property
     def size(self) -> int:

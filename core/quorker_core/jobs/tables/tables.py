@@ -67,10 +67,10 @@ class Tables:
     applied. `batches` by id, in order of creation, as in `batch_order`; `batch_expiry`:
     (expires_lt, batch id). `journals` by job id. `paused_servers` by session name. `ages`: (lt,
     order) of earlier instants, while ended jobs have a least retention. `follows_clock`,
-    `makes_room` and `knows_waits`: the level's rules.
+    `makes_room`, `knows_waits` and `keeps_unique_jobs`: the level's rules.
     """
 
-    follows_clock = makes_room = knows_waits = False
+    follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
 
     def __init__(self, limits: Limits, epoch: int) -> None:
         self.limits = limits

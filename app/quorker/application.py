@@ -210,10 +210,10 @@ class App(WorkerHooks):
         `PartlyEnqueued` tells which calls are enqueued if a part fails. Also raises what
         `task.enqueue` raises.
         """
-        ids = ask_blocking(
+        made = ask_blocking(
             self, "app.aenqueue_many(...)", enqueue_calls(*jobs_of(calls, self), self.filters_for)
         )
-        return [JobHandle(job_id, self) for job_id in ids]
+        return [JobHandle(job_id, self, existed) for job_id, existed in made]
 
     @overload
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]: ...
@@ -221,8 +221,8 @@ class App(WorkerHooks):
     async def aenqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for async code."""
-        ids = await ask(self, enqueue_calls(*jobs_of(calls, self), self.filters_for))
-        return [JobHandle(job_id, self) for job_id in ids]
+        made = await ask(self, enqueue_calls(*jobs_of(calls, self), self.filters_for))
+        return [JobHandle(job_id, self, existed) for job_id, existed in made]
 
     @overload
     def results(
@@ -447,8 +447,8 @@ class App(WorkerHooks):
         `cron`: minute, hour, day of month, month, day of week; with six fields, the first is the
         second. `id`: by default the name of the task. `args`, `kwargs`: the arguments of each call.
         The options apply to the enqueued jobs; a function also becomes a task with them. Members
-        store the recurring job when they start. Raises `InvalidInput`, and `ConfigurationError` for
-        an id that is taken.
+        and workers store the recurring job when they start. Raises `InvalidInput`, and
+        `ConfigurationError` for an id that is taken.
         """
         given = known_options("App.recurring", options, RecurringOptions)
         given = {name: value for name, value in given.items() if value is not None}

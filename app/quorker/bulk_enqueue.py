@@ -74,16 +74,18 @@ def jobs_of_part(jobs: Sequence[NewJob], part: range, ids: Sequence[str]) -> tup
 
 def enqueue_calls(
     jobs: tuple[NewJob, ...], positions: Sequence[int], filters_for: Callable[[str], FilterChain]
-) -> Plan[list[str]]:
-    """Enqueue the jobs of a list of calls, and return the id of the job at each of `positions`.
+) -> Plan[list[tuple[str, bool | None]]]:
+    """Enqueue the jobs of a list of calls. For the job at each of `positions`, return its id and
+    whether it existed.
 
     All filters run before the first part is sent, and no chain is divided between two parts.
     """
     if not jobs:
         return []
+    existed: list[bool | None] = []
     if fits_one_command(EnqueueJobs(jobs)):
-        ids = yield from make_jobs(EnqueueJobs(jobs), filters_for)
-        return [ids[position] for position in positions]
+        ids = yield from make_jobs(EnqueueJobs(jobs), filters_for, existed=existed)
+        return [(ids[position], existed[position]) for position in positions]
     ends = [last + 1 for last in accumulate(positions, max)]
     for start, end in zip([0, *ends], ends, strict=False):
         require_whole_chain(jobs[start:end])
@@ -93,7 +95,7 @@ def enqueue_calls(
         for part in split(filtered, ends):
             done, through = bisect_left(ends, part.start + 1), bisect_left(ends, part.stop + 1)
             try:
-                stored.extend((yield from submit_jobs(jobs_of_part(filtered, part, stored))))
+                stored.extend((yield from submit_jobs(jobs_of_part(filtered, part, stored), existed=existed)))
             except QuorkerError as error:
                 uncertain = through - done if isinstance(error, Unknown) else 0
                 if not stored and not uncertain:
@@ -109,4 +111,4 @@ def enqueue_calls(
         return stored
 
     ids = yield from through_filters(jobs, filters_for, submit, stored)
-    return [ids[position] for position in positions]
+    return [(ids[position], existed[position]) for position in positions]

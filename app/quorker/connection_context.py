@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
 from quorker.app_origin import AppOrigin
+from quorker.declared_schedules import declaring
 from quorker.failure import error_line, sole_member, type_names
 from quorker.gateway import (
     AskStatus,
@@ -33,7 +34,7 @@ from quorker.late_imports import platform, trio
 from quorker.location import OpenedDuringImport, locate_function
 from quorker.loop_choice import enter_internal_loop
 from quorker.options import WorkPlan
-from quorker.schedules import ScheduleHost, declaring
+from quorker.schedules import ScheduleHost
 from quorker.task_logging import enable_own_loggers
 from quorker.tasks import Registry
 from quorker.unsupported import refuse_green_threads, refuse_system
@@ -202,7 +203,11 @@ async def open_client_connection(
     enqueue_seconds: float | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """A client in this event loop. `wait`, `tells`: see `open_client`. `enqueue_seconds`: see
-    `LoopGateway`. `shares_http`: other processes may have the same `http` address."""
+    `LoopGateway`. `shares_http`: other processes may have the same `http` address.
+
+    A client that runs jobs also stores the recurring jobs that the code declares. Other clients do
+    not, so that a script on a laptop cannot change the schedules of a cluster.
+    """
     _refuse_in_worker_process(only_connects=not plan.slots)
     if plan.slots:
         refuse_system()
@@ -233,6 +238,7 @@ async def open_client_connection(
             clients=SameCluster(cluster, secret, tls),
             enqueue_seconds=enqueue_seconds,
         ) as opened,
+        declaring(app, connection) if plan.slots else nullcontext(),
     ):
         if monitor is not None:
             monitor.watch_client(connection)

@@ -19,7 +19,7 @@ from quorker.late_imports import in_trio_run, trio
 from quorker.lock_requests import Held, Hold, LockWish, hold_lock, take_lock, why_lost
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.catalogue import Command, EnqueueBatch, EnqueueJobs
+from quorker_core.jobs.commands.catalogue import Command, EnqueueBatch, EnqueueJobs, EnqueueUnique
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
@@ -93,7 +93,7 @@ class RunThere:
 
 
 KEEP_SLOT_SECONDS: Final = 1.0
-ENQUEUING: Final = frozenset({EnqueueJobs, EnqueueBatch})
+ENQUEUING: Final = frozenset({EnqueueJobs, EnqueueUnique, EnqueueBatch})
 Ask: TypeAlias = Submit | SubmitEach | QueryRequest | WaitFinished | AskStatus | TakeLock | HoldLock
 LoopAsk: TypeAlias = Ask | RunThere
 

@@ -69,10 +69,15 @@ class JobHandle(Generic[R_co]):
 
     All raise `JobNotFound` for an id that the cluster does not know, and `NotApplied` or `Unknown`
     when no answer came.
+
+    `existed` is True if `enqueue` or `enqueue_many` created no job because its unique key was
+    taken, and False if it created this job. It is None on handles from other calls, and for a job
+    with a unique key while the cluster is below level 5.
     """
 
     id: str
     host: JobHost = field(repr=False, compare=False)
+    existed: bool | None = field(default=None, repr=False, compare=False)
 
     if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
 

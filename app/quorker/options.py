@@ -69,6 +69,7 @@ class JobSettings:
     retention_ms: int | RetentionByEnd = 0
     batch_id: str = ""
     unique_of: ArgumentKey | None = None  # makes the key of each call if `unique_key` is empty
+    is_key_removed: bool = False  # by `using(unique=None)`
     retry_headers: tuple[tuple[str, str], ...] = ()
     concurrency: Limit | None = None
     rate: Rate | None = None
@@ -89,7 +90,7 @@ class JobSettings:
 _SHARED: Final = NewJob._fields[2:-1]
 _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
     "timeout": {"timeout_ms": 0},
-    "unique": {"unique_key": "", "unique_of": None},
+    "unique": {"unique_key": "", "unique_of": None, "is_key_removed": True},
     "concurrency": {"concurrency": None},
     "rate": {"rate": None},
     "expires": {"expires_ms": 0, "expires_wt": 0},

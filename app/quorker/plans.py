@@ -22,6 +22,7 @@ from quorker.filters import (
 )
 from quorker.gateway import Ask, Gateway, QueryRequest, Submit, perform, refuse_blocking, wait_for
 from quorker.lock_requests import Held, why_lost
+from quorker.unique_jobs import submit_unique
 from quorker_core.errors import Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
@@ -114,19 +115,32 @@ def _answer_blocking(asked: Asked, gateway: Gateway) -> Any:
 
 
 def make_jobs(
-    command: EnqueueJobs, filters_for: Callable[[str], FilterChain], timeout: float | None = None
+    command: EnqueueJobs,
+    filters_for: Callable[[str], FilterChain],
+    timeout: float | None = None,
+    existed: list[bool | None] | None = None,
 ) -> Plan[list[str]]:
     """Enqueue jobs through the filters of their tasks. Returns the ids in order. `timeout`: see
-    `Submit`."""
-    return through_filters(command.jobs, filters_for, partial(submit_jobs, timeout=timeout))
+    `Submit`. `existed`: see `submit_jobs`."""
+    return through_filters(command.jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
 
 
-def submit_jobs(jobs: tuple[NewJob, ...], timeout: float | None = None) -> Plan[list[str]]:
-    """Send one command with jobs that have passed their filters. Returns the ids in order."""
+def submit_jobs(
+    jobs: tuple[NewJob, ...], timeout: float | None = None, existed: list[bool | None] | None = None
+) -> Plan[list[str]]:
+    """Send one command with jobs that have passed their filters. Returns the ids in order, and
+    appends the value of `JobHandle.existed` for each job to `existed`."""
+    answers: list[bool | None] = [False] * len(jobs)
     try:
-        return list((yield Submit(EnqueueJobs(jobs), timeout)))
+        if any(job.unique_key for job in jobs):
+            ids, answers = yield from submit_unique(jobs, timeout)
+        else:
+            ids = list((yield Submit(EnqueueJobs(jobs), timeout)))
     except Rejected as refused:
         raise why_not_made(refused) from None
+    if existed is not None:
+        existed += answers
+    return ids
 
 
 def why_not_made(refused: Rejected) -> Rejected | JobNotFound:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, Final, NamedTuple, TypedDict
 
-from quorker.checks import Duration, checked_option, milliseconds
+from quorker.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.job_facts import facts, instant
 from quorker.late_imports import cron_rules
 from quorker.options import Misfire
@@ -17,7 +18,9 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import NewJob, decode, encode
-from quorker_core.jobs.commands.recurring import EVERY_MIN_MS, RECURRING_ID, SetRecurring
+from quorker_core.jobs.commands.recurring import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
+
+logger = logging.getLogger("quorker.recurring")
 
 MISFIRES: Final = ("once", "all", "skip")
 GRACE_SECONDS: Final = 60.0
@@ -28,8 +31,14 @@ class TimingOptions(TypedDict, total=False):
 
     every: Duration | None
     """The time between two jobs, instead of a cron expression."""
-    tz: str | None
-    """The time zone of the cron expression, such as "Europe/Berlin". Default: UTC."""
+    tz: str | tzinfo | None
+    """The time zone of the cron expression: a name such as "Europe/Berlin", or a `ZoneInfo`.
+    Default: UTC."""
+    start_date: date | None
+    """No slot is earlier than this datetime, or than the beginning of this date in `tz`. An
+    interval counts from it."""
+    end_date: date | None
+    """No slot is later than this datetime, or than the end of this date in `tz`."""
     misfire: Misfire
     """What happens to slots that passed while the cluster was down. "once" (the default) makes one
     job for all of them, "all" one for each, "skip" one for each that is at most `grace` late."""
@@ -38,13 +47,15 @@ class TimingOptions(TypedDict, total=False):
 
 
 class Timing(NamedTuple):
-    """The fields of `SetRecurring` that say when it fires."""
+    """The fields of `SetDatedRecurring` that say when it fires."""
 
     cron: str
     zone: str
     every_ms: int
     misfire: Misfire
     grace_ms: int
+    start_wt: int = 0
+    end_wt: int = 0
 
 
 class Declaration(NamedTuple):
@@ -57,9 +68,11 @@ class Declaration(NamedTuple):
 def read_timing(
     cron: str | None,
     every: Duration | None = None,
-    tz: str | None = None,
+    tz: str | tzinfo | None = None,
     misfire: Misfire = "once",
     grace: Duration | None = None,
+    start_date: date | None = None,
+    end_date: date | None = None,
 ) -> Timing:
     """Raises `InvalidInput` with the expression, the field and what to write."""
     if misfire not in MISFIRES:
@@ -72,22 +85,52 @@ def read_timing(
             'give either a cron expression ("0 3 * * *") or every= (a duration, such as "10m")'
         )
     if every is None:
-        return Timing(*_checked_cron(cron, "UTC" if tz is None else tz), 0, misfire, grace_ms)
+        return _with_dates(Timing(*_checked_cron(cron, tz), 0, misfire, grace_ms), start_date, end_date)
     if tz is not None:
         raise InvalidInput(f"tz={tz!r} belongs to a cron expression: every= counts elapsed time, in no zone")
     every_ms = milliseconds(every, "every")
     if every_ms < EVERY_MIN_MS:
         raise InvalidInput(f"every={every!r}: give at least {EVERY_MIN_MS / 1000} seconds")
-    return Timing("", "UTC", every_ms, misfire, grace_ms)
+    return _with_dates(Timing("", "UTC", every_ms, misfire, grace_ms), start_date, end_date)
 
 
 def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
     """The expression and its zone. Raises `InvalidInput` with both, the wrong field, and what it
     can contain."""
-    if not isinstance(cron, str) or not isinstance(tz, str):
+    if not isinstance(cron, str) or not isinstance(tz, str | tzinfo | None):
         raise InvalidInput(f'cron={cron!r}, tz={tz!r}: write text, as in "0 3 * * *" and "Europe/Berlin"')
-    cron_rules.check(cron, tz)
-    return cron, tz
+    zone = cron_rules.zone_name(UTC if tz is None else tz)
+    cron_rules.check(cron, zone)
+    return cron, zone
+
+
+def _with_dates(timing: Timing, start: date | None, end: date | None) -> Timing:
+    """Add the dates. An end in the past is allowed, because code stays deployed after it."""
+    zone = cron_rules.zone_of(timing.zone)
+    start_wt = 0 if start is None else _date_ms("start_date", start, time.min, zone)
+    end_wt = 0 if end is None else _date_ms("end_date", end, time(23, 59, 59, 999_000, fold=1), zone)
+    if start_wt and end_wt:
+        if end_wt < start_wt:
+            raise InvalidInput(f"end_date={end} is before start_date={start}")
+        if timing.cron and not cron_rules.slots(timing.cron, timing.zone, start_wt - 1, end_wt, 1):
+            raise InvalidInput(
+                f"cron {timing.cron!r} has no slot from start_date={start} to end_date={end}, so it would never fire"
+            )
+    return timing._replace(start_wt=start_wt, end_wt=end_wt)
+
+
+def _date_ms(option: str, value: Any, time_of_day: time, zone: tzinfo) -> int:
+    """Return the instant of a datetime, or that of `time_of_day` on a date."""
+    if not isinstance(value, date):
+        raise InvalidInput(
+            f"{option}={value!r}: write a date, as in date(2027, 1, 1), or a datetime with a time zone"
+        )
+    if value.year >= date.max.year:
+        raise InvalidInput(
+            f"{option}={value}: give one before the year {date.max.year}, or None for no limit"
+        )
+    moment = value if isinstance(value, datetime) else datetime.combine(value, time_of_day, zone)
+    return instant_ms(moment, option) or 1  # 0 means that there is no limit
 
 
 def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
@@ -97,11 +140,17 @@ def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
             f"recurring job {recurring_id!r}: its schedule decides when its jobs run, so the call cannot have delay=, at= "
             f"or after="
         )
-    command = SetRecurring(recurring_id, job, *timing)
+    command: SetRecurring = SetDatedRecurring(recurring_id, job, *timing)
+    if not timing.start_wt and not timing.end_wt:  # clusters below level 5 know only this command
+        command = SetRecurring(
+            recurring_id, job, timing.cron, timing.zone, timing.every_ms, timing.misfire, timing.grace_ms
+        )
     try:
         decode(encode(command))
     except BadCommand as error:
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
+    for mistake in cron_rules.mistakes(timing.cron):  # not refused, because such schedules are in use
+        logger.warning("recurring job %s: %s", recurring_id, mistake)
     return command
 
 
@@ -127,7 +176,8 @@ class RecurringJob:
     its first slot is planned, and if `error` says why there is none. `last_slot`: the last slot
     that made a job. `last_fired`, `last_job`: when the last job was made, and its id; triggers by
     hand count. `args` and `kwargs`: None if they are longer than 1 KiB in a list, or were not
-    written by quorker. `managed_by`: the app whose code declares it, or "".
+    written by quorker. `managed_by`: the app whose code declares it, or "". `start_date`,
+    `end_date`: None for no limit. `has_ended`: no slot is left before the end date.
     """
 
     id: str
@@ -153,6 +203,9 @@ class RecurringJob:
     author: str
     error: str
     managed_by: str
+    start_date: datetime | None = None
+    end_date: datetime | None = None
+    has_ended: bool = False
 
 
 def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
@@ -173,16 +226,21 @@ def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
         is_paused=row["paused"],
         paused_at=instant(row["paused_wt"], zone),
         managed_by=managing_app(row),
+        start_date=instant(row.get("start_wt"), zone),
+        end_date=instant(row.get("end_wt"), zone),
+        has_ended=row.get("ended", False),
     )
 
 
 def coming_slots(row: Mapping[str, Any], count: int, now_wt: int) -> list[datetime]:
-    """The next slots in the zone of the expression; none while it is paused or has an error.
+    """The next slots in the zone of the expression, up to the end date; none while it is paused or
+    has an error.
 
     If the leader has not planned the next slot yet, they count from now.
     """
-    if row["paused"] or row["error"]:
+    if row["paused"] or row["error"] or row.get("ended"):  # members of 0.2.0 know no dates
         return []
+    now_wt = max(now_wt, (row.get("start_wt") or 0) - 1)
     zone = zone_of(row)
     planned: int | None = row["next_wt"]
     if row["every_ms"]:
@@ -191,12 +249,15 @@ def coming_slots(row: Mapping[str, Any], count: int, now_wt: int) -> list[dateti
         found = cron_rules.slots(row["cron"], row["zone"], now_wt, bounds.INSTANT_MAX, count)
     else:
         found = [planned, *cron_rules.slots(row["cron"], row["zone"], planned, bounds.INSTANT_MAX, count - 1)]
-    return [datetime.fromtimestamp(slot / 1000, zone) for slot in found]
+    return [
+        datetime.fromtimestamp(slot / 1000, zone) for slot in found if slot <= (row.get("end_wt") or slot)
+    ]
 
 
 def _first_interval(row: Mapping[str, Any], now_wt: int) -> int:
     anchor, every = row["anchor_wt"], row["every_ms"]
-    first: int = anchor + (max(0, now_wt - anchor) // every + 1) * every
+    passed_ms = now_wt - anchor if row.get("start_wt") else max(0, now_wt - anchor)
+    first: int = anchor + (passed_ms // every + 1) * every
     return first
 
 

@@ -1,31 +1,27 @@
-"""`app.schedules` lists and changes recurring jobs while the cluster runs. Members store those that
-code declares."""
+"""`app.schedules` lists and changes recurring jobs while the cluster runs.
+
+`declared_schedules.py` stores the recurring jobs that code declares.
+"""
 
 from __future__ import annotations
 
 import builtins
-import logging
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Mapping
 from datetime import datetime
-from functools import partial
-from typing import Any, Final, Protocol, TypeAlias, TypeVar, Unpack
+from typing import Any, Final, Protocol, TypeAlias, Unpack
 
 from quorker.calls import Callback, call_of
 from quorker.checks import checked_option, reason_and_author
 from quorker.errors import RecurringNotFound
 from quorker.gateway import QueryRequest, Submit
 from quorker.jobs import JobHandle
-from quorker.late_imports import trio
 from quorker.options import known_options
 from quorker.plans import (
     PAGE_ROWS,
-    ConnectionHost,
     JobHost,
     Plan,
     ask,
     ask_blocking,
-    carry_out,
     read_anywhere,
 )
 from quorker.recurring import (
@@ -35,29 +31,25 @@ from quorker.recurring import (
     checked_id,
     coming_slots,
     definition,
-    managing_app,
     read_timing,
     recurring_job,
 )
-from quorker_core.errors import InvalidInput, OperationError, Rejected
+from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.recurring import (
     PauseRecurring,
     RemoveRecurring,
+    SetDatedRecurring,
     SetRecurring,
     TriggerRecurring,
 )
 from quorker_transport.clock import wall_ms
-from quorker_transport.connection import Connection, Consistency
+from quorker_transport.connection import Consistency
 
-logger = logging.getLogger("quorker.recurring")
-
-T = TypeVar("T")
 Row: TypeAlias = dict[str, Any]
 Change: TypeAlias = PauseRecurring | TriggerRecurring
 
 NEXT_SLOTS: Final = 5
-RETRY_SECONDS: Final = 1.0
 _SLOTS: Final = bounds.whole("slots", 1, 10_000)
 
 
@@ -96,7 +88,7 @@ class Schedules:
         Give either `cron` or `every`. Returns whether the definition changed; only then the next
         slot is planned again. A paused job stays paused. Raises `InvalidInput`.
         """
-        change = _submit(_definition(self._host, "set", recurring_id, call, cron, timing))
+        change = store_recurring(_definition(self._host, "set", recurring_id, call, cron, timing))
         return bool(ask_blocking(self._host, "app.schedules.aset(...)", change))
 
     async def aset(
@@ -109,13 +101,15 @@ class Schedules:
     ) -> bool:
         """Like `set`, for async code."""
         return bool(
-            await ask(self._host, _submit(_definition(self._host, "aset", recurring_id, call, cron, timing)))
+            await ask(
+                self._host, store_recurring(_definition(self._host, "aset", recurring_id, call, cron, timing))
+            )
         )
 
     def remove(self, recurring_id: str) -> bool:
         """Stop firing; jobs that were created stay. Returns whether it existed.
 
-        A recurring job that code declares comes back when a member with that code starts.
+        A recurring job that code declares comes back when a member or worker with that code starts.
         """
         removal = _submit(RemoveRecurring(checked_id(recurring_id)))
         return bool(ask_blocking(self._host, "app.schedules.aremove(...)", removal))
@@ -174,7 +168,8 @@ class Schedules:
         return [recurring_job(row) for row in await ask(self._host, list_recurring())]
 
     def next(self, recurring_id: str, count: int = NEXT_SLOTS) -> builtins.list[datetime]:
-        """Its next slots, in the time zone of its cron expression; none while it is paused."""
+        """Its next slots, in the time zone of its cron expression; none while it is paused or
+        after its end date."""
         checked_option("count", count, _SLOTS)
         row = ask_blocking(self._host, "app.schedules.anext(...)", self._read(recurring_id))
         return coming_slots(row, count, wall_ms())
@@ -213,8 +208,22 @@ def _pause(recurring_id: str, reason: str, author: str | None) -> PauseRecurring
 # ---------------------------------------- requests to the store
 
 
-def _submit(command: SetRecurring | RemoveRecurring) -> Plan[Any]:
+def _submit(command: RemoveRecurring) -> Plan[Any]:
     return (yield Submit(command))
+
+
+def store_recurring(command: SetRecurring) -> Plan[bool]:
+    """Store a definition, and return whether it changed. Raises `Rejected`."""
+    try:
+        return bool((yield Submit(command)))
+    except Rejected as refused:
+        if refused.reason != "bad_command" or not isinstance(command, SetDatedRecurring):
+            raise
+    raise Rejected(
+        "bad_command",
+        "start_date= and end_date= need a cluster at level 5: upgrade all members to quorker 0.3.0 or newer. "
+        "`quorker upgrade status` shows what the next level waits for",
+    )
 
 
 def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Plan[Any]:
@@ -230,7 +239,7 @@ def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Pl
             raise
     if command.recurring_id not in declared:
         raise not_found(command.recurring_id)
-    yield Submit(declared[command.recurring_id].command)
+    yield from store_recurring(declared[command.recurring_id].command)
     return (yield Submit(command))
 
 
@@ -239,7 +248,7 @@ def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Pl
     needed."""
     row = yield from find_recurring(recurring_id)
     if row is None and recurring_id in declared:
-        yield Submit(declared[recurring_id].command)
+        yield from store_recurring(declared[recurring_id].command)
         row = yield from find_recurring(recurring_id)
     if row is None:
         raise not_found(recurring_id)
@@ -265,61 +274,3 @@ def list_recurring(consistency: Consistency = "local") -> Plan[list[Row]]:
 
 def not_found(recurring_id: str) -> RecurringNotFound:
     return RecurringNotFound(f"no recurring job {recurring_id} in this cluster: `quorker cron ls` lists them")
-
-
-# ---------------------------------------- declared jobs
-
-
-@asynccontextmanager
-async def declaring(app: ScheduleHost, connection: Connection) -> AsyncGenerator[None]:
-    """Store the recurring jobs that the code declares, while the block runs: there may be no leader
-    yet.
-
-    Each process of an app declares the same jobs, so all but the first change nothing. Nothing is
-    removed: a process with older code would declare it again.
-    """
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_declare, app, connection)
-        yield
-        nursery.cancel_scope.cancel()
-
-
-async def _declare(app: ScheduleHost, connection: Connection) -> None:
-    async with trio.open_nursery() as nursery:  # together, so that they share a log entry
-        for declaration in app.declared.values():
-            nursery.start_soon(_store, declaration.command, connection)
-    logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
-    if not app.tasks:
-        return  # a member without code cannot know what the code declares
-    for recurring_id in vanished(await _until_answered(list_recurring, connection), app):
-        logger.warning(
-            "recurring job %s is no longer declared by app %s, but still fires: remove it with `quorker cron prune` or "
-            "`quorker cron rm %s`",
-            recurring_id,
-            app.name,
-            recurring_id,
-        )
-
-
-async def _store(command: SetRecurring, connection: Connection) -> None:
-    try:
-        await _until_answered(partial(_submit, command), connection)
-    except Rejected as refused:
-        logger.error("recurring job %s is not stored: %s", command.recurring_id, refused)
-
-
-async def _until_answered(plan: Callable[[], Plan[T]], connection: Connection) -> T:
-    """Retries until there is a leader, which is safe for these plans."""
-    while True:
-        try:
-            return await carry_out(plan(), ConnectionHost(connection))
-        except Rejected:
-            raise
-        except OperationError as error:
-            logger.debug("retrying a request for recurring jobs: %s", error)
-        await trio.sleep(RETRY_SECONDS)
-
-
-def vanished(rows: Iterable[Row], app: ScheduleHost) -> list[str]:
-    """The ids of recurring jobs that the code of this app no longer declares."""
-    return [row["id"] for row in rows if managing_app(row) == app.name and row["id"] not in app.declared]

@@ -34,7 +34,7 @@ from quorker.limits import KeyMaker, StartPlan, positional, start_plan
 from quorker.loop_choice import Loop
 from quorker.options import ELSEWHERE, JobSettings, RunsIn, known_options, read_options
 from quorker.payload import decode_call, encode_call
-from quorker.plans import JobHost, ask, ask_blocking, make_jobs, why_not_made
+from quorker.plans import JobHost, Plan, ask, ask_blocking, make_jobs, why_not_made
 from quorker.retry import Retry, require_own
 from quorker.task_options import UsingOptions
 from quorker.typed_values import (
@@ -43,6 +43,7 @@ from quorker.typed_values import (
     takes_objects,
     typed_arguments,
 )
+from quorker.unique_jobs import warn_about_missing_key
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands import bounds
@@ -144,8 +145,7 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
-        plan = make_jobs(self._command(job), self.host.filters_for, self.options.enqueue_seconds)
-        return JobHandle(ask_blocking(self.host, f"{self.name}.aenqueue(...)", plan)[0], self.host)
+        return ask_blocking(self.host, f"{self.name}.aenqueue(...)", self._enqueuing(job))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for async code."""
@@ -154,16 +154,20 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
+        if job.unique_key or self.host.filters_for(self.name).is_for_clients:
+            return await ask(self.host, self._enqueuing(job))
         command = EnqueueJobs((job,)) if batch is None else self._command(job)
-        timeout = self.options.enqueue_seconds
-        if self.host.filters_for(self.name).is_for_clients:
-            plan = make_jobs(command, self.host.filters_for, timeout)
-            return JobHandle((await ask(self.host, plan))[0], self.host)
         try:  # the most frequent call: a plan would take three more steps of the event loop
-            ids = await self.host.gateway().request(Submit(command, timeout))
+            ids = await self.host.gateway().request(Submit(command, self.options.enqueue_seconds))
         except Rejected as refused:
             raise why_not_made(refused) from None
-        return JobHandle(ids[0], self.host)
+        return JobHandle(ids[0], self.host, False)
+
+    def _enqueuing(self, job: NewJob) -> Plan[JobHandle[R]]:
+        existed: list[bool | None] = []
+        timeout = self.options.enqueue_seconds
+        ids = yield from make_jobs(self._command(job), self.host.filters_for, timeout, existed)
+        return JobHandle(ids[0], self.host, existed[0])
 
     def job_function(self) -> Callable[..., Any]:
         """Return what a job calls: the function, inside the `around_job` hooks of the app."""
@@ -236,6 +240,8 @@ class Task(Generic[P, R]):
         if self._unique is not None:
             key = checked_option("unique", self._unique.words(args, kwargs), bounds.KEY)
             job = job._replace(unique_key=key)
+        elif job.unique_ms and not job.unique_key and not self.options.is_key_removed:
+            warn_about_missing_key(self.name)
         return job
 
     def _require_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:

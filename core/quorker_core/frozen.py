@@ -29,7 +29,8 @@ def record(cls: type[T]) -> type[T]:
     """
     made: Any = dataclass(slots=True, repr=False, eq=False)(cls)
     names = tuple([each.name for each in fields(made)])
-    contents = attrgetter(*names) if len(names) > 1 else partial(_few, names)
+    compared = tuple([each.name for each in fields(made) if each.compare])
+    contents = attrgetter(*compared) if len(compared) > 1 else partial(_few, compared)
 
     def is_equal(self: T, other: object) -> Any:
         return contents(self) == contents(other) if other.__class__ is made else NotImplemented

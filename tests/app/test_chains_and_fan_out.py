@@ -27,7 +27,7 @@ from quorker import (
 )
 from quorker.gateway import QueryRequest, Submit
 from quorker.large_batches import GATE_MINUTES
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, Transaction
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique, Transaction
 
 app = App("fan-out")
 ran = []
@@ -304,7 +304,7 @@ def test_batch_that_fails_midway_is_deleted_and_can_be_repeated(
     quorker, requests, small_commands, error, when
 ):
     unique = double.using(unique="double:{x}")
-    requests.fail(EnqueueJobs, 2, error, when)
+    requests.fail(EnqueueUnique, 2, error, when)
     with pytest.raises(type(error), match="was incomplete, so its jobs were deleted"):
         fill_batch(25, unique)
     quorker.drain()

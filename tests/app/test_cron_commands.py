@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Generator
+from datetime import date
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -265,6 +266,52 @@ def test_rm(quorker: Quorker) -> None:
     ran = quorker("rm", "tidy")
     assert (ran.code, ran.out) == (EXIT_CORRUPT, "")
     assert [row["id"] for row in documents(quorker("ls", "-o", "jsonl"))] == IDS[:2]
+
+
+def test_dates_are_shown(quorker: Quorker, node: Node) -> None:
+    app = load_app("shop:app")
+    with app.connect(node.address):
+        call = app.tasks["report"].call("eu")
+        dates = {"start_date": date(2020, 1, 1), "end_date": date(2020, 1, 31)}
+        app.schedules.set("past", call, cron="@daily", tz="Europe/Berlin", **dates)
+        until(lambda: app.schedules.get("past").has_ended)
+    for text in (ok(quorker("ls")), ok(quorker("show", "past"))):
+        assert "from 2020-01-01 00:00:00+01:00 until 2020-01-31 23:59:59+01:00" in text
+        assert "ended" in text
+    assert "has no slot left before its end date, 2020-01-31" in quorker("next", "past").err
+
+
+def test_step_beyond_its_field_is_pointed_out(quorker: Quorker) -> None:
+    ran = quorker("next", "--cron", "*/90 * * * *", "--tz", "utc")
+    assert ran.code == EXIT_OK
+    assert "the step in */90 is larger than its range" in ran.err
+
+
+def test_prune_names_the_waiting_jobs_of_a_removed_task(quorker: Quorker, node: Node) -> None:
+    old = App("shop")
+
+    @old.recurring("@yearly", queue="unserved")
+    async def removed() -> None: ...
+
+    with old.connect(node.address):
+        jobs = [old.schedules.trigger("removed") for _ in range(2)]
+        note = quorker("prune", "--app", "shop:app", "--yes").out
+        assert "task removed is not in the code, but has 2 waiting jobs" in note
+        assert quorker(*note.partition("To delete them: quorker ")[2].split(), "--yes").code == EXIT_OK
+        assert [job.state() for job in jobs] == ["Deleted", "Deleted"]
+
+
+def test_client_declares_its_schedules_only_if_it_runs_jobs(quorker: Quorker, node: Node) -> None:
+    app = App("shop")
+
+    @app.recurring("@yearly", queue="own")
+    async def yearly() -> None: ...
+
+    with app.connect(node.address):
+        app.schedules.list()
+        assert ids_at(node.address) == IDS
+    with app.connect(node.address, workers=1):
+        until(lambda: ids_at(node.address) == [*IDS, "yearly"])
 
 
 def test_prune(quorker: Quorker) -> None:

@@ -14,8 +14,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import App, BlockingCall, OpenConnection, RecurringNotFound, current_job
+from quorker.declared_schedules import declaring
 from quorker.plans import PAGE_ROWS
-from quorker.schedules import declaring
 from quorker_core.errors import ConfigurationError, InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import Command, NewJob
 from quorker_core.jobs.commands.recurring import SetRecurring
@@ -296,7 +296,7 @@ async def test_recurring_job_that_is_no_longer_declared_is_reported_and_kept(
 
 
 class Moody(MemoryConnection):
-    """Raises the given errors for the first commands."""
+    """Raises the given errors for the first declarations."""
 
     def __init__(self, memory: MemoryStore, name: str, refusals: list[Exception]) -> None:
         super().__init__(memory, name, 24 * HOUR_MS)
@@ -304,7 +304,7 @@ class Moody(MemoryConnection):
 
     async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
         await trio.lowlevel.checkpoint()
-        if self._refusals:
+        if self._refusals and isinstance(command, SetRecurring):
             raise self._refusals.pop()
         return await super().submit(command, timeout=timeout)
 

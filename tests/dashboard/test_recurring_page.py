@@ -46,6 +46,27 @@ async def test_recurring_job_is_shown_in_words(recurring_shop, open_dashboard, s
 
 
 @pytest.mark.trio
+async def test_dates_and_mistaken_steps_are_shown(shop, open_dashboard, see):
+    async with open_dashboard(workers=0) as browser:
+        call = shop.tasks["welcome"].call(7)
+        await shop.schedules.aset(
+            "past", call, cron="*/90 * * * *", end_date=datetime(2020, 1, 1, tzinfo=UTC)
+        )
+        await shop.schedules.aset("future", call, every=60, start_date=datetime(2200, 1, 1, tzinfo=UTC))
+        shown = see((await browser.get("/recurring?name=past")).text).text
+        assert "until 2020-01-01 00:00:00+00:00" in shown
+        assert "from 2200-01-01 00:00:00+00:00" in shown
+        assert "Ended" in shown
+        assert "the step in */90 is larger than its range" in shown
+
+
+def test_ticks_lie_between_the_dates():
+    dates = {"start_wt": NOON + DAY_MS // 24, "end_wt": NOON + DAY_MS // 8}
+    assert day_ticks({**row("@hourly"), **dates}, NOON) == [120, 180]
+    assert day_ticks({**row(every_ms=60_000), "ended": True}, NOON) == []
+
+
+@pytest.mark.trio
 async def test_recurring_job_is_run_paused_and_removed(recurring_shop, open_dashboard, see, press):
     async with open_dashboard() as browser:
         await recurring_shop.schedules.anext("nightly", 1)

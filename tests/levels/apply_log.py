@@ -1,7 +1,8 @@
 """Applies logs to new job stores, and prints all that each entry led to.
 
 Runs in any build, so it uses the module names of 0.1.0. Standard input is msgpack
-`{name: [limits, [entry, ...]]}`, standard output `{name: [[what it led to], ...]}`.
+`{name: [limits, [entry, ...]]}`, standard output `{name: [[what it led to], ...]}`. An argument
+names a level other than the first one.
 """
 
 import sys
@@ -15,7 +16,7 @@ LATER_MS = (0, 10_000, 40 * 24 * 3600 * 1000)
 
 
 def outcomes(limits, entries):
-    store = JobStore(Limits(*limits))
+    store = JobStore(Limits(*limits), 0, *map(int, sys.argv[1:]))
     for index, entry in enumerate(entries, start=1):
         found = store.apply(index, entry)
         due = [store.due(store.lt + later, store.wt + later) for later in LATER_MS]

@@ -1,4 +1,4 @@
-"""Members of 0.1.0 are replaced by this build one after the other, while clients work.
+"""Members of a release are replaced by this build one after the other, while clients work.
 
 `cluster_under_load` works and judges; a test only says what happens to the members.
 """
@@ -9,6 +9,7 @@ import sys
 import time
 from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager
+from datetime import date
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -23,8 +24,9 @@ from quorker.demo.story import wait_settled
 from quorker.demo.verdict import Kill, judge
 from quorker.members.local_members import MemberNotStarted
 from quorker.members.loopback_addresses import free_addresses
-from quorker_core.errors import EXIT_OK, EXIT_USAGE
+from quorker_core.errors import EXIT_OK, EXIT_USAGE, Rejected
 from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_core.member.upgrade import hold
 from quorker_core.wire.recording import read_recording
 from quorker_jepsen_like.kill_single import read_jobs
@@ -37,20 +39,26 @@ from quorker_transport.client.client import open_client
 pytestmark = pytest.mark.trio
 
 RELEASED_APP = "quorker.jepsen_like.recorded_tasks:app"
-RELEASED_CODE = "from quorker.app.members.member_process import run_member; raise SystemExit(run_member())"
+RELEASED_CODE = """
+try:
+    from quorker.app.members.member_process import run_member  # in 0.1.0
+except ImportError:
+    from quorker.members.local_members import run_member
+raise SystemExit(run_member())
+"""
 CLIENT, UPGRADED_MEMBER = (
     str(Path(__file__).with_name(name)) for name in ("client.py", "upgraded_member.py")
 )
-OLD, NEW = 3, 4
-TOO_OLD = "node 4 supports level 3: install quorker 0.2.0 or newer on node 4"
+OLD, NEW = 3, NEWEST
+TOO_OLD = f"node 4 supports level 3: install quorker {RULES[NEWEST].since} or newer on node 4"
 JOB = (0.01, b"x" * 1000)
 PAUSE_SECONDS = 0.1
 SLOT_MS = 1000
 
 
 class MixedCluster(ProcessCluster):
-    """`released`: the members that run 0.1.0. These record their inputs. The others raise the level
-    after a second."""
+    """`released`: the members that run the release and record their inputs. The others raise the
+    level after a second."""
 
     def __init__(self, directory, python):
         super().__init__(directory, 3, options=("--workers", "4"))
@@ -175,7 +183,7 @@ async def released_client(python, places, acknowledged):
 
 @asynccontextmanager
 async def cluster_under_load(directory, python, record_property):
-    """Three members of 0.1.0. At the end, everything that clients were told must be true."""
+    """Three members of a release. At the end, everything that clients were told must be true."""
     cluster, app = MixedCluster(directory, python), recorded_app()
     load = Load(cluster.addresses.values())
     try:
@@ -250,6 +258,35 @@ async def test_members_are_replaced_one_at_a_time(tmp_path, released_python, rec
         await cluster.wait_level(NEW)
         await check_refusal_of_directory(cluster, 2)
         await check_new_member(cluster)
+
+
+@pytest.mark.slow
+async def test_members_of_0_2_are_replaced_and_then_offer_what_level_5_brings(
+    tmp_path, python_of_0_2, record_property
+):
+    app = recorded_app()
+    unique = app.tasks["deliver"].using(unique="once", unique_for=3600)
+    ended = partial(app.schedules.aset, "ended", unique.call(*JOB), every=60, end_date=date(2020, 1, 1))
+    async with (
+        cluster_under_load(tmp_path, python_of_0_2, record_property) as cluster,
+        app.connect(*cluster.addresses.values()),
+    ):
+        await cluster.wait_level(4)
+        first = await unique.aenqueue(*JOB)
+        assert first.existed is None
+        assert (await app.schedules.aget("first")).end_date is None
+        with pytest.raises(Rejected, match="need a cluster at level 5"):
+            await ended()
+        await cluster.submit(hold("one member goes back"))
+        for node in cluster.founders:
+            await cluster.replace(node)
+        await cluster.replace(2, released=True)
+        await cluster.replace(2)
+        await cluster.submit(hold(""))
+        await cluster.wait_level(NEW)
+        again = await unique.aenqueue(*JOB)
+        assert (again, again.existed) == (first, True)
+        assert await ended() is True
 
 
 async def check_refusal_of_directory(cluster, node):

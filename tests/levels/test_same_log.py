@@ -1,4 +1,4 @@
-"""0.1.0 and this build apply the same logs to the same states, entry by entry.
+"""The releases and this build apply the same logs to the same states, entry by entry.
 
 The logs hold made-up traffic, broken batches, and for each command the values on both sides of
 every bound. Bounds are found by asking the decoder where its answer changes, so a new command or
@@ -233,11 +233,11 @@ def logs():
 # Builds -----------------------------------------------------------------------------------------
 
 
-def applied(logs, python=sys.executable, path=""):
+def applied(logs, python=sys.executable, path="", options=()):
     """What each entry of each log leads to in the build that this Python has."""
     environment = {**os.environ, "PYTHONPATH": str(path)}
     done = subprocess.run(
-        [python, APPLY_LOG], input=pack(logs), stdout=subprocess.PIPE, env=environment, check=True
+        [python, APPLY_LOG, *options], input=pack(logs), stdout=subprocess.PIPE, env=environment, check=True
     )
     return msgpack.unpackb(done.stdout, unicode_errors="surrogatepass")
 
@@ -258,6 +258,12 @@ def released(logs, released_python):
 
 def test_same_outcome_of_every_entry(logs, released):
     assert list(differences(released, applied(logs))) == []
+
+
+@pytest.mark.slow
+def test_same_outcome_of_every_entry_at_level_4(logs, python_of_0_2):
+    old, new = (applied(logs, python, options=["4"]) for python in (python_of_0_2, sys.executable))
+    assert list(differences(old, new)) == []
 
 
 CHANGES = {

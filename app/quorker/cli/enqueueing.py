@@ -27,12 +27,12 @@ from quorker.cli.values import (
 from quorker.jobs import JobHandle, is_served
 from quorker.options import JobSettings, read_options
 from quorker.payload import PAYLOAD_BYTES_MAX, encode_call
-from quorker.plans import ConnectionHost
+from quorker.plans import ConnectionHost, submit_jobs
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE, RetryPolicy
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
@@ -83,7 +83,10 @@ async def enqueue(
     new = new_job(task, *read_call(args, job.kw, function), job)
     async with client.connect(writes=True) as connection:
         is_checked = job.app is not None or (not job.unchecked and await is_known(connection, new.task))
-        job_id: str = (await connection.submit(EnqueueJobs((new,))))[0]
+        existed: list[bool | None] = []
+        (job_id,) = await ask(connection, submit_jobs((new,), existed=existed))
+        if existed[0]:
+            print_note(f"no job was created: job {job_id} holds the unique key {new.unique_key!r}")
         due = await read_back(f"job {job_id} is stored", lambda: _due(connection, job_id, new.queue))
         _tell_defaults(task, job)
         if job.wait is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final
 
@@ -14,9 +15,11 @@ from quorker.cli.output import (
     Columns,
     Row,
     call_text,
+    count_text,
     duration_text,
     exact_duration_text,
     print_fields,
+    print_note,
     print_rows,
     row_call,
 )
@@ -33,11 +36,12 @@ from quorker.cli.resources import (
     submit,
 )
 from quorker.cli.values import option
+from quorker.declared_schedules import vanished
 from quorker.errors import RecurringNotFound
 from quorker.hidden import shown_values
 from quorker.plans import Plan
 from quorker.recurring import coming_slots, managing_app, read_timing, zone_of
-from quorker.schedules import find_recurring, list_recurring, vanished
+from quorker.schedules import find_recurring, list_recurring
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.recurring import (
@@ -46,7 +50,8 @@ from quorker_core.jobs.commands.recurring import (
     RemoveRecurring,
     TriggerRecurring,
 )
-from quorker_core.jobs.cron import BadSchedule, explain
+from quorker_core.jobs.cron import BadSchedule, explain, mistakes
+from quorker_core.jobs.tables.lifecycle import ENQUEUED, SCHEDULED
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
@@ -55,14 +60,25 @@ _COUNT: Final = bounds.whole("count", 1, 10_000)
 
 
 def _when(row: Row) -> str:
-    """`0 3 * * * Europe/Berlin`, or `every 90 s`."""
-    return f"{row['cron']} {row['zone']}" if row["cron"] else f"every {exact_duration_text(row['every_ms'])}"
+    """`0 3 * * * Europe/Berlin`, or `every 90 s`, followed by its dates."""
+    when = f"{row['cron']} {row['zone']}" if row["cron"] else f"every {exact_duration_text(row['every_ms'])}"
+    return " ".join(filter(None, (when, dates_text(row))))
+
+
+def dates_text(row: Row) -> str:
+    """Return `from 2027-01-01 00:00:00+01:00 until ...`, or "" for a schedule without dates."""
+    dates = {"from": _zoned(row, "start_wt"), "until": _zoned(row, "end_wt")}
+    return " ".join(f"{word} {date}" for word, date in dates.items() if date)
 
 
 def _zoned(row: Row, name: str) -> str:
     """An instant to the second, in the zone of the schedule; "" for none."""
-    wall = row[name]
+    wall = row.get(name)
     return datetime.fromtimestamp(wall / 1000, zone_of(row)).isoformat(" ", "seconds") if wall else ""
+
+
+def _state(row: Row) -> str:
+    return next((state for state in ("error", "paused", "ended") if row.get(state)), "active")
 
 
 def _document(row: Row) -> Row:
@@ -96,7 +112,7 @@ RECURRING: Final = Resource(
         "WHEN": _when,
         "NEXT": lambda row: _zoned(row, "next_wt"),
         "FIRED": "fired",
-        "STATE": lambda row: "error" if row["error"] else "paused" if row["paused"] else "active",
+        "STATE": _state,
         "CALL": row_call,
     },
 )
@@ -129,6 +145,7 @@ def _print_one(row: Row) -> None:
             "call": call_text(row),
             "when": _when(row),
             "in words": in_words(row),
+            "warning": "; ".join(mistakes(row["cron"])),
             "misfire": row["misfire"]
             + (f", at most {row['grace_ms']} ms late" if row["misfire"] == "skip" else ""),
             "queue": f"{row['queue']}, priority {row['priority']}",
@@ -158,7 +175,7 @@ def _state_text(row: Row) -> str:
     if row["error"]:
         return f"error: {row['error']}; fires no more until it is set again"
     if not row["paused"]:
-        return "active"
+        return _state(row)
     by, why = row["author"] and f" by {row['author']}", row["reason"] and f": {row['reason']}"
     return f"paused since {_zoned(row, 'paused_wt')}{by}{why}"
 
@@ -182,6 +199,8 @@ async def show_next(
         raise InvalidInput("give either the id of a recurring job, or --cron with an expression")
     if recurring_id is None:
         timing = read_timing(cron, None, tz, "once", None)
+        for mistake in mistakes(timing.cron):
+            print_note(mistake)
         row: Row = {
             "id": None,
             "cron": timing.cron,
@@ -197,6 +216,8 @@ async def show_next(
     slots = coming_slots(row, limit, now_wt)
     if not slots:
         why = f"has an error: {row['error']}" if row["error"] else "is paused"
+        if not row["error"] and not row["paused"]:
+            why = f"has no slot left before its end date, {_zoned(row, 'end_wt')}"
         raise QuorkerError(f"{recurring_id} does not fire: it {why}")
     rows = [
         {"id": row["id"], "slot": _slot_text(slot), "slot_wt": round(slot.timestamp() * 1000)}
@@ -273,8 +294,8 @@ REMOVE: Final = Verb("remove", "removed", _removal)
 async def rm(*ids: Names, client: ChangeOptions = ChangeOptions()) -> None:
     """Remove recurring jobs. Jobs that they enqueued stay.
 
-    Those that code declares come back when a member starts: remove them from the code, then use
-    `prune`.
+    Those that code declares come back when a member or worker starts: remove them from the code,
+    then use `prune`.
     """
     chosen = await choose(client, RECURRING, REMOVE.name, ids)
     if chosen is not None:
@@ -283,7 +304,11 @@ async def rm(*ids: Names, client: ChangeOptions = ChangeOptions()) -> None:
 
 @cron_program.command
 async def prune(*, app: AppOption = None, client: ChangeOptions = ChangeOptions()) -> None:
-    """Remove recurring jobs that the code of an app once declared, and no longer does."""
+    """Remove recurring jobs that the code of an app once declared, and no longer does.
+
+    Jobs that they enqueued stay. If the code no longer has their task, a note says how many are
+    waiting and how to delete them.
+    """
     if app is None:
         raise InvalidInput("give --app MODULE:app, or set QUORKER_APP")
     loaded = load_app(app)
@@ -293,3 +318,32 @@ async def prune(*, app: AppOption = None, client: ChangeOptions = ChangeOptions(
     rows = [row for row in found if row["id"] in gone]
     if is_confirmed(client, RECURRING, REMOVE.name, rows):
         await change_and_report(client, RECURRING, REMOVE, [row["id"] for row in rows])
+    await _report_waiting_jobs(client, {row["task"] for row in rows} - loaded.tasks.keys())
+
+
+async def _report_waiting_jobs(client: ClientOptions, tasks: set[str]) -> None:
+    """Name the jobs that are left of tasks that the code no longer has. They are not deleted,
+    because another service may be able to run them."""
+    if not tasks:
+        return
+    async with client.connect() as connection:
+        counts = {task: await _count_waiting(connection, task) for task in sorted(tasks)}
+    say = print if client.output == "table" else print_note  # keeps JSON output valid
+    for task, count in counts.items():
+        if count:
+            say(
+                f"task {task} is not in the code, but has {count_text(count, 'waiting job')}. To delete "
+                f"{'it' if count == 1 else 'them'}: quorker job delete --task {shlex.quote(task)} --state enqueued --state scheduled"
+            )
+
+
+async def _count_waiting(connection: Connection, task: str) -> int:
+    count = 0
+    args: dict[str, Any] = {"task": task, "states": [ENQUEUED, SCHEDULED], "count_by": ["state"]}
+    while True:
+        page = (await connection.query("search_jobs", args)).value
+        by_state: dict[str, int] = page["counts"]["state"]
+        count += sum(by_state.values())
+        if page["next"] is None:
+            return count
+        args["after"] = page["next"]

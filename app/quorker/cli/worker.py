@@ -46,7 +46,6 @@ from quorker.closed_output import ignore_closed_output
 from quorker.connection_context import OpenConnection, open_client_connection
 from quorker.environment import tls_paths
 from quorker.options import ProcessLimits, read_work_plan
-from quorker.schedules import declaring
 from quorker.task_logging import log_tasks
 from quorker_core.errors import InvalidInput
 
@@ -138,7 +137,6 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
     async with (
         until_stopped("the worker", at_eof=options.stop_at_eof) as stop,
         opening as connection,
-        declaring(app, connection.connection),
         trio.open_nursery() as nursery,
     ):
         opened.append(connection)

@@ -124,7 +124,18 @@ SCHEMAS: Final[Schema] = {
     ),
     "Recurring": _object(
         recurring=_list(
-            _object(id=TEXT, task=TEXT, when=TEXT, cron=TEXT, zone=TEXT, next_wt=_or_null(WHOLE), paused=FLAG)
+            _object(
+                id=TEXT,
+                task=TEXT,
+                when=TEXT,
+                cron=TEXT,
+                zone=TEXT,
+                next_wt=_or_null(WHOLE),
+                paused=FLAG,
+                start_wt=_or_null(WHOLE),
+                end_wt=_or_null(WHOLE),
+                ended=FLAG,
+            )
         )
     ),
     "Batch": _object(

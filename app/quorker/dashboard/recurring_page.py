@@ -14,7 +14,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from quorker.cli.output import Row, exact_duration_text
-from quorker.cli.recurring import RECURRING, REMOVE, in_words, read_all, read_one
+from quorker.cli.recurring import RECURRING, REMOVE, dates_text, in_words, read_all, read_one
 from quorker.cli.resources import ask, submit
 from quorker.dashboard.audit import record
 from quorker.dashboard.forms import read_form
@@ -25,6 +25,7 @@ from quorker.dashboard.rendering import page
 from quorker.dashboard.timetable import HOUR_MS, axis_start, clock_warning, day_ticks
 from quorker.recurring import coming_slots, managing_app
 from quorker_core.jobs.commands.recurring import TriggerRecurring
+from quorker_core.jobs.cron import mistakes
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 
@@ -125,6 +126,7 @@ async def _with_runs(connection: Connection, row: Row, now_wt: int) -> Row:
     return {
         **row,
         "words": words(row),
+        "dates": dates_text(row),
         "ticks": day_ticks(row, now_wt),
         "last_state": await _state(connection, row["last_job_id"]),
     }
@@ -142,6 +144,8 @@ async def _details(connection: Connection, row: Row, now_wt: int) -> dict[str, A
     return {
         **row,
         "words": words(row),
+        "dates": dates_text(row),
+        "mistakes": mistakes(row["cron"]),
         "manager": managing_app(row),
         "runs": [_run(slot, now_wt) for slot in coming_slots(row, NEXT_RUNS, now_wt)],
         "warning": clock_warning(row, now_wt),

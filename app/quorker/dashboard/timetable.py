@@ -29,7 +29,8 @@ def day_ticks(row: Row, now_wt: int) -> list[int]:
     if row["paused"] or row["error"]:
         return []
     if row["every_ms"]:
-        first = round(coming_slots(row, 1, now_wt)[0].timestamp() * 1000)
+        coming = coming_slots(row, 1, now_wt)
+        first = round(coming[0].timestamp() * 1000) if coming else start + DAY_MS
         step = row["every_ms"] * -(-APART_MS // row["every_ms"])
         found = tuple(range(first, start + DAY_MS, step))
     else:
@@ -37,7 +38,8 @@ def day_ticks(row: Row, now_wt: int) -> list[int]:
             found = _cron_ticks(row["cron"], row["zone"], start)
         except BadSchedule:  # a zone that only other machines know
             return []
-    return [(slot - start) // MINUTE_MS for slot in found if slot >= now_wt]
+    begin_wt, end_wt = max(now_wt, row.get("start_wt") or 0), row.get("end_wt") or start + DAY_MS
+    return [(slot - start) // MINUTE_MS for slot in found if begin_wt <= slot <= end_wt]
 
 
 @lru_cache(maxsize=1000)  # a frequent schedule takes some 10 ms
@@ -56,9 +58,10 @@ def clock_warning(row: Row, now_wt: int) -> tuple[datetime, str] | None:
     parts = row["cron"].split()
     if row["error"] or len(parts) < 5 or parts[-4].startswith("*"):
         return None
-    after = now_wt
+    after = max(now_wt, row.get("start_wt") or 0)
+    until_wt = min(now_wt + YEAR_MS, row.get("end_wt") or now_wt + YEAR_MS)
     try:
-        while change := next_clock_change(row["zone"], after, now_wt + YEAR_MS):
+        while change := next_clock_change(row["zone"], after, until_wt):
             if text := _effect(row, *change):
                 return datetime.fromtimestamp(change[0] / 1000, zone_of(row)), text
             after = change[0]

@@ -223,7 +223,7 @@ def as_app_task(task: Task[P, R]) -> AppTask[P, R]:
 
     Raises `ConfigurationError` if the backend of the task is not a `QuorkerBackend`.
     """
-    given: object = task
+    given = cast("object", task)  # callers without a type checker can pass anything
     if not isinstance(given, Task):
         raise ConfigurationError(f"as_app_task needs a function with Django's @task, but got {task!r}")
     backend = task.get_backend()

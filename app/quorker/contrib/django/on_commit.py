@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
-from typing import Any, ParamSpec
+from typing import Any, ParamSpec, cast
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
@@ -51,7 +51,7 @@ def _capture(
     task: AnyTask | RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> Callable[[], object]:
     """Check the call, and return a function that enqueues it with the current arguments."""
-    given: object = task
+    given = cast("object", task)  # callers without a type checker can pass anything
     if not isinstance(given, Task | AppTask):
         raise InvalidInput(f"{task!r} is not a task: give a function that has @task or @app.task")
     refuse_blocking("await task.aenqueue(...)")

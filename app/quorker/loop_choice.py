@@ -8,11 +8,15 @@ that opens the worker.
 The second sentence exists because code that imports neither library can still be handed trio
 objects, such as a channel or an httpx client that the program opened on trio.
 
+There is one exception. A function that never awaits is sync code in an `async def`. If it may call
+Django's ORM or `asyncio.run`, which both refuse to run on an asyncio loop, it stays on trio.
+
 The choice is made when it is first needed, so a process that only enqueues never reads any source.
 """
 
 from __future__ import annotations
 
+import dis
 import inspect
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -53,7 +57,8 @@ class LoopChoice:
     def __init__(self, default: Loop | None) -> None:
         self._default: Loop | None = default
         self._graph: ImportGraph | None = None
-        self._imported: dict[Callable[..., Any], Loop | None] = {}
+        self._packages: dict[Callable[..., Any], set[str]] = {}
+        self._own_loops: dict[Callable[..., Any], Loop | None] = {}
         self._unread: list[Callable[..., Any]] = []
         self._uses_trio = False
 
@@ -69,22 +74,39 @@ class LoopChoice:
 
     def loop_of(self, function: Callable[..., Any]) -> Loop:
         """Return the event loop that runs the function."""
-        return self._default or self._imported_by(function) or self._loop_of_program()
+        return self._default or self._own_loop(function) or self._loop_of_program()
+
+    def _own_loop(self, function: Callable[..., Any]) -> Loop | None:
+        """Return the event loop that the function and its module ask for, if any."""
+        if function not in self._own_loops:
+            packages = self._packages_of(function)
+            if "trio" in packages or _cannot_run_on_asyncio(function, packages):
+                self._own_loops[function] = "trio"
+            else:
+                self._own_loops[function] = "asyncio" if "asyncio" in packages else None
+        return self._own_loops[function]
 
     def _loop_of_program(self) -> Loop:
         if in_trio_run() and not _is_internal.get():
             return "trio"
         while self._unread and not self._uses_trio:
-            self._uses_trio = self._imported_by(self._unread.pop()) == "trio"
+            self._uses_trio = "trio" in self._packages_of(self._unread.pop())
         return "trio" if self._uses_trio else "asyncio"
 
-    def _imported_by(self, function: Callable[..., Any]) -> Loop | None:
-        if function not in self._imported:
+    def _packages_of(self, function: Callable[..., Any]) -> set[str]:
+        if function not in self._packages:
             from quorker.import_graph import ImportGraph
 
             self._graph = self._graph or ImportGraph()
-            found = self._graph.packages_of(function)
-            self._imported[function] = (
-                "trio" if "trio" in found else "asyncio" if "asyncio" in found else None
-            )
-        return self._imported[function]
+            self._packages[function] = self._graph.packages_of(function)
+        return self._packages[function]
+
+
+def _cannot_run_on_asyncio(function: Callable[..., Any], packages: set[str]) -> bool:
+    """Return whether the function never awaits, and may call code that refuses an asyncio loop."""
+    code = getattr(function, "__code__", None)
+    if code is None or any(step.opname == "SEND" for step in dis.get_instructions(code)):
+        return False
+    if "asyncio" in code.co_names:
+        return "run" in code.co_names
+    return not packages.isdisjoint({"django", "asgiref"})

@@ -156,3 +156,19 @@ def test_wrong_runs_in_is_refused(app):
         app.on_worker_start(runs_in="thread")(opens)
     with pytest.raises(ConfigurationError, match="cannot run in 'asyncio'"):
         app.on_worker_stop(runs_in="asyncio")(print)
+
+
+@pytest.mark.parametrize(
+    ("imports", "body", "expected"),
+    [
+        ("import asyncio", "return asyncio.run(asyncio.sleep(0, 7))", "trio"),
+        ("from django.utils.asyncio import async_unsafe", "return async_unsafe(lambda: 7)()", "trio"),
+        ("import asyncio, django", "return await asyncio.sleep(0, 7)", "asyncio"),
+        ("import asyncio, django", "return asyncio.get_running_loop() and 7", "asyncio"),
+    ],
+)
+def test_sync_code_in_an_async_task_keeps_working(project, imports, body, expected):
+    tasks = project({"shop/tasks.py": f"{TASK}{imports}\n@app.task\nasync def seven():\n    {body}"})
+    assert tasks.seven.runs_in == expected
+    with tasks.app.testing():
+        assert tasks.seven.enqueue().result() == 7

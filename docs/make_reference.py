@@ -73,6 +73,9 @@ MADE_BY_USERS: Final = {"App", "PerProcessConnection"}
 INSIDE: Final = {
     *(
         "App.gateway",
+        "App.loop_of",
+        "Task.job_function",
+        "WorkerHooks.during_worker",
         "App.filters_for",
         "App.load_imports",
         "App.declared",

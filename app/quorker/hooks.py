@@ -111,13 +111,14 @@ class WorkerHooks(TracedApp):
         return function
 
     @asynccontextmanager
-    async def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AsyncGenerator[None]:
-        """Calls the functions before and after the block."""
+    async def during_worker(self, run_on_asyncio: RunOnAsyncio | None = None) -> AsyncGenerator[None]:
+        """Call the start hooks before the block, and the stop hooks after it. Without
+        `run_on_asyncio`, all async hooks run in the caller's trio loop."""
 
         async def call(function: Callable[[], Any], runs_in: Loop | None) -> None:
             if runs_in is None and not inspect.iscoroutinefunction(function):
                 await trio.to_thread.run_sync(function)
-            elif (runs_in or self._loops.loop_of(function)) == "asyncio":
+            elif run_on_asyncio is not None and (runs_in or self._loops.loop_of(function)) == "asyncio":
                 await run_on_asyncio(function)
             else:
                 await function()

@@ -24,7 +24,7 @@ from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
 
 _SESSION_JOBS: Final = "quorker jobs"
-Callback: TypeAlias = Callable[[], object]
+OnCommit: TypeAlias = Callable[[], object]
 P = ParamSpec("P")
 
 
@@ -64,8 +64,8 @@ class _SessionJobs:
     """Holds the callbacks that wait for the commit of one session."""
 
     def __init__(self) -> None:
-        self._waiting: list[tuple[SessionTransaction, Callback]] = []
-        self._committed: list[Callback] = []
+        self._waiting: list[tuple[SessionTransaction, OnCommit]] = []
+        self._committed: list[OnCommit] = []
         self._is_committing = False
 
     @classmethod
@@ -79,12 +79,12 @@ class _SessionJobs:
         found: _SessionJobs = session.info[_SESSION_JOBS]
         return found
 
-    def add(self, session: Session, callback: Callback) -> None:
+    def add(self, session: Session, callback: OnCommit) -> None:
         """Call the callback if the innermost transaction and all transactions around it commit."""
         innermost = session.get_nested_transaction() or session.get_transaction() or session.begin()
         self._waiting.append((innermost, callback))
 
-    def call_when_free(self, callback: Callback) -> None:
+    def call_when_free(self, callback: OnCommit) -> None:
         """Call the callback now, or when the running commit of the session has ended. An error in
         the middle of the commit would leave the session unusable."""
         if self._is_committing:
@@ -134,7 +134,7 @@ class _ConnectionJobs:
     """
 
     def __init__(self) -> None:
-        self.callbacks: list[Callback] = []
+        self.callbacks: list[OnCommit] = []
         self.savepoints: list[int] = []
 
     @classmethod

@@ -6,14 +6,16 @@ connection:
 
 1. If the other App is connected in the worker, the request uses that connection.
 2. If not, the request uses the worker's own connection, provided that the other App evidently
-   belongs to this cluster: it has the name of the worker's App or of the cluster, or the cluster
-   knows its tasks.
+   belongs to this cluster: it has the name of the worker's App or of the cluster, it stands in
+   for the worker's App in a module of tasks, or the cluster knows its tasks.
 3. Otherwise the request is refused with `NotConnected`.
 """
 
 from __future__ import annotations
 
+import inspect
 import logging
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Protocol, cast, runtime_checkable
@@ -56,7 +58,7 @@ class RequestRouter:
     async def _find_cluster(self, identity: AppIdentity, tasks: Mapping[str, str]) -> str:
         """Return the name of the App's cluster, or "" if this worker does not know it. `tasks` has
         the function of each task of the App."""
-        if self._gateway_of(identity) is None and await self._belongs_here(identity.name, tasks):
+        if self._gateway_of(identity) is None and await self._belongs_here(identity, tasks):
             self._in_this_cluster.add(identity)
         gateway = self._gateway_of(identity)
         return "" if gateway is None else gateway.cluster
@@ -69,8 +71,9 @@ class RequestRouter:
             return app.gateway()
         return self._gateway if identity in self._in_this_cluster else None
 
-    async def _belongs_here(self, name: str, tasks: Mapping[str, str]) -> bool:
-        if name in (self._app.identity.name, self._gateway.cluster):
+    async def _belongs_here(self, identity: AppIdentity, tasks: Mapping[str, str]) -> bool:
+        name = identity.name
+        if name in (self._app.identity.name, self._gateway.cluster) or self._stands_in(identity):
             return True
         if not tasks:
             logger.warning(
@@ -83,6 +86,13 @@ class RequestRouter:
         # A task of the worker's App that merely has the same name proves nothing.
         telling = {task for task, function in tasks.items() if own.get(task, function) == function}
         return bool(telling & own.keys()) or await carry_out(_knows_any(telling), self._gateway)
+
+    def _stands_in(self, identity: AppIdentity) -> bool:
+        """Return whether the App was made in a module that defines tasks of this worker, but not
+        the worker's App. With an app factory, that App is how these tasks reach their cluster."""
+        functions = [inspect.unwrap(task.function) for task in self._app.tasks.values()]
+        files = {each.__code__.co_filename for each in functions if inspect.isfunction(each)}
+        return identity.file != self._app.identity.file and identity.file in map(os.path.realpath, files)
 
     async def _request(self, identity: AppIdentity, wire: Any) -> Any:
         gateway, ask = self._gateway_of(identity), ask_from_wire(wire)

@@ -72,6 +72,7 @@ OPTIONS: Final = {"task": "TaskOptions", "recurring": "RecurringOptions", "using
 MADE_BY_USERS: Final = {"App", "PerProcessConnection"}
 INSIDE: Final = {
     *(
+        "TracedApp",
         "App.gateway",
         "App.loop_of",
         "Task.job_function",
@@ -268,7 +269,7 @@ def fields(owner: ast.ClassDef) -> str:
 
 
 def written_class(module: str, owner: ast.ClassDef) -> Iterator[str]:
-    bases = [unparsed(base) for base in owner.bases]
+    bases = [name for name in map(unparsed, owner.bases) if name not in INSIDE]
     ours = [base for base in bases if re.fullmatch(r"\w+", base) and find(module, base)]
     yield f"### {owner.name}" + (f" ({', '.join(ours)})" if ours else "")
     yield doc(owner)

@@ -27,6 +27,7 @@ from quorker import (
 )
 from quorker.gateway import QueryRequest, Submit
 from quorker.large_batches import GATE_MINUTES
+from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique, Transaction
 
 app = App("fan-out")
@@ -396,7 +397,10 @@ def test_drain_allows_an_attempt_for_each_job_of_a_fan_out(quorker, monkeypatch)
 
 
 @pytest.mark.slow
-def test_sync_task_fans_out_from_its_worker_process_through_a_client(tmp_path):
-    with App("fan-out").node(tmp_path, workers=0) as member, app.connect(member.address, workers=20):
+@pytest.mark.trio
+async def test_sync_task_fans_out_from_its_worker_process_through_a_client(members):
+    addresses = dict(enumerate(free_addresses(3), 1))
+    apps = {node_id: App("fan-out") for node_id in addresses}
+    async with members(apps, addresses), app.connect(*addresses.values(), workers=20):
         total = 3 * sum(range(1100))
-        assert fan_out.enqueue(1100).result(timeout="2m") == [total, total, 4]
+        assert await (await fan_out.aenqueue(1100)).aresult(timeout="2m") == [total, total, 4]

@@ -5,6 +5,7 @@ from datetime import date
 import pytest
 
 from quorker import App, Filter, InvalidInput, NotConnected, TaskGroup, current_job
+from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
 
 reports = TaskGroup("reports")
@@ -110,8 +111,10 @@ def test_mistakes_are_refused_where_they_are_made(app):
 
 
 @pytest.mark.slow
-def test_worker_process_enqueues_although_no_import_makes_the_app(tmp_path):
-    app = App("made by a factory")
+@pytest.mark.trio
+async def test_worker_process_enqueues_although_no_import_makes_the_app(members):
+    app, addresses = App("made by a factory"), dict(enumerate(free_addresses(3), 1))
     app.include(reports)
-    with app.node(tmp_path, workers=2, profile="fast"):
-        assert enqueue_more.enqueue().result() == [2027]
+    apps = {node_id: App(app.name) for node_id in addresses}
+    async with members(apps, addresses), app.connect(*addresses.values(), workers=2):
+        assert await (await enqueue_more.aenqueue()).aresult() == [2027]

@@ -66,6 +66,7 @@ async def _declare(app: ScheduleHost, connection: Connection) -> None:
     try:
         if app.declared:
             await _until_answered(declarer.start)
+        logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
         if app.tasks:  # a member without code cannot know what the code declares
             await _until_answered(declarer.warn_about_vanished)
         while app.declared:
@@ -216,8 +217,9 @@ class Declarer:
         found: dict[str, int] = {}
         for recurring_id in [*self._app.declared]:
             row = (await self._connection.query("recurring:get", {"id": recurring_id})).value
-            is_declared = row is not None and not row["error"] and managing_app(row) == self._app.name
-            if is_declared and row["revision"] != self._own_revisions.get(recurring_id):
+            if row is None or row["error"] or managing_app(row) != self._app.name:
+                continue
+            if row["revision"] != self._own_revisions.get(recurring_id):
                 found[recurring_id] = row["revision"]
         return found
 

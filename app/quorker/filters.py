@@ -109,6 +109,7 @@ class Enqueuing:
             require_own(options["retry"].function, None)
         found = read_options(options)
         found.pop("unique_of", None)  # the job has its key already
+        found.pop("is_key_removed", None)
         batch = found.pop("batch", None)
         if batch is not None:
             found["batch_id"] = batch.id  # raises while its block runs

@@ -6,11 +6,11 @@ knows nothing of it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from inspect import CO_VARARGS, isfunction
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias
 from unittest.mock import patch
 
 from quorker_core.jobs.levels import RULES
@@ -57,7 +57,7 @@ class Change:
 
     def _apply_to(self, owner: Any, undo: ExitStack) -> None:
         name = self.name
-        table = cast("dict[Any, Any]", owner) if isinstance(owner, Mapping) else None
+        table: dict[Any, Any] | None = owner if _is_table(owner) else None
         if name not in (vars(owner) if table is None else table):
             raise PlantError(f"{owner if table is None else 'the table'} has no {name} of its own")
         original = getattr(owner, name) if table is None else table[name]
@@ -66,6 +66,10 @@ class Change:
         undo.enter_context(
             patch.object(owner, name, new) if table is None else patch.dict(table, {name: new})
         )
+
+
+def _is_table(owner: object) -> bool:
+    return isinstance(owner, dict)
 
 
 def _require_arguments(act: Any, original: Any, more: int) -> None:

@@ -35,11 +35,13 @@ from quorker.connection_context import (
 from quorker.django_support import connect_from_settings, is_django_project, registered_django_task
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
+from quorker.flask_support import connect_in_app_context
 from quorker.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.hooks import WorkerHooks
 from quorker.jobs import WAIT_SECONDS, JobHandle
 from quorker.late_imports import import_the_rest
 from quorker.location import (
+    FACTORY_REMEDY,
     import_attribute,
     import_or_explain,
     is_same_function,
@@ -665,10 +667,11 @@ class App(WorkerHooks):
         return None if process is None else process.gateway_of(self.identity, self._tasks)
 
     def gateway(self) -> Gateway:
-        """Return the connection that was opened last. In a Django project, open the connection of
-        the settings if there is none. Raises `NotConnected`."""
+        """Return the connection that was opened last. If there is none, open the connection of
+        Django's settings or of the current Flask app. Raises `NotConnected`."""
         if not self._gateways and self._inherited_gateway() is None:
             connect_from_settings(self)
+            connect_in_app_context(self)
         if self._gateways:
             return self._gateways[-1]
         inherited = self._inherited_gateway()
@@ -732,11 +735,22 @@ def _is_task(target: object) -> TypeGuard[RegisteredTask]:
     return isinstance(target, Task)
 
 
+def _how_to_name_app(target: str) -> str:
+    """Return the remedy for a target that is something else, such as a web app or its factory."""
+    module = target.partition(":")[0]
+    names = [name for name, value in vars(sys.modules[module]).items() if issubclass(type(value), App)]
+    if names:
+        return "write " + " or ".join(f"{module}:{name}" for name in names)
+    return f"name a variable that holds a quorker.App. {FACTORY_REMEDY}"
+
+
 def load_app(target: str) -> App:
     """The App at MODULE:app, with its imports done. Raises `ConfigurationError`."""
     app = import_attribute(target)
     if not isinstance(app, App):
-        raise ConfigurationError(f"{target} is a {type(app).__name__}, not an App")
+        raise ConfigurationError(
+            f"{target} is a {type(app).__name__}, not an App: {_how_to_name_app(target)}"
+        )
     app.note_setup_module(target.partition(":")[0])
     app.load_imports()
     return app

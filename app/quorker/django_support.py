@@ -36,10 +36,14 @@ def connect_from_settings(app: object) -> None:
         import_module(_BACKEND_MODULE).open_connection_of(app)
 
 
+def is_django_task(target: object) -> bool:
+    """Return whether `target` is what Django's `@task` returns."""
+    return isinstance(target, tuple(sys.modules[name].Task for name in _TASK_MODULES if name in sys.modules))
+
+
 def registered_django_task(app: object, target: object) -> RegisteredTask | None:
     """Return the App's task that runs `target`, or None if `target` is not a Django task."""
-    kinds = tuple(sys.modules[name].Task for name in _TASK_MODULES if name in sys.modules)
-    if not isinstance(target, kinds):
+    if not is_django_task(target):
         return None
     task: RegisteredTask = import_module(_BACKEND_MODULE).register_with(app, target)
     return task

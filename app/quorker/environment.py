@@ -30,7 +30,8 @@ def client_settings() -> ClientSettings:
     addresses = [each.strip() for each in os.environ.get("QUORKER_ADDRESS", "").split(",")]
     if not any(addresses):
         raise ConfigurationError(
-            'connect() needs the address of a member: app.connect("127.0.0.1:7701"), or set QUORKER_ADDRESS'
+            'connect() needs the address of a member: app.connect("127.0.0.1:7701"), or set QUORKER_ADDRESS. '
+            "Only the commands read quorker.toml"
         )
     secret_file = path("SECRET_FILE")
     open_secrets(secret_file)  # raises here, not in the background

@@ -22,6 +22,9 @@ from quorker_core.jobs.commands.new_job import JobGrant
 MAIN: Final = "__main__"
 # A worker process loads the script that started it by this name, so `__main__` code does not run.
 MAIN_IN_CHILD: Final = "__mp_main__"
+FACTORY_REMEDY: Final = (
+    "If a factory makes the App, call it at the top level of a module and assign the App there"
+)
 _WSGI_FILES: Final = ("uwsgi_file_", "_mod_wsgi_")
 """uWSGI and mod_wsgi load an app's file under a name that begins like this, and that no import
 finds."""
@@ -108,6 +111,8 @@ def _read_target(target: str) -> tuple[str, str]:
     if not module_name or not attribute:
         module = target.strip(":").removesuffix(".py").replace("/", ".") or "tasks"
         raise ConfigurationError(f"{target!r} is not MODULE:ATTRIBUTE, for example {module}:app")
+    if "(" in attribute:
+        raise ConfigurationError(f"{target!r} is a call, but must name a variable. {FACTORY_REMEDY}")
     return module_name, attribute
 
 

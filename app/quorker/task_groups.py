@@ -13,6 +13,7 @@ from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from quorker.application import App
 from quorker.checks import checked_option
+from quorker.django_support import is_django_task
 from quorker.errors import NotConnected
 from quorker.filters import FilterChain
 from quorker.gateway import Gateway
@@ -82,9 +83,16 @@ class TaskGroup:
 
         def decorate(target: Any) -> Any:
             is_task = isinstance(target, Task)
-            given: Any = options if is_task else self._options_of(target, options)
+            is_of_django = is_django_task(target)
+            given: Any = options if is_task or is_of_django else self._options_of(target, options)
             call: dict[str, Any] = {"id": id and self._prefixed(id), "args": args, "kwargs": kwargs}
-            return self._declare(lambda app: app.recurring(cron, **call, **given)(target))
+
+            def declare(app: App) -> Any:
+                schedule = app.recurring(cron, **call, **given)
+                # A Django task belongs to its backend's App. The stand-in only checks the options.
+                return target if app is self._stand_in and is_of_django else schedule(target)
+
+            return self._declare(declare)
 
         return decorate
 

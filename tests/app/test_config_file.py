@@ -91,3 +91,24 @@ def test_tilde_is_the_home_directory(options_from, tmp_path, monkeypatch):
 def test_data_in_a_folder_named_tilde_is_still_used(options_from, tmp_path):
     (tmp_path / "~/data").mkdir(parents=True)
     assert options_from("node", 'data = "~/data"').data_dir == tmp_path / "~/data"
+
+
+@pytest.mark.parametrize(
+    ("worker_table", "options", "variable", "warns"),
+    [
+        ("workers = 2", [], "", True),
+        ('address = "b:1"', [], "", False),
+        ("", ["--address", "b:1"], "", False),
+        ("", [], "b:1", False),
+    ],
+)
+def test_worker_warns_if_only_the_client_table_has_an_address(
+    tmp_path, monkeypatch, caplog, worker_table, options, variable, warns
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("QUORKER_ADDRESS", raising=False)
+    if variable:
+        monkeypatch.setenv("QUORKER_ADDRESS", variable)
+    (tmp_path / "quorker.toml").write_text(f'[client]\naddress = "a:1"\n[worker]\n{worker_table}\n')
+    program.parse_args([*COMMANDS["worker"], *options], exit_on_error=False, print_error=False)
+    assert ("a worker does not read [client]" in caplog.text) == warns

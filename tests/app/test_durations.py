@@ -91,3 +91,17 @@ def test_http_body_command_line_and_file_take_text(tmp_path, monkeypatch):
     assert program(["--delay", "1h30m", "--wait", "2m", "--timeout", "500ms"]) == (5400, 120, 0.5)
     Path("quorker.toml").write_text('[client]\ntimeout = "1m"\n')
     assert program([]) == (None, None, 60)
+
+
+def test_clock_of_a_test_takes_a_duration(app, quorker):
+    @app.task
+    def noop(): ...
+
+    began = quorker.now
+    noop.using(delay="2h").enqueue()
+    quorker.advance("1h")
+    quorker.advance(timedelta(minutes=10), minutes=20)
+    assert quorker.now - began == timedelta(minutes=90)
+    assert (quorker.run("29m"), quorker.run(60)) == (0, 1)
+    with pytest.raises(InvalidInput, match="the time to pass is '1 hour'"):
+        quorker.advance("1 hour")

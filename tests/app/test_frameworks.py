@@ -142,6 +142,27 @@ def test_flask_app_of_the_guide_runs(project: Path) -> None:
     run(project, WSGI)
 
 
+FACTORY = """
+from quorker.application import load_app
+
+jobs = load_app("wsgi:jobs")
+from wsgi import web
+
+with jobs.node("data", profile="fast", workers=1):
+    job = web.test_client().post("/subscribers/ann").json["job"]
+    assert jobs.job(job).result(timeout=60) == "The Weekly welcomes ann"
+print("all of it ran")
+"""
+
+
+@pytest.mark.slow
+def test_flask_factory_of_the_guide_runs_in_a_worker_process_and_in_its_test(project: Path) -> None:
+    run(project, FACTORY, QUORKER_ADDRESS="unix:unused")
+    command = [sys.executable, "-m", "pytest", "test_newsletter.py"]
+    tested = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False, timeout=180)
+    assert tested.returncode == 0, tested.stdout + tested.stderr
+
+
 # ---------------------------------------------------------------------- django
 
 

@@ -6,6 +6,7 @@ to an option, so this module checks the names and the shapes of the values befor
 
 from __future__ import annotations
 
+import logging
 import os
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -22,6 +23,8 @@ from quorker.home import expand_home
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text
 from quorker_transport.network.endpoint import unix_beside
+
+logger = logging.getLogger("quorker.worker")
 
 FILE_NAME: Final = "quorker.toml"
 TABLES: Final = ("client", "node", "worker")
@@ -49,8 +52,7 @@ class Table:
         self.keys = ("app", *(_key_of(each.name, hints[each.name]) for each in fields(options)))
 
     def __call__(self, app: Program, commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
-        given = arguments["--config"].tokens
-        path = expand_home(given[-1].value) if given else _find_file()
+        path = _file_of(arguments)
         if path is None:
             return
         values = {key: self._option_value(path, key, value) for key, value in self._settings(path).items()}
@@ -78,15 +80,36 @@ class Table:
 
     def _option_value(self, path: Path, key: str, value: Any) -> Any:
         """Return the value as the command line would give it, with paths relative to the file."""
-        is_pairs = key in PAIRS and isinstance(value, dict)
-        items: list[Any] = [*value.values()] if is_pairs else value if isinstance(value, list) else [value]
+        is_pairs, is_list = key in PAIRS and isinstance(value, dict), isinstance(value, list)
+        items: list[Any] = [*value.values()] if is_pairs else value if is_list else [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):
             forms = "a value, a list of values or a table of values" if key in PAIRS else "a value"
             raise ConfigurationError(f"{path}: {key} in [{self.name}] is {value!r}: write {forms}")
         if is_pairs:
             return ",".join(f"{name}={each}" for name, each in value.items())
         resolved = [_resolve(path, key, each) for each in items]
-        return resolved if isinstance(value, list) else resolved[0]
+        return resolved if is_list else resolved[0]
+
+
+def warn_about_client_address(app: Program, commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
+    """Warn if a worker falls back on the default address although [client] names a cluster.
+
+    The worker must not use that address. A developer's [client] may name the production cluster,
+    whose jobs a local worker would then take.
+    """
+    path = None if arguments["--address"].tokens else _file_of(arguments)
+    client = None if path is None else _read(path).get("client")
+    if isinstance(client, dict) and "address" in client:
+        logger.warning(
+            "%s: a worker does not read [client], so it connects to the default address. To choose its cluster, "
+            "set address in [worker], and secret_file if the cluster has a secret",
+            path,
+        )
+
+
+def _file_of(arguments: ArgumentCollection) -> Path | None:
+    given = arguments["--config"].tokens
+    return expand_home(given[-1].value) if given else _find_file()
 
 
 def _resolve(file: Path, key: str, value: Any) -> Any:

@@ -14,7 +14,7 @@ from cyclopts import Parameter
 from cyclopts.config import Env
 
 from quorker.application import App
-from quorker.cli.config_file import Table
+from quorker.cli.config_file import Table, warn_about_client_address
 from quorker.cli.empty_queues import wait_until_empty
 from quorker.cli.first_process import continue_in_child
 from quorker.cli.options import (
@@ -96,7 +96,7 @@ class WorkerOptions:
 
 worker_program = Program(
     name="worker",
-    config=[Env(VARIABLE_PREFIX, command=False), Table("worker", WorkerOptions)],
+    config=[Env(VARIABLE_PREFIX, command=False), Table("worker", WorkerOptions), warn_about_client_address],
     result_action="return_value",
 )
 

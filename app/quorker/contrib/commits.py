@@ -1,8 +1,32 @@
-"""Waits for the commits of several database transactions."""
+"""What `enqueue_on_commit` does in the same way for Django and SQLAlchemy."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, cast
+
+from quorker.bulk_enqueue import require_whole_chain
+from quorker.calls import Call, jobs_of
+from quorker.tasks import RegisteredTask, Task
+from quorker_core.errors import InvalidInput
+
+
+def capture(
+    task: RegisteredTask | Call[Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> Callable[[], object]:
+    """Return a function that enqueues the task with the current arguments, or the call with its
+    chain. Mistakes raise here, while the transaction can still roll back."""
+    if not isinstance(cast("object", task), Task | Call):  # callers without a type checker can pass anything
+        raise InvalidInput(f"{task!r} is not a task: give a task and its arguments, or task.call(...)")
+    if isinstance(task, Task):
+        return partial(task.enqueue_job, task.new_job(*args, **kwargs))
+    if args or kwargs:
+        raise InvalidInput(
+            f"the call of {task.job.task} has its arguments already: give them all to task.call(...)"
+        )
+    require_whole_chain(jobs_of([task], task.host).jobs)
+    return task.enqueue
 
 
 class AfterCommits:

@@ -11,11 +11,11 @@ from quorker.application import App
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
+from quorker.flask_support import EXTENSION
 
 if TYPE_CHECKING:
     from quorker.dashboard.plain import PlainAllow
 
-EXTENSION: Final = "quorker"
 CACHED_BODY_BYTES_MAX: Final = 1 << 20  # more than any form or API request; only recordings are larger
 
 
@@ -29,8 +29,9 @@ def init_flask(
     """Let views enqueue jobs: `init_flask(flask_app, app, app.connect("10.0.0.1:7701"))`.
 
     The first request of each process opens `connection`, by default `app.node()`; the processes of
-    one server can share a member, see `App.node`. Returns the `PerProcessConnection`, which is also
-    `flask_app.extensions["quorker"]`. `door` is the name of `connection` in 0.1.0.
+    one server can share a member, see `App.node`. Other code in an application context, such as a
+    command, opens it when it first needs the cluster. Returns the `PerProcessConnection`, which is
+    also `flask_app.extensions["quorker"]`. `door` is the name of `connection` in 0.1.0.
     """
     opener = PerProcessConnection(app, door, connection=connection)
     flask_app.extensions[EXTENSION] = opener

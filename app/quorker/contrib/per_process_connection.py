@@ -19,7 +19,8 @@ from quorker_transport.forks import call_in_forked_child
 class PerProcessConnection:
     """Opens `connection`, by default `app.node()`, unless the app is open already.
 
-    Does not wait for the cluster. `door` is the name of `connection` in 0.1.0.
+    Does not wait for the cluster. The attribute `app` is the App. `door` is the name of
+    `connection` in 0.1.0.
     """
 
     def __init__(
@@ -29,7 +30,7 @@ class PerProcessConnection:
         *,
         connection: ConnectionContext | None = None,
     ) -> None:
-        self._app = app
+        self.app = app
         self._connection = (connection or door or app.node()).without_waiting()
         self._lock = threading.Lock()
         self._opened_by = 0
@@ -66,7 +67,7 @@ class PerProcessConnection:
 
     def _is_open(self) -> bool:
         """A connection of the parent process does not count: its thread stayed in the parent."""
-        return self._opened_by == os.getpid() or (not self._opened_by and self._app.is_connected)
+        return self._opened_by == os.getpid() or (not self._opened_by and self.app.is_connected)
 
     def _forget_lock(self) -> None:
         """The thread that held the lock is not in this process."""

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import cache, partial
-from typing import Any, Final, ParamSpec, TypeAlias
+from typing import Any, Final, ParamSpec, TypeAlias, overload
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, RootTransaction, event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from quorker.contrib.commits import AfterCommits
+from quorker.calls import Call
+from quorker.contrib.commits import AfterCommits, capture
 from quorker.gateway import refuse_blocking
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
@@ -28,11 +29,21 @@ OnCommit: TypeAlias = Callable[[], object]
 P = ParamSpec("P")
 
 
+@overload
 def enqueue_on_commit(
     session: Session | scoped_session[Session], task: Task[P, Any], *args: P.args, **kwargs: P.kwargs
+) -> None: ...
+@overload
+def enqueue_on_commit(session: Session | scoped_session[Session], task: Call[Any]) -> None: ...
+def enqueue_on_commit(
+    session: Session | scoped_session[Session],
+    task: Task[P, Any] | Call[Any],
+    *args: P.args,
+    **kwargs: P.kwargs,
 ) -> None:
     """Enqueue the job when the session's transaction commits, and never if it rolls back. If the
-    session has joined the transaction of a connection, the job waits for that transaction.
+    session has joined the transaction of a connection, the job waits for that transaction. `task`
+    can also be a call or a chain, without further arguments.
 
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
     once, and `InvalidInput` for an `AsyncSession`. If the cluster is unreachable, the commit raises
@@ -43,8 +54,8 @@ def enqueue_on_commit(
         raise InvalidInput(
             f"{type(found).__name__} commits in async code: await task.aenqueue(...) after its commit"
         )
-    refuse_blocking(f"await {task.name}.aenqueue(...) after the commit")
-    enqueue = partial(task.enqueue_job, task.new_job(*args, **kwargs))
+    refuse_blocking(f"await {getattr(task, 'name', 'call')}.aenqueue(...) after the commit")
+    enqueue = capture(task, args, kwargs)
     jobs = _SessionJobs.of(found)
     binds = {found.bind, *getattr(found, "binds", {}).values()} - {None}
     joined = [bind for bind in binds if isinstance(bind, Connection) and bind.in_transaction()]

@@ -9,7 +9,7 @@ from typing import Any, Final, Self, TypedDict, Unpack
 import trio
 from trio.testing import MockClock
 
-from quorker.checks import JobState, checked_states, milliseconds
+from quorker.checks import Duration, JobState, checked_states, milliseconds
 from quorker.connection_context import Attachable
 from quorker.failure import sole_member
 from quorker.gateway import async_library, refuse_blocking
@@ -78,10 +78,11 @@ class AppUnderTest:
         """The wall clock of the store, in UTC."""
         return datetime.fromtimestamp(self._memory.wt / 1000, UTC)
 
-    def advance(self, **span: Unpack[Span]) -> None:
-        """Let time pass: `advance(hours=1)`. Due jobs are enqueued, but none runs."""
+    def advance(self, duration: Duration = 0, **span: Unpack[Span]) -> None:
+        """Let time pass: `advance("1h")` or `advance(hours=1)`. Due jobs are enqueued, but none
+        runs."""
         declare(self._app, self._open_gateway().connection, self._declared)
-        self._memory.advance(span_ms("AppUnderTest.advance", span))
+        self._memory.advance(span_ms("AppUnderTest.advance", duration, span))
 
     @property
     def is_draining(self) -> bool:
@@ -103,15 +104,15 @@ class AppUnderTest:
         clock."""
         return await self._drain_anywhere(limit)
 
-    def run(self, *, limit: int | None = None, **span: Unpack[Span]) -> int:
-        """Let time pass and run every job when it is due: `run(days=7)`. Returns the number of
-        attempts."""
+    def run(self, duration: Duration = 0, *, limit: int | None = None, **span: Unpack[Span]) -> int:
+        """Let time pass and run every job when it is due: `run("7d")` or `run(days=7)`. Returns the
+        number of attempts."""
         refuse_blocking("await quorker.arun(...)")
-        return self._drain_here(limit, span_ms("AppUnderTest.run", span))
+        return self._drain_here(limit, span_ms("AppUnderTest.run", duration, span))
 
-    async def arun(self, *, limit: int | None = None, **span: Unpack[Span]) -> int:
+    async def arun(self, duration: Duration = 0, *, limit: int | None = None, **span: Unpack[Span]) -> int:
         """Like `run`, for async code."""
-        return await self._drain_anywhere(limit, span_ms("AppUnderTest.arun", span))
+        return await self._drain_anywhere(limit, span_ms("AppUnderTest.arun", duration, span))
 
     def _drain_here(self, limit: int | None, ms: int | None = None) -> int:
         clock = MockClock()
@@ -198,9 +199,9 @@ def declare(app: Attachable, connection: MemoryConnection, stored: dict[str, Set
             connection.submit_now(declaration.command)
 
 
-def span_ms(method: str, span: Span) -> int:
+def span_ms(method: str, duration: Duration, span: Span) -> int:
     given = known_options(method, span, Span)
-    return milliseconds(timedelta(**given), "the time to pass")
+    return sum(milliseconds(part, "the time to pass") for part in (duration, timedelta(**given)))
 
 
 @record

@@ -22,7 +22,7 @@ from django.test import TestCase, override_settings
 from store.jobs import app
 from store.tasks import app_echo, async_echo, call_api, echo, price, report, send_receipt, task
 
-from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected
+from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected, TaskGroup
 from quorker.contrib.django import as_app_task, enqueue_on_commit, enqueue_on_commit_of, task_options
 from quorker.contrib.django.apps import QuorkerConfig
 from quorker.contrib.django.management.commands.quorker import Command
@@ -374,3 +374,28 @@ class TestInsideDjangosTestCase(TestCase):
             with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
                 enqueue_on_commit(echo, 1)
             assert arguments(quorker) == [1]
+
+
+# ---------------------------------------- chains and task groups
+
+
+def test_chain_is_enqueued_when_the_transaction_commits(quorker):
+    with transaction.atomic():
+        enqueue_on_commit(as_app_task(echo).call(1).then(app_echo.call(2)))
+        enqueue_on_commit_of("default", app_echo.call(3))
+        assert quorker.jobs() == []
+    assert [job.state for job in quorker.jobs()] == ["Enqueued", "Awaiting", "Enqueued"]
+
+
+@pytest.mark.parametrize("is_included_first", [False, True])
+def test_task_group_schedules_a_django_task(monkeypatch, is_included_first):
+    monkeypatch.setattr(app, "_declared", {})
+    group = TaskGroup("billing")
+    if is_included_first:
+        app.include(group)
+    assert group.recurring(every="1h", id="hourly", args=[5])(echo) is echo
+    app.include(group)
+    with app.testing() as quorker:
+        assert quorker.run(hours=2) == 2
+        assert app.schedules.get("billing.hourly") is not None
+        assert [echo.get_result(job.id).return_value for job in quorker.jobs()] == [5, 5]

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
-from typing import Any, ParamSpec, cast
+from typing import Any, ParamSpec, cast, overload
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
-from quorker.contrib.commits import AfterCommits
+from quorker.calls import Call
+from quorker.contrib.commits import AfterCommits, capture
 from quorker.contrib.django.backend import QuorkerBackend
 from quorker.contrib.django.tasks_api import AnyTask, Task
 from quorker.gateway import refuse_blocking
@@ -20,9 +21,16 @@ from quorker_core.errors import InvalidInput
 P = ParamSpec("P")
 
 
-def enqueue_on_commit(task: Task[P, Any] | AppTask[P, Any], *args: P.args, **kwargs: P.kwargs) -> None:
+@overload
+def enqueue_on_commit(task: Task[P, Any] | AppTask[P, Any], *args: P.args, **kwargs: P.kwargs) -> None: ...
+@overload
+def enqueue_on_commit(task: Call[Any]) -> None: ...
+def enqueue_on_commit(
+    task: Task[P, Any] | AppTask[P, Any] | Call[Any], *args: P.args, **kwargs: P.kwargs
+) -> None:
     """Enqueue the job when the open transaction commits, and never if it rolls back. Outside of a
-    transaction, enqueue it at once. `task` is a Django task or a task of an App.
+    transaction, enqueue it at once. `task` is a Django task or a task of an App. It can also be a
+    call or a chain, without further arguments.
 
     If several databases have an open transaction, the job waits until all of them have committed.
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
@@ -35,8 +43,14 @@ def enqueue_on_commit(task: Task[P, Any] | AppTask[P, Any], *args: P.args, **kwa
         transaction.on_commit(committed.count_one, using=alias)
 
 
+@overload
 def enqueue_on_commit_of(
     database: str, task: Task[P, Any] | AppTask[P, Any], /, *args: P.args, **kwargs: P.kwargs
+) -> None: ...
+@overload
+def enqueue_on_commit_of(database: str, task: Call[Any], /) -> None: ...
+def enqueue_on_commit_of(
+    database: str, task: Task[P, Any] | AppTask[P, Any] | Call[Any], /, *args: P.args, **kwargs: P.kwargs
 ) -> None:
     """Like `enqueue_on_commit`, but follow only the transaction of the database with this alias.
 
@@ -48,15 +62,15 @@ def enqueue_on_commit_of(
 
 
 def _capture(
-    task: AnyTask | RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
+    task: AnyTask | RegisteredTask | Call[Any], args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> Callable[[], object]:
     """Check the call, and return a function that enqueues it with the current arguments."""
     given = cast("object", task)  # callers without a type checker can pass anything
-    if not isinstance(given, Task | AppTask):
+    if not isinstance(given, Task | AppTask | Call):
         raise InvalidInput(f"{task!r} is not a task: give a function that has @task or @app.task")
     refuse_blocking("await task.aenqueue(...)")
-    if isinstance(task, AppTask):
-        return partial(task.enqueue_job, task.new_job(*args, **kwargs))
+    if isinstance(task, AppTask | Call):
+        return capture(task, args, kwargs)
     if isinstance(backend := task.get_backend(), QuorkerBackend):
         backend.check_call(task, args, kwargs)
     return partial(task.enqueue, *deepcopy(args), **deepcopy(kwargs))

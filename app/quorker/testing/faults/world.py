@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar, Unpack
 
-from quorker.checks import JobState
+from quorker.checks import Duration, JobState
 from quorker.connection_context import Attachable
 from quorker.gateway import refuse_blocking
 from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span_ms
@@ -94,16 +94,17 @@ class World:
         self._requests.append(Request(function, args, kwargs))
         return self._requests[-1]
 
-    def run(self, **span: Unpack[Span]) -> None:
+    def run(self, duration: Duration = 0, **span: Unpack[Span]) -> None:
         """Run jobs and requests until none can run, within a day of virtual time.
 
         With `run(days=7)`, this time passes first, and the recurring jobs of the code run in it.
         """
         refuse_blocking("def instead of async def for this test: await world.run()")
         requests, self._requests = self._requests, []
-        if span:
+        ms = span_ms("World.run", duration, span)
+        if duration or span:
             declare(self._app, self._connection, self._declared)
-        self._simulation.run(requests, span_ms("World.run", span) if span else 0)
+        self._simulation.run(requests, ms)
 
     @property
     def now(self) -> datetime:

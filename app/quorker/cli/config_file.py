@@ -80,7 +80,8 @@ class Table:
 
     def _option_value(self, path: Path, key: str, value: Any) -> Any:
         """Return the value as the command line would give it, with paths relative to the file."""
-        is_pairs, is_list = key in PAIRS and isinstance(value, dict), isinstance(value, list)
+        is_table, is_list = isinstance(value, dict), isinstance(value, list)
+        is_pairs = is_table and key in PAIRS
         items: list[Any] = [*value.values()] if is_pairs else value if is_list else [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):
             forms = "a value, a list of values or a table of values" if key in PAIRS else "a value"

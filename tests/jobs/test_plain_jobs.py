@@ -44,7 +44,7 @@ class PlainTraffic(StoreTraffic):
         return NewJob(self._pick(("send", "resize")), b"x" * self.random.randint(1, 9), queue)
 
 
-@settings(deadline=None, max_examples=60)
+@settings(max_examples=settings().max_examples // 4)  # each example takes a second
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]), st.sampled_from([6, 2, 1]))
 def test_short_way_of_plain_jobs_leads_to_the_same_store(seed: int, level: int, history_max: int) -> None:
     traffic, other = PlainTraffic(seed, level), JobStore(SMALL_LIMITS, level=level)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -14,22 +13,28 @@ from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.cluster import run_case
 
 
-@pytest.mark.parametrize(
-    ("profile", "seeds"),
-    [(SHORT, 150), (CHURN, 50), (LONG, 2), (JOBS, 12), (FILES, 60)],
-    ids=["short", "churn", "long", "jobs", "files"],
-)
-def test_no_seed_breaks_a_promise(profile: Profile, seeds: int) -> None:
-    for seed in range(seeds):
+def run_seeds(profile: Profile, seeds: range) -> set[str]:
+    """Check that no run breaks a promise, and return the situations that the runs reached."""
+    seen: set[str] = set()
+    for seed in seeds:
         report = run_case(expand(seed, profile))
         assert report.violation is None, seed_line(seed, profile.name)
+        seen.update(report.sometimes)
+    return seen
+
+
+@pytest.mark.parametrize(
+    ("profile", "seeds"),
+    [(SHORT, 30), (CHURN, 50), (LONG, 2), (JOBS, 12)],
+    ids=["short", "churn", "long", "jobs"],
+)
+def test_no_seed_breaks_a_promise(profile: Profile, seeds: int) -> None:
+    run_seeds(profile, range(seeds))
 
 
 def test_campaign_reaches_its_situations() -> None:
     """All kinds of faults strike with effect: otherwise a clean campaign proves little."""
-    seen: Counter[str] = Counter()
-    for seed in range(1000, 1120):
-        seen.update(run_case(expand(seed)).sometimes.keys())
+    seen = run_seeds(SHORT, range(1000, 1120))
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
         FaultKind.CLOCK_WRONG_FOR_GOOD,
         FaultKind.STOP,
@@ -39,17 +44,15 @@ def test_campaign_reaches_its_situations() -> None:
     }
     wanted = {f"fault {kind}" for kind in FaultKind if kind not in elsewhere}
     wanted |= {"truncated", "truncated several", "snapshot saved", "snapshot installed", "fsync failed"}
-    assert wanted <= set(seen)
+    assert wanted <= seen
 
 
 def test_campaign_on_files_reaches_its_situations() -> None:
-    seen: Counter[str] = Counter()
-    for seed in range(1000, 1120):
-        seen.update(run_case(expand(seed, FILES)).sometimes.keys())
+    seen = run_seeds(FILES, range(1000, 1120))
     wanted = {f"fault {kind}" for kind in FaultKind if kind.startswith("file-")}
     wanted |= {"disk damaged", "disk broke", "recovery interrupted", "began anew", "has its say again"}
     wanted |= {"snapshot saved", "snapshot installed"}
-    assert wanted <= set(seen)
+    assert wanted <= seen
 
 
 def test_job_stores_on_full_disks_keep_their_promises() -> None:

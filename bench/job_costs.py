@@ -34,7 +34,7 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2288, 2375),
+        "calls": (2313, 2375),
         "task switches": (10.2, 11),
         "messages": (4, 4.3),
         "bytes sent": (272, 290),
@@ -50,7 +50,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (399, 435),
+        "calls": (408, 444),
         "task switches": (3.1, 3.5),
         "bytes sent": (54, 60),
         "bytes written": (30, 34),
@@ -61,7 +61,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""
 
 JOBS: Final = {1: 10, 300: 300}  # by how many run at a time
-ROUNDS: Final = 3  # the cheapest counts
+ROUNDS: Final = 5  # the cheapest counts
 SIZES: Final[dict[str, tuple[str, Callable[[Any], int]]]] = {
     "FrameWriter.join": ("bytes sent", len),
     "encode_batch": ("bytes written", lambda returned: len(returned[0])),

@@ -223,6 +223,7 @@ def test_endless_task_stops_the_test(app, quorker):
 def test_call_that_refuses_to_block_asyncio_gets_advice(app, quorker):
     @app.task(retry=NO_RETRY)
     async def nested():
+        await asyncio.sleep(0)
         sleep = asyncio.sleep(0)
         try:
             asyncio.run(sleep)

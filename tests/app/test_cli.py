@@ -253,7 +253,8 @@ def test_taken_unique_key_returns_the_delayed_job(quorker: Quorker) -> None:
     shown = ok(quorker("job", "enqueue", "send", "7", *options), unchecked("send"))
     assert re.fullmatch(JOB_ID.pattern + r"  scheduled for \d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC\n", shown)
     again = quorker("job", "enqueue", "send", "8", "--unique", "k7", "--app", "shop:app")
-    assert ok(again)[:13] == shown[:13], "the name was checked: no note"
+    note = f"quorker: no job was created: job {shown[:13]} holds the unique key 'k7'\n"
+    assert ok(again, note)[:13] == shown[:13]
     rows = as_json(quorker("job", "ls", "--state", "scheduled", "--queue", "default", "-o", "json"))
     assert [row["id"] for row in rows] == [shown[:13]]
     assert as_json(quorker("job", "show", shown[:13], "-o", "json"))["tags"] == ["a", "b"]

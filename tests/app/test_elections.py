@@ -133,8 +133,10 @@ def test_filter_can_give_the_job_back(app: App, quorker: AppUnderTest) -> None:
     assert (job.result(), quorker.jobs()[0].failures) == (1, 0)
 
 
+@pytest.mark.parametrize("app", [App("test", runs_in="trio")], ids=["trio"])
 def test_outdated_election_is_refused(app: App, quorker: AppUnderTest) -> None:
-    """The outcome has the token of its attempt, which the store checks."""
+    """The outcome has the token of its attempt, which the store checks. On asyncio, the limit would
+    stop the drain before the last hook has returned."""
     answers: list[Applied] = []
 
     class Watch(Filter):

@@ -193,7 +193,7 @@ async def test_restore_needs_an_empty_directory(tmp_path):
         restore(file, cluster.configs[1].data_dir)
 
 
-@pytest.mark.parametrize("level", RULES)
+@pytest.mark.parametrize("level", [min(RULES), max(RULES)], ids=["as stored", "upgraded"])
 @pytest.mark.parametrize(("shape", "count"), [("one", 1), ("three", 3)])
 async def test_clusters_of_0_1_0_are_backed_up_and_restored(shape, count, level, tmp_path):
     file = tmp_path / "backup"

@@ -24,7 +24,7 @@ def strike(name):
     """The first attempt only."""
     if name and not Path(name).exists():
         Path(name).write_text(str(os.getpid()))
-        os.kill(os.getpid(), signal.Signals[name])
+        signal.raise_signal(signal.Signals[name])  # in this thread, which must not run ahead
 
 
 @app.task

@@ -75,13 +75,14 @@ async def _stop_on_signal(who: str, stop: trio.Event) -> None:
     sends it twice, and systemd can send it together with SIGTERM. Under `nohup` it stays
     ignored."""
     hang_up = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
-    is_second = False
+    is_second = is_announced = False
     with trio.open_signal_receiver(*_STOP_SIGNALS, *hang_up) as signals:
         async for number in signals:
             if is_second and number in _STOP_SIGNALS:
                 os._exit(128 + number)
             is_second = is_second or number in _STOP_SIGNALS
-            if not stop.is_set():
+            if not is_announced:
+                is_announced = True
                 print(f"{who} stops on {signal.Signals(number).name}", flush=True)
                 stop.set()
 

@@ -68,6 +68,7 @@ def test_backup_that_holds_the_whole_store_misses_its_bounds(load: Load) -> None
     ]
 
 
+@pytest.mark.slow
 def test_growing_cost_fails_the_benchmark(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
     growth = load("growth")
     small = growth.with_jobs(2_000).measure_all()
@@ -77,6 +78,7 @@ def test_growing_cost_fails_the_benchmark(load: Load, capsys: pytest.CaptureFixt
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines() if "GROWS" in line] == ["status"]
 
 
+@pytest.mark.slow
 def test_job_needs_no_more_calls_messages_bytes_and_fsyncs_than_budgeted() -> None:
     count = [sys.executable, BENCH / "job_costs.py"]
     done = subprocess.run(count, check=False, capture_output=True, text=True)

@@ -140,6 +140,7 @@ def test_reference_is_up_to_date() -> None:
         pytest.fail("docs/reference.md is out of date: run `make reference`", pytrace=False)
 
 
+@pytest.mark.slow
 def test_reference_describes_everything() -> None:
     sections = re.split(r"^### ", load_generator().reference(), flags=re.MULTILINE)[1:]
     silent = [lines[0] for lines in map(str.splitlines, sections) if lines[2:3] in (["```python"], [])]

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parent.parent
 FILE = os.environ.get("QUORKER_TESTED_FILE")
 PYTHON = os.environ.get("QUORKER_TESTED_PYTHON", sys.executable)

@@ -17,6 +17,8 @@ from quorker.cli import celery_words
 from quorker.cli.program import program
 from quorker.testing import AppUnderTest, survives
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parent.parent
 SOURCES = [
     path for part in ("app", "core", "transport", "sim") for path in sorted((ROOT / part).rglob("*.py"))

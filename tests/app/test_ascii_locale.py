@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 
+import pytest
+
 from quorker_core.errors import EXIT_OK
 from quorker_jepsen_like.commands import COMMAND
 
@@ -22,6 +24,7 @@ async def greet(name: str) -> str:
 ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 
 
+@pytest.mark.slow
 def test_text_beyond_ascii_is_shown_escaped(tmp_path):
     (tmp_path / "tasks.py").write_text(TASKS, encoding="utf-8")
     (tmp_path / "quorker.toml").write_text('[node]\nlisten = "127.0.0.1:0"\n', encoding="utf-8-sig")

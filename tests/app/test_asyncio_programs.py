@@ -209,6 +209,7 @@ def test_clock_of_a_test_does_not_jump_while_a_task_waits_for_a_thread_or_socket
     assert [row.state for row in quorker.jobs()] == ["Succeeded", "Succeeded"]
 
 
+@pytest.mark.slow
 def test_endless_task_stops_the_test(app, quorker):
     @app.task
     async def poll():

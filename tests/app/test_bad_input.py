@@ -31,7 +31,7 @@ from quorker_jepsen_like.recorded_tasks import RECORDED_APP
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import Disk
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 # Python and this clone may be in root's home, which other users cannot read. So the process keeps
 # root as its saved user id, and becomes root again for the duration of each import.

@@ -69,6 +69,7 @@ def test_batches_are_listed_in_pages_newest_first(quorker: Quorker) -> None:
     assert json.loads(lines[0])["id"] == ids[0]
 
 
+@pytest.mark.slow
 def test_batch_is_shown_with_its_callbacks(quorker: Quorker) -> None:
     batch_id = make("shown", 2)
     found = json.loads(quorker("batch", "show", batch_id, "-o", "json").out)

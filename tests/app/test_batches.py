@@ -94,6 +94,7 @@ def known_jobs() -> int:
 # ------------------------------------------------------------------ making
 
 
+@pytest.mark.slow
 def test_block_end_enqueues_jobs_and_callbacks(working: None) -> None:
     with app.batch("import", then=report) as batch:
         jobs = [double.using(batch=batch).enqueue(x) for x in range(3)]
@@ -356,6 +357,7 @@ def wait_until_gone(batch: Batch) -> None:
 # ------------------------------------------------------------------ joining and waiting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", [spread, spread_from_a_process])
 def test_running_member_adds_members(working: None, task: Any) -> None:
     with app.batch("import", then=report) as batch:
@@ -432,6 +434,7 @@ async def leader_dies_between(cluster: ProcessCluster) -> None:
         assert [await job.aresult(timeout=30) for job in jobs] == list(range(20))
 
 
+@pytest.mark.slow
 def test_batch_survives_the_death_of_the_leader(tmp_path: Path) -> None:
     async def main() -> None:
         async with process_cluster(tmp_path, options=("--workers", "0")) as cluster:

@@ -96,6 +96,7 @@ async def test_results_context_and_reuse() -> None:
         assert await result(pool, call("whoami")) == one  # the same process
 
 
+@pytest.mark.slow
 async def test_job_does_not_see_what_an_earlier_one_changed(tmp_path: Path) -> None:
     async with open_child_pool(1) as pool:
         before = await result(pool, call("surroundings"))
@@ -104,6 +105,7 @@ async def test_job_does_not_see_what_an_earlier_one_changed(tmp_path: Path) -> N
         assert await result(pool, call("surroundings")) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["session", "connection", "atomic", "autocommit"])
 async def test_transaction_that_a_job_leaves_open_is_rolled_back(how: str) -> None:
     def there(qualname: str, *args: object) -> ChildCall:
@@ -116,6 +118,7 @@ async def test_transaction_that_a_job_leaves_open_is_rolled_back(how: str) -> No
         assert not any((await result(pool, there("open_transactions"))).values())
 
 
+@pytest.mark.slow
 async def test_process_that_a_job_changed_for_good_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,6 +157,7 @@ async def test_exceptions_are_failures_with_their_types() -> None:
         assert await result(pool, call("add", 1, 1)) == 2
 
 
+@pytest.mark.slow
 async def test_results_that_cannot_be_stored_are_failures() -> None:
     async with open_child_pool(2) as pool:
         failed = await failure(pool, call("give_back_an_object"))
@@ -172,6 +176,7 @@ async def test_missing_function_is_a_failure() -> None:
         assert (await failure(pool, lost)).kind == "ModuleNotFoundError"
 
 
+@pytest.mark.slow
 async def test_death_of_the_process_is_a_failure_with_its_cause() -> None:
     async with open_child_pool(2) as pool:
         failed = await failure(pool, call("crash"))
@@ -194,6 +199,7 @@ async def test_programs_end_with_their_worker_process(alive: Alive) -> None:
     await alive.wait_gone()
 
 
+@pytest.mark.slow
 async def test_prints_go_to_stderr_and_stdin_is_empty(capfd: pytest.CaptureFixture[str]) -> None:
     async with open_child_pool(2) as pool:
         assert await result(pool, call("print_and_read")) == ""
@@ -214,6 +220,7 @@ async def test_cancelling_kills_the_function_and_its_programs(alive: Alive, func
         assert await result(pool, call("add", 1, 1)) == 2
 
 
+@pytest.mark.slow
 async def test_busy_worker_process_dies_with_its_node(alive: Alive) -> None:
     """The node is a separate process, killed with SIGKILL."""
     node = (
@@ -264,6 +271,7 @@ async def test_closing_the_pool_leaves_no_process() -> None:
         os.kill(pid, 0)
 
 
+@pytest.mark.slow
 async def test_process_that_starts_while_the_pool_closes_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first process takes a second to exit, and the second one starts meanwhile."""
     started: list[trio.Process] = []
@@ -282,6 +290,7 @@ async def test_process_that_starts_while_the_pool_closes_is_ended(monkeypatch: p
     assert all(process.returncode is not None for process in started)
 
 
+@pytest.mark.slow
 async def test_burst_of_short_jobs_shares_processes() -> None:
     pids: set[int] = set()
 
@@ -296,6 +305,7 @@ async def test_burst_of_short_jobs_shares_processes() -> None:
     assert len(pids) < 10
 
 
+@pytest.mark.slow
 async def test_cancelled_wait_for_a_process_leaves_no_trace(alive: Alive) -> None:
     async with open_child_pool(1) as pool:
         async with trio.open_nursery() as nursery:
@@ -379,6 +389,7 @@ async def test_forked_processes_end_with_their_worker_process(alive: Alive) -> N
         await alive.wait_gone()
 
 
+@pytest.mark.slow
 async def test_forked_process_cannot_reach_the_store() -> None:
     async with open_child_pool(1) as pool:
         with trio.fail_after(60):
@@ -408,6 +419,7 @@ async def test_leftover_threads_get_their_own_answers(tmp_path: Path) -> None:
         assert await result(pool, call("hear_left_thread"), echo) == ["the job", "the thread"]
 
 
+@pytest.mark.slow
 async def test_waiting_thread_does_not_delay_its_job() -> None:
     asked = trio.Event()
 
@@ -429,6 +441,7 @@ async def lose(pool: ChildPool, alive: Alive) -> None:
         await pool.run(call("hold_interpreter", alive.path, 600), no_asks, notes.append)
 
 
+@pytest.mark.slow
 async def test_c_code_ends_with_its_lease(alive: Alive) -> None:
     lease_seconds = math.inf
     async with open_child_pool(1, lambda: lease_seconds) as pool, trio.open_nursery() as nursery:
@@ -440,6 +453,7 @@ async def test_c_code_ends_with_its_lease(alive: Alive) -> None:
         assert await result(pool, call("add", 1, 1)) == 2
 
 
+@pytest.mark.slow
 async def test_function_continues_while_its_lease_is_renewed(alive: Alive) -> None:
     """Each renewal lasts half as long as the function."""
     async with open_child_pool(1, lambda: 1.5) as pool, trio.open_nursery() as nursery:
@@ -447,6 +461,7 @@ async def test_function_continues_while_its_lease_is_renewed(alive: Alive) -> No
         assert await result(pool, call("hold_interpreter", alive.path, 3)) == "done"
 
 
+@pytest.mark.slow
 async def test_timeout_is_not_reported_as_lack_of_memory(alive: Alive) -> None:
     async with open_child_pool(1) as pool, trio.open_nursery() as nursery:
         nursery.start_soon(alive.wait_started)
@@ -458,6 +473,7 @@ async def test_timeout_is_not_reported_as_lack_of_memory(alive: Alive) -> None:
         await alive.wait_gone()
 
 
+@pytest.mark.slow
 async def test_job_waits_while_its_module_is_being_edited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -473,6 +489,7 @@ async def test_job_waits_while_its_module_is_being_edited(
         assert (await failure(pool, wanted)).kind == "SyntaxError", "it was like that when the node began"
 
 
+@pytest.mark.slow
 async def test_import_time_does_not_count_for_the_timeout(tmp_path: Path) -> None:
     """The import counted for the task's timeout. The task was killed while it imported, and each
     retry imported it from the start again."""
@@ -483,6 +500,7 @@ async def test_import_time_does_not_count_for_the_timeout(tmp_path: Path) -> Non
         assert await result(pool, instant) == 1
 
 
+@pytest.mark.slow
 async def test_killed_watchdog_is_replaced(alive: Alive) -> None:
     lease_seconds = math.inf
     async with open_child_pool(1, lambda: lease_seconds) as pool, trio.open_nursery() as nursery:

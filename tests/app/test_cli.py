@@ -115,6 +115,7 @@ def as_json(ran: Ran) -> Any:
     return json.loads(ok(ran))
 
 
+@pytest.mark.slow
 def test_status_of_a_node(quorker: Quorker) -> None:
     shown = ok(quorker("status"))
     assert re.search(r"^member   1 \(leader, term \d+\)$", shown, re.MULTILINE)
@@ -185,6 +186,7 @@ def test_enqueue_with_wait_prints_the_result(quorker: Quorker) -> None:
     assert re.fullmatch(JOB_ID.pattern + r"  succeeded: '42 hello'\n", shown)
 
 
+@pytest.mark.slow
 def test_arguments_are_json_or_text(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "thumbnails", "/a b.png", "[64, 128]", "--wait", "30", "-o", "json")
     found = json.loads(ok(ran, by_name("thumbnails")))
@@ -221,6 +223,7 @@ def test_options_of_enqueue_override_those_of_the_task(quorker: Quorker, more: t
     ok(quorker("job", "delete", job_id))
 
 
+@pytest.mark.slow
 def test_job_shows_that_it_waits_for_its_limit(quorker: Quorker) -> None:
     """The first job uses up the rate of one an hour."""
     ok(quorker("job", "enqueue", "hourly", "--app", "shop:app", "--wait", "30"))
@@ -357,6 +360,7 @@ def test_dropped_log_lines_are_counted(quorker: Quorker) -> None:
     assert (ran.err, ran.out.count("\n")) == ("quorker: 3 older lines are gone\n", 200)
 
 
+@pytest.mark.slow
 def test_server_is_paused_and_resumed(quorker: Quorker) -> None:
     (server,) = until(lambda: as_json(quorker("server", "ls", "-o", "json")), "the workers have reported")
     name = server["name"]
@@ -374,6 +378,7 @@ def test_server_is_paused_and_resumed(quorker: Quorker) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -537,6 +542,7 @@ def test_help_names_the_variables_and_the_exit_codes(quorker: Quorker) -> None:
     assert "Exit codes: 0 ok, 1 refused" in ok(quorker("--help"))
 
 
+@pytest.mark.slow
 def test_directory_in_use_is_refused(quorker: Quorker, node: str, tmp_path: Path) -> None:
     command = [*COMMAND, "node", "shop:app", "--listen", "127.0.0.1:0", "--workers", "0", "--stop-at-eof"]
     first = subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

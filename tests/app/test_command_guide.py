@@ -24,6 +24,8 @@ from quorker.cli import main
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 
+pytestmark = pytest.mark.slow
+
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 SESSIONS = (
     DOCS / "cli.md",

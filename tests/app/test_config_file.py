@@ -29,6 +29,7 @@ def options_from(tmp_path, monkeypatch):
     return parse
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", COMMANDS)
 def test_every_key_changes_its_option(options_from, table):
     defaults = options_from(table, "")

@@ -117,6 +117,7 @@ def rows(ran: Ran) -> list[list[str]]:
     return [re.split(r" {2,}", line) for line in ok(ran).splitlines()]
 
 
+@pytest.mark.slow
 def test_ls(quorker: Quorker) -> None:
     heads, everything, europe, tidy = rows(quorker("ls"))
     assert heads == ["RECURRING", "WHEN", "NEXT", "FIRED", "STATE", "CALL"]

@@ -57,6 +57,7 @@ def read(pipe: int) -> bytes | None:
         return None
 
 
+@pytest.mark.slow
 async def test_isolated_member_stops_its_jobs_at_the_lease_end(
     tmp_path: Path, plain: ModuleType, members: Members
 ) -> None:

@@ -128,6 +128,7 @@ def test_ledger_records_runs_and_their_endings(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_small_demo_loses_no_job(capsys: pytest.CaptureFixture[str]) -> None:
     """Three real members run jobs while the leader is killed, then all members."""
     code = main(["demo", "--jobs", "200", "--kills", "1"])

@@ -115,6 +115,7 @@ def client() -> App:
     return app
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.timeout(2 * PATIENCE)
 async def test_members_restart_one_by_one_with_new_code(tmp_path: Path) -> None:
@@ -131,6 +132,7 @@ async def test_members_restart_one_by_one_with_new_code(tmp_path: Path) -> None:
                 await dev.wait_line(f"n{node} . node {node} is up", times=2)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.timeout(2 * PATIENCE)
 async def test_members_keep_running_when_new_code_cannot_be_imported(tmp_path: Path) -> None:

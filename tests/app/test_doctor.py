@@ -56,6 +56,7 @@ def test_healthy_machine_has_no_error_and_keeps_no_file(doctor, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace slows the disk down")
 @pytest.mark.parametrize(("delay_ms", "results"), [(15, {"warning", "error"}), (105, {"error"})])
 def test_slow_disk_is_found(tmp_path, delay_ms, results):
@@ -74,6 +75,7 @@ def test_slow_disk_is_found(tmp_path, delay_ms, results):
     assert found[0] in results
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("files", "result"), [(4_000, "warning"), (1_000, "error")])
 def test_low_limit_of_open_files_is_found(tmp_path, files, result):
     def lower():
@@ -175,6 +177,7 @@ def members(tmp_path):
         process.wait()
 
 
+@pytest.mark.slow
 def test_troubles_of_a_real_cluster_are_found(doctor, members, capsys):
     addresses, (_, other) = members
 

@@ -64,6 +64,7 @@ def doubled(join):
     return value
 
 
+@pytest.mark.slow
 def test_values_that_expand_are_refused_before_they_are_encoded(app):
     @app.task
     def store(value): ...

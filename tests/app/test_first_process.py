@@ -11,6 +11,8 @@ from quorker import NO_RETRY, App
 from quorker_core.errors import EXIT_OK
 from quorker_jepsen_like.commands import COMMAND
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 import os, subprocess, time
 from pathlib import Path

@@ -15,6 +15,8 @@ from quorker import App
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 BEFORE_THE_FORK = """
 import os, signal, sys
 from quorker import App, NotConnected

@@ -32,6 +32,7 @@ def test_names_that_type_checkers_read_give_the_same_objects():
     assert JobFailed is errors.JobFailed
 
 
+@pytest.mark.slow
 def test_python_runs_modules_by_their_former_names():
     command = [sys.executable, "-m", "quorker.jepsen_like.kill_single", "--help"]
     assert "--kills" in subprocess.run(command, capture_output=True, text=True, check=True).stdout

@@ -130,14 +130,17 @@ def run(project: Path, script: str, **environment: str) -> None:
     assert (ran.returncode, ran.stdout) == (0, "all of it ran\n"), ran.stdout + ran.stderr
 
 
+@pytest.mark.slow
 def test_fastapi_app_of_the_guide_runs(project: Path) -> None:
     run(project, ASGI)
 
 
+@pytest.mark.slow
 def test_fastapi_app_of_the_guide_shares_a_queue_with_its_task(project: Path) -> None:
     run(project, SHARED_POOL)
 
 
+@pytest.mark.slow
 def test_flask_app_of_the_guide_runs(project: Path) -> None:
     run(project, WSGI)
 
@@ -205,6 +208,7 @@ def django_members(project: Path) -> Iterator[Path]:
     assert members.returncode == 0
 
 
+@pytest.mark.slow
 def test_django_tasks_run_on_three_members(django_members: Path) -> None:
     run(django_members, DJANGO, DJANGO_SETTINGS_MODULE="shop.settings")
 

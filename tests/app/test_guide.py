@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = {
     "dashboard.md", "filters.md", "limits-and-locks.md", "monitoring.md", "scheduling.md", "tasks.md", "testing.md", "workers.md",

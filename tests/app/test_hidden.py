@@ -33,6 +33,7 @@ async def test_workers_get_what_people_do_not_see(app, tmp_path):
         assert not (await app.monitoring.ajobs(where={"token": SECRET})).items  # nor can it be guessed
 
 
+@pytest.mark.slow
 def test_commands_hide_them_without_the_code_of_the_task(app, tmp_path, capsys):
     with app.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
         charge = app.tasks["charge"].using(retry=Retry(max=1))

@@ -152,6 +152,7 @@ def test_then_enqueues_a_continuation(idle: None) -> None:
 # ------------------------------------------------------------------ headers and tags
 
 
+@pytest.mark.slow
 def test_headers_reach_the_task(working: None) -> None:
     given = {"trace": "00-ab", "tenant": "7"}
     assert headers.using(headers=given).enqueue().result(timeout=30) == given

@@ -130,6 +130,7 @@ def states(quorker: Quorker, *ids: str) -> list[str]:
 # Looking ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_jobs_are_listed_as_table_and_json(quorker: Quorker) -> None:
     ids = waiting(quorker, "forms")
     table = ok(quorker("job", "ls", "--tag", "forms"))
@@ -214,6 +215,7 @@ def test_dry_run_by_id_changes_nothing(quorker: Quorker) -> None:
 # Changing what matches ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_changing_all_matches_needs_yes(quorker: Quorker) -> None:
     ids = failed(quorker, "bulk", 3)
     which = ("job", "requeue", "--state", "failed", "--tag", "bulk")
@@ -241,6 +243,7 @@ def test_cancel_by_filter_needs_no_state(quorker: Quorker) -> None:
     assert sorted(row["state"] for row in rows) == ["Deleted"] * 3 + ["Failed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "code", "state"), [("y", EXIT_OK, "Deleted"), ("n", EXIT_REFUSED, "Scheduled")]
 )
@@ -262,6 +265,7 @@ def test_terminal_is_asked_before_changes(
     assert states(quorker, *ids) == [state] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -315,6 +319,7 @@ def queue_row(quorker: Quorker, name: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_paused_queue_keeps_its_jobs(quorker: Quorker) -> None:
     pause = ("queue", "pause", "mail", "--reason", "smtp down", "--author", "ann")
     assert ok(quorker(*pause)) == "QUEUE  OUTCOME\nmail   paused\n"
@@ -343,6 +348,7 @@ def test_pausing_an_unused_queue_is_noted(quorker: Quorker) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_jobs_that_run_for_long_are_listed(quorker: Quorker) -> None:
     long = enqueue(quorker, "hold", "long")
     until(lambda: states(quorker, long) == ["Processing"])
@@ -352,6 +358,7 @@ def test_jobs_that_run_for_long_are_listed(quorker: Quorker) -> None:
     ok(quorker("job", "cancel", long))
 
 
+@pytest.mark.slow
 def test_purge_deletes_the_waiting_jobs_of_one_queue(quorker: Quorker) -> None:
     def unserved(queue: str, *options: str) -> str:
         ran = quorker("job", "enqueue", "send", "1", "--queue", queue, "-o", "json", *options)
@@ -381,6 +388,7 @@ def test_purge_refuses_what_does_not_wait(quorker: Quorker) -> None:
     assert "--state: Failed jobs do not wait in a queue: write Enqueued, Scheduled, Awaiting" in ran.err
 
 
+@pytest.mark.slow
 def test_enqueueing_to_an_unserved_queue_is_noted(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "send", "1", "--queue", "mial")
     assert "quorker: no server takes jobs from queue 'mial': the job waits until one does\n" in ran.err
@@ -427,6 +435,7 @@ def test_locks_are_listed_with_their_holders(quorker: Quorker, node: Node) -> No
 # Following ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_tail_ends_after_count_changes(quorker: Quorker) -> None:
     process = subprocess.Popen(
         [*COMMAND, "tail", "--state", "scheduled", "--count", "2", "-o", "jsonl"],
@@ -441,6 +450,7 @@ def test_tail_ends_after_count_changes(quorker: Quorker) -> None:
     assert shown == [(ids[0], "Scheduled", [0]), (ids[1], "Scheduled", [1])]
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_tail_quietly(quorker: Quorker) -> None:
     process = subprocess.Popen([*COMMAND, "tail"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
@@ -457,6 +467,7 @@ def test_tail_without_a_cluster_is_exit_code_4(quorker: Quorker) -> None:
 # What shells expect -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -484,6 +495,7 @@ def completed(script: Path, *words: str) -> list[str]:
     return ran.stdout.split()
 
 
+@pytest.mark.slow
 def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path: Path) -> None:
     script = tmp_path / "completion.bash"
     script.write_text(ok(quorker("completion", "bash")))
@@ -495,12 +507,14 @@ def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path:
     assert completed(script, "quorker", "node", "--log-level", "") == ["debug", "info", "warning", "error"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
 def test_other_shells_have_a_completion_script(quorker: Quorker, shell: str) -> None:
     shown = ok(quorker("completion", shell))
     assert all(word in shown for word in ("requeue", "dry-run", "quorker", "enqueued scheduled processing"))
 
 
+@pytest.mark.slow
 def test_zsh_completion_function_is_named_like_its_file(quorker: Quorker) -> None:
     assert re.findall(r"^(\w+)\(\)", ok(quorker("completion", "zsh")), re.MULTILINE) == ["_quorker"]
 

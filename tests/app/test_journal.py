@@ -217,6 +217,7 @@ async def test_silent_job_costs_no_command(app: App, serve: Serve, written: list
     assert written == []
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, plain: Any) -> None:
     reported, go_on = threading.Event(), threading.Event()

@@ -216,6 +216,7 @@ def limited_app(ledger: Ledger) -> App:
     return app
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_three_members_keep_to_the_limits(members: Members) -> None:
     """Two clients have more slots than any limit allows."""

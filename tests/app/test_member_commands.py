@@ -18,7 +18,7 @@ from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_transport.client.client import open_client
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 class GrowingCluster(ProcessCluster):

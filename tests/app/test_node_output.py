@@ -7,6 +7,8 @@ import pytest
 from quorker import NO_RETRY, App
 from quorker_jepsen_like.commands import COMMAND
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 import logging
 from quorker import App

@@ -71,6 +71,7 @@ def welcome(number: int) -> None:
 """
 
 
+@pytest.mark.slow
 def test_django_transaction_decides_about_the_job(tmp_path):
     (tmp_path / "shop.py").write_text(SHOP)
     subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, check=True)

@@ -194,6 +194,7 @@ def test_members_of_a_large_batch_come_in_order(tasks: App, quorker: AppUnderTes
     assert batch.members(state=["Deleted", "Failed"]) == [jobs[7]]
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_parent_result_works_in_every_kind_of_task(tasks: App, members: Members) -> None:
     """On three members, in each kind of worker."""

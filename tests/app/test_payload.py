@@ -45,12 +45,14 @@ def refusal(*args: object, **kwargs: object) -> str:
     return str(caught.value)
 
 
+@pytest.mark.slow
 @calm
 @given(st.lists(values), st.dictionaries(st.text("abc", min_size=1), values))
 def test_call_comes_back_as_it_was(args: list[Any], kwargs: dict[str, Any]) -> None:
     assert decode_call(encode(*args, **kwargs)) == (args, kwargs)
 
 
+@pytest.mark.slow
 @calm
 @given(values)
 def test_result_comes_back_as_it_was(value: Any) -> None:

@@ -94,6 +94,7 @@ def serving(directory: Path, name: str) -> Generator[str]:
             server.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SERVERS)
 def test_gunicorn_workers_enqueue_after_the_member_died(tmp_path: Path, name: str) -> None:
     data = tmp_path / "data" / SERVERS[name][2]

@@ -139,6 +139,7 @@ async def test_hanging_threads_do_not_block_other_threads(app: App, serve: Serve
         end.set()
 
 
+@pytest.mark.slow
 async def test_stubborn_task_does_not_delay_shutdown(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock, caplog: pytest.LogCaptureFixture
 ) -> None:

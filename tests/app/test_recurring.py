@@ -397,6 +397,7 @@ async def test_next_slots_follow_daylight_saving_time(app: App, serve: Serve) ->
         assert await app.schedules.anext("tick", 1) == [at(0, 1) + timedelta(seconds=30)]
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_list_reads_all_pages(app: App, serve: Serve) -> None:
     note, _ = note_in(app)

@@ -77,6 +77,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "served", [UNDER_FLASK, UNDER_DJANGO, UNDER_UVICORN], ids=["flask", "django", "uvicorn"]
 )

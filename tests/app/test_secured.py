@@ -87,6 +87,7 @@ async def three_members(
         yield [addresses[1], addresses[2]]
 
 
+@pytest.mark.slow
 async def test_job_runs_behind_a_secret(tmp_path: Path) -> None:
     client = make_app()
     async with (
@@ -96,6 +97,7 @@ async def test_job_runs_behind_a_secret(tmp_path: Path) -> None:
         assert await result_of_job(client) == 42
 
 
+@pytest.mark.slow
 async def test_job_runs_over_tls(tmp_path: Path) -> None:
     ca, client = trustme.CA(), make_app()
     async with (
@@ -118,6 +120,7 @@ async def test_missing_or_wrong_secret_is_reported(tmp_path: Path, given: bytes 
                 pass
 
 
+@pytest.mark.slow
 async def test_wrong_tls_is_reported_at_once(tmp_path: Path) -> None:
     ca, foreign, client = trustme.CA(), trustme.CA(), make_app()
     stranger = certificate(foreign, tmp_path / "stranger", "web.example.org")
@@ -129,6 +132,7 @@ async def test_wrong_tls_is_reported_at_once(tmp_path: Path) -> None:
                 await connection.__aenter__()
 
 
+@pytest.mark.slow
 async def test_secret_is_text_or_bytes(tmp_path: Path) -> None:
     """The newline at the end of a file is not part of the secret."""
     client, text = make_app(), SECRET.decode()
@@ -155,6 +159,7 @@ async def test_bad_secret_is_refused_before_opening(tmp_path: Path, given: objec
     assert not data.exists()
 
 
+@pytest.mark.slow
 async def test_member_with_another_secret_stops(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, start=False, secret=SECRET) as cluster:
         cluster.configs[3] = replace(cluster.configs[3], secret=WRONG)
@@ -168,6 +173,7 @@ async def test_member_with_another_secret_stops(tmp_path: Path) -> None:
         assert await read_counter(cluster[2], consistency="linearizable") == 1
 
 
+@pytest.mark.slow
 async def test_unix_socket_of_a_member_needs_no_secret(tmp_path: Path) -> None:
     """Only the owner of the directory can open it."""
     app, client = make_app(), make_app()
@@ -178,6 +184,7 @@ async def test_unix_socket_of_a_member_needs_no_secret(tmp_path: Path) -> None:
             assert await result_of_job(client) == 42
 
 
+@pytest.mark.slow
 async def test_member_processes_behind_a_secret_and_tls(tmp_path: Path) -> None:
     """Command-line options, and connections between the others after a leader is killed."""
     secret_file, ca = tmp_path / "secret", trustme.CA()

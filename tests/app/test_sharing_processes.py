@@ -70,6 +70,7 @@ def member_pid(directory: Path) -> int:
     return int(found[1])
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_killed_member_is_replaced_while_others_enqueue(tmp_path: Path) -> None:
     directory = tmp_path / "data"

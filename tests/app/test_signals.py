@@ -13,6 +13,8 @@ from quorker import App
 from quorker_core.errors import EXIT_OK
 from quorker_jepsen_like.commands import COMMAND
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 import trio
 from quorker import App

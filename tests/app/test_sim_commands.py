@@ -16,6 +16,8 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.oracles.names import ORACLES
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 SMALL = 'chaos = "300ms"\n[[ops]]\nat = "150ms"\nkind = "propose"\nnode = 0\n'
 

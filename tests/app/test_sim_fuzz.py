@@ -17,6 +17,8 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.fuzz import Campaign, Chunk, Plan, Totals, run_chunk, save_state
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 

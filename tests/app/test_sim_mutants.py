@@ -9,6 +9,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 

@@ -11,6 +11,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 BUG = "acknowledge-before-fsync"
 WITH_BUG = ["--seed", "3", "--mutant", BUG]

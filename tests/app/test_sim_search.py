@@ -18,6 +18,8 @@ from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.scenario import ExpectedOutcome, load
 from quorker_sim.runs.cluster import Report, run_case
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 

@@ -14,6 +14,8 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.replay import token_of
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 

@@ -345,6 +345,7 @@ def test_async_task_is_stopped_at_its_timeout(app: App, quorker: AppUnderTest) -
     assert (quorker.now - start).total_seconds() == 30
 
 
+@pytest.mark.slow
 def test_run_makes_a_year_of_daily_jobs(app: App, quorker: AppUnderTest) -> None:
     days: list[datetime] = []
 
@@ -358,6 +359,7 @@ def test_run_makes_a_year_of_daily_jobs(app: App, quorker: AppUnderTest) -> None
     assert [(day - days[0]).days for day in days] == list(range(366))
 
 
+@pytest.mark.slow
 def test_run_fires_a_recurring_job_for_a_year(app: App, quorker: AppUnderTest) -> None:
     days: list[datetime] = []
 

@@ -212,6 +212,7 @@ def hear(count: int = 1) -> list[Any]:
 # ------------------------------------------------------------------ tasks and callers
 
 
+@pytest.mark.slow
 def test_tasks_of_every_kind_run_in_one_cluster() -> None:
     on_trio, thread, process = double.enqueue(21), in_thread.enqueue(), app.tasks["whoami"].enqueue()
     assert on_trio.result() == 42
@@ -222,6 +223,7 @@ def test_tasks_of_every_kind_run_in_one_cluster() -> None:
     assert pid != os.getpid()
 
 
+@pytest.mark.slow
 def test_objects_arrive_as_objects_in_another_process() -> None:
     plain = importlib.import_module("plain_functions")
     visit = plain.Visit("ann", datetime(2027, 1, 1, tzinfo=UTC))

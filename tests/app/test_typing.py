@@ -7,11 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 CALLS = Path(__file__).with_name("typed_calls.txt")
 ERROR = re.compile(r"typed_calls\.py:(\d+): error: .*\[([a-z-]+)\]$", re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_mypy_accepts_right_and_refuses_wrong_calls(tmp_path: Path) -> None:
     program = tmp_path / "typed_calls.py"
     program.write_text(CALLS.read_text())

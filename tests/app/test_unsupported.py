@@ -63,6 +63,7 @@ def run_elsewhere(script: str, system: str, argument: str) -> list[str]:
     return ran.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_windows_only_connects(app: App, tmp_path) -> None:
     @app.task
     async def double(number: int) -> int:
@@ -76,6 +77,7 @@ def test_windows_only_connects(app: App, tmp_path) -> None:
     assert result == "8"
 
 
+@pytest.mark.slow
 def test_macos_warns_once(tmp_path) -> None:
     warning = "quorker is not tested on macOS: use it there for development only"
     assert run_elsewhere(ON_MACOS, "Darwin", str(tmp_path)) == [warning, "8", "8"]

@@ -34,6 +34,7 @@ async def wait_for_batch() -> int:
     return (await batch.await_ended(30)).succeeded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, {"default": 1}])
 def test_jobs_that_wait_for_jobs_get_through_one_slot(tmp_path: Path, workers: int | dict[str, int]) -> None:
     with app.node(tmp_path, workers=workers):

@@ -15,7 +15,7 @@ from quorker.members.local_members import LocalMembers
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.config import TIMINGS
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 TTL_SECONDS = TIMINGS["fast"].session_ttl_ms / 1000
 

@@ -87,6 +87,7 @@ def test_page_without_jobs_does_not_notice_that_the_cluster_is_away(address, app
     flask.extensions["quorker"].close()
 
 
+@pytest.mark.slow
 def test_failed_calls_need_no_garbage_collector(address, app):
     """It pauses a web server whose pages all wait for the cluster."""
     send = app.tasks["send"].using(enqueue_timeout=0.01)

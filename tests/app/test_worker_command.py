@@ -92,6 +92,7 @@ def app():
     return app
 
 
+@pytest.mark.slow
 def test_worker_waits_for_the_cluster_and_gives_back_what_it_cannot_finish(run, app, tmp_path):
     (address,) = free_addresses(1)
     worker = run("worker", "shop:app", "--address", f"{address},127.0.0.1:1", "--shutdown-timeout", "0")
@@ -112,6 +113,7 @@ def test_worker_waits_for_the_cluster_and_gives_back_what_it_cannot_finish(run, 
         assert job.result() == "done"
 
 
+@pytest.mark.slow
 def test_functions_run_when_workers_and_their_processes_start_and_stop(run, app, tmp_path):
     member = run("node", "--cluster", "shop", "--listen", "127.0.0.1:0")
     address = member.stdout.readline().split(", ")[1]
@@ -128,6 +130,7 @@ def test_functions_run_when_workers_and_their_processes_start_and_stop(run, app,
     assert sorted(notes) == sorted(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "code", "said"),
     [
@@ -143,6 +146,7 @@ def test_worker_ends_for_what_no_waiting_mends(run, options, code, said):
     assert said in worker.stderr.read()
 
 
+@pytest.mark.slow
 def test_app_without_tasks_is_reported_where_its_jobs_would_run(run, tmp_path):
     (tmp_path / "empty.py").write_text("from quorker import App\n\napp = App('shop')\n")
     quiet = run("node", "empty:app", "--workers", "0", "--listen", "127.0.0.1:0")

@@ -42,6 +42,7 @@ def follow():
         heard.append(beats.get(timeout=30))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_nothing_waits_for_the_time_that_the_clock_showed(tmp_path, monkeypatch, restarts):
     monkeypatch.setattr(time, "time_ns", lambda: real() + HOUR_NS)

@@ -31,6 +31,7 @@ def shop_at(address):
     return Celery("shop", broker=url, backend=url, set_as_current=False)
 
 
+@pytest.mark.slow
 def test_countdown_of_two_days_runs_once(tmp_path, monkeypatch):
     """With a visibility timeout, it would be delivered again each hour. The member's clock starts
     two days late, and catches up."""
@@ -55,6 +56,7 @@ def test_countdown_of_two_days_runs_once(tmp_path, monkeypatch):
     assert runs.count("countdown") == 1
 
 
+@pytest.mark.slow
 def test_long_task_runs_once(app, monkeypatch):
     """It outlasts several leases, as one of two hours would."""
     monkeypatch.setattr(client, "open_client", partial(client.open_client, session_ttl=LEASE_SECONDS))

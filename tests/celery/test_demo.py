@@ -5,9 +5,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 DEMO = Path(__file__).resolve().parents[2] / "examples/celery_shop/demo.py"
 
 
+@pytest.mark.slow
 def test_no_task_is_lost_while_the_leader_is_killed():
     """And the worker takes new tasks from the next leader."""
     command = [sys.executable, DEMO, "--orders", "8", "--kills", "1"]

@@ -109,6 +109,7 @@ def test_chord_that_is_applied_again_calls_back_again(app):
     assert [run(), run()] == [1, 2]
 
 
+@pytest.mark.slow
 def test_parts_of_a_chord_read_nothing_that_grows_with_it(app, monkeypatch):
     """Each one read the whole header, so a thousand took minutes."""
     callback, size = app.signature("shop.total", queue="wide"), chords.ROWS_MAX + 1

@@ -21,6 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 SECONDS = 120
 
 
+@pytest.mark.slow
 def test_unchanged_project_runs(app, start_worker):
     start_worker("--queues", "celery,Shop.Mail")
     add, total = (app.signature(f"shop_tasks.{name}") for name in ("add", "total"))
@@ -43,6 +44,7 @@ def test_unchanged_project_runs(app, start_worker):
     assert {queue["name"] for queue in answer} == {"celery", "Shop.Mail"}
 
 
+@pytest.mark.slow
 def test_events_and_remote_control_cost_the_log_nothing(app, start_worker):
     def stored():
         """Mail as jobs would need enqueues, and sessions to receive them."""
@@ -64,6 +66,7 @@ def test_events_and_remote_control_cost_the_log_nothing(app, start_worker):
     assert {"worker-online", "task-received", "task-started"} <= set(seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", ["add", "add_late"])
 def test_failed_task_is_a_failed_job_with_its_error(app, start_worker, task):
     client = app.backend.client
@@ -85,6 +88,7 @@ def test_failed_task_is_a_failed_job_with_its_error(app, start_worker, task):
     until(lambda: len(failures()[1]) == 2, "it has run again")
 
 
+@pytest.mark.slow
 def test_beat_sends_periodic_tasks(app, start_worker, tmp_path, monkeypatch):
     monkeypatch.setenv("SHOP_BEATS", "1")
     start_worker("--beat", "--schedule", str(tmp_path / "schedule"), "--queues", "beats")
@@ -106,6 +110,7 @@ def test_green_pools_are_refused(app, monkeypatch, patcher, question):
         app.connection().connect()
 
 
+@pytest.mark.slow
 def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):
     log = tmp_path / "log"
     log.touch()
@@ -138,6 +143,7 @@ def test_line_of_the_docs_finds_broker_and_backend():
     assert app.connection().transport.driver_type == "quorker"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(celery.VERSION < (5, 6, 3), reason="its workers do not tell the result backend")
 def test_revoked_countdown_does_not_wait(app):
     """By its time, all workers would have forgotten that it was revoked."""

@@ -67,6 +67,7 @@ async def write_forever(client):
         await count_up(client)
 
 
+@pytest.mark.slow
 async def test_backup_under_load_survives_the_death_of_the_leader(tmp_path):
     async with (
         process_cluster(tmp_path, options=("--workers", "0")) as cluster,
@@ -91,6 +92,7 @@ async def test_backup_under_load_survives_the_death_of_the_leader(tmp_path):
     assert copied.digest() == replayed(cluster.data_path(follower), copied.applied_index).digest()
 
 
+@pytest.mark.slow
 async def test_restored_cluster_continues_and_refuses_former_members(tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path / "old") as old:
@@ -193,6 +195,7 @@ async def test_restore_needs_an_empty_directory(tmp_path):
         restore(file, cluster.configs[1].data_dir)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [min(RULES), max(RULES)], ids=["as stored", "upgraded"])
 @pytest.mark.parametrize(("shape", "count"), [("one", 1), ("three", 3)])
 async def test_clusters_of_0_1_0_are_backed_up_and_restored(shape, count, level, tmp_path):

@@ -62,6 +62,7 @@ async def test_no_prefix_ends_listening(cluster):
     assert heard == ["a1"]
 
 
+@pytest.mark.slow
 async def test_member_without_a_majority_refuses(cluster):
     await cluster.stop(1, 3)
     await wait_until(lambda: not cluster[2].replica.raft.leader, "no member leads")

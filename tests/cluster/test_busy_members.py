@@ -15,6 +15,7 @@ IN_MEMORY = (
 SECONDS = 4.0
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_eight_computing_functions_do_not_cost_the_leadership() -> None:
     """If they ran in threads of the member, every other run would elect another leader."""

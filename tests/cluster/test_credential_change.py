@@ -16,7 +16,7 @@ from quorker_core.errors import ConfigurationError
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 from quorker_transport.network.tls import TlsPaths
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 SHOP = """
 from quorker import App

@@ -107,6 +107,7 @@ async def test_damaged_snapshot_falls_back_to_the_previous_one(damaged: Damaged)
     await damaged.check(3)
 
 
+@pytest.mark.slow
 async def test_member_with_two_damaged_snapshots_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     contents = [damaged.flip(path, 5_000) for path in damaged.files(3, "snap/*.snap")]
@@ -126,6 +127,7 @@ async def test_member_with_damaged_log_and_snapshots_recovers_and_votes(damaged:
     await damaged.check(3)
 
 
+@pytest.mark.slow
 async def test_damaged_member_has_no_vote_while_another_is_missing(damaged: Damaged) -> None:
     """It needs both other members, and this survives a restart."""
     cluster = damaged.cluster
@@ -147,6 +149,7 @@ async def test_damaged_member_has_no_vote_while_another_is_missing(damaged: Dama
     await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_empty_directory_is_refused_until_an_operator_accepts_it(damaged: Damaged) -> None:
     cluster = damaged.cluster
     await cluster.stop(3)
@@ -205,6 +208,7 @@ async def test_empty_directory_is_refused_after_all_members_stopped(tmp_path: Pa
         await wait_until(lambda: set(jobs) <= set(cluster[1].replica.store.jobs), "node 1 has the jobs")
 
 
+@pytest.mark.slow
 async def test_outdated_directory_is_refused_until_an_operator_accepts_it(
     damaged: Damaged, tmp_path: Path
 ) -> None:
@@ -226,6 +230,7 @@ async def test_outdated_directory_is_refused_until_an_operator_accepts_it(
     await damaged.check(3)
 
 
+@pytest.mark.slow
 async def test_refusal_names_the_outdated_directory(
     damaged: Damaged, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

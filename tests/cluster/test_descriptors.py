@@ -4,6 +4,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 TAKE_ALL = """
 import logging, os, resource, socket, sys
 from pathlib import Path

@@ -98,6 +98,7 @@ def do_nothing(*_: object) -> None:
 # ---------------------------------------------------------------------- purity
 
 
+@pytest.mark.slow
 def test_every_run_of_a_member_has_a_recording(recorded: Recorded) -> None:
     assert [path.name for path in recorded.files] == ["n1.rec", "n1.rec.2", "n2.rec", "n3.rec"]
     for recording in recorded.recordings:
@@ -375,6 +376,7 @@ def test_message_is_not_matched_with_two_runs_of_a_member() -> None:
     assert len(sendings) == len(set(sendings)) == 2
 
 
+@pytest.mark.slow
 def test_many_equal_heartbeats_are_matched() -> None:
     beats = 12_000
     sender = part_of(1, *[(at * 10**8, "sent", 2) for at in range(beats)])

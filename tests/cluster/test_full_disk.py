@@ -94,6 +94,7 @@ async def one_round(
     await enqueue(node)
 
 
+@pytest.mark.slow
 async def test_full_disk_refuses_new_jobs_completes_others_and_recovers(small_disk: Path) -> None:
     ended: list[str] = []
     deleted: list[str] = []
@@ -111,6 +112,7 @@ async def test_full_disk_refuses_new_jobs_completes_others_and_recovers(small_di
         assert set(states(cluster[1], deleted)) == {"Deleted"}
 
 
+@pytest.mark.slow
 async def test_snapshot_uses_the_reserve_and_frees_space(small_disk: Path) -> None:
     """Many small changes fill the log, and a snapshot makes it shorter."""
     settings: dict[str, Any] = {**SMALL, "snapshot_after_bytes": 8 << 20}

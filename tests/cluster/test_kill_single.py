@@ -12,6 +12,7 @@ from quorker_jepsen_like.kill_single import Asked, judge_calls, kill_single
 KILLS = 20
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_single_member_killed_repeatedly_loses_nothing() -> None:
     verdict = await kill_single(KILLS, secrets.randbelow(2**32), print)

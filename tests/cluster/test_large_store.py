@@ -43,6 +43,7 @@ async def wait_equal(cluster: LocalCluster) -> None:
     await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_large_store_survives_snapshot_restart_and_transfer(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, start=False, keep_entries=5) as cluster:
         await cluster.start(1, 2)
@@ -89,6 +90,7 @@ def count_snapshots(node: Node) -> int:
     return sum(node.snapshots.save_seconds.counts)
 
 
+@pytest.mark.slow
 async def test_snapshots_become_rarer_as_the_store_grows(tmp_path, small_limits):
     async with local_cluster(tmp_path, 1, **small_limits) as cluster:
         await store_jobs(cluster[1], 200)

@@ -43,6 +43,7 @@ async def test_commands_apply_once_while_leadership_moves(cluster: LocalCluster)
     assert [node.session_id for node in cluster.nodes] == sessions
 
 
+@pytest.mark.slow
 async def test_commands_apply_once_while_leaders_stop_and_return(cluster: LocalCluster) -> None:
     """Node 3 sends commands while its leader stops."""
     session = cluster[3].session_id
@@ -68,6 +69,7 @@ async def test_worker_keeps_its_jobs_during_a_leader_change(cluster: LocalCluste
     assert (details["state"], details["deliveries"], details["result"]) == ("Succeeded", 1, b"done")
 
 
+@pytest.mark.slow
 async def test_all_jobs_run_exactly_once_without_failures(cluster: LocalCluster) -> None:
     runs: list[str] = []
     everything = trio.Event()

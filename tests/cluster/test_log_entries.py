@@ -27,6 +27,8 @@ from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.trace import Trace
 from quorker_transport.member.node import Node
 
+pytestmark = pytest.mark.slow
+
 # ------------------------------------------------------------------ jobs under load
 
 CALLERS: Final = 20  # of each member, all at the same time

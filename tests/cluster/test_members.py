@@ -92,6 +92,7 @@ async def test_one_member_grows_to_three_and_survives_the_loss_of_one(lone: Loca
     assert await read_counter(lone[3], consistency="linearizable") == 2
 
 
+@pytest.mark.slow
 async def test_members_restart_without_configured_addresses(lone: LocalCluster) -> None:
     await grow(lone, 2, 3)
     await count_up(lone[1])
@@ -146,6 +147,7 @@ async def test_removed_leader_transfers_its_leadership_first(lone: LocalCluster)
         await leader.change_member(MemberChange(Action.REMOVE, 1))
 
 
+@pytest.mark.slow
 async def test_member_with_a_new_address_is_found(
     lone: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -13,7 +13,7 @@ from quorker_jepsen_like.calls import count_up, enqueue, read_counter, receive
 from quorker_jepsen_like.local_cluster import LocalCluster, local_cluster
 from quorker_jepsen_like.waiting import wait_until
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 @pytest.fixture

@@ -67,6 +67,7 @@ async def test_killed_leader_is_replaced_and_returns(cluster: ProcessCluster) ->
     await cluster.wait_applied_equally()
 
 
+@pytest.mark.slow
 async def test_paused_leader_is_replaced_and_follows_when_it_resumes(cluster: ProcessCluster) -> None:
     first = await cluster.wait_leader()
     cluster.pause(first)
@@ -77,6 +78,7 @@ async def test_paused_leader_is_replaced_and_follows_when_it_resumes(cluster: Pr
     assert await cluster.wait_leader() in cluster.addresses
 
 
+@pytest.mark.slow
 async def test_stopped_member_finds_its_data_after_a_restart(tmp_path: Path) -> None:
     async with process_cluster(tmp_path, 1, options=IDLE) as cluster:
         await count_once(cluster, 1)
@@ -90,12 +92,14 @@ async def test_stopped_member_finds_its_data_after_a_restart(tmp_path: Path) -> 
         assert await total(cluster, 1) == 1
 
 
+@pytest.mark.slow
 async def test_exit_code_names_the_signal(tmp_path: Path) -> None:
     async with process_cluster(tmp_path, 1, options=IDLE) as cluster:
         cluster[1].kill()
         assert await cluster[1].wait_ended() == -signal.SIGKILL
 
 
+@pytest.mark.slow
 async def test_member_that_cannot_start_says_why(tmp_path: Path) -> None:
     async with process_cluster(tmp_path, 1, start=False, options=("--tls-key", "x")) as cluster:
         with pytest.raises(MemberNotStarted, match="TLS needs all of --tls-certificate") as raised:
@@ -116,6 +120,7 @@ def start_starter(directory: Path) -> subprocess.Popen[str]:
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
 
+@pytest.mark.slow
 async def test_members_end_when_their_starter_is_killed(tmp_path: Path) -> None:
     """Not even a paused one, which cannot notice it."""
     with start_starter(tmp_path) as starter:
@@ -127,6 +132,7 @@ async def test_members_end_when_their_starter_is_killed(tmp_path: Path) -> None:
     await wait_until(lambda: not any(map(is_listening, addresses)), "both members are gone")
 
 
+@pytest.mark.slow
 async def test_members_end_when_the_block_raises(tmp_path: Path) -> None:
     addresses: list[str] = []
 

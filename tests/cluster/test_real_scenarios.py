@@ -31,6 +31,7 @@ CHAOS_SECONDS = 5.0
 # ---------------------------------------------------------------------- whole scenarios
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize(
     ("name", "kind"),
@@ -51,6 +52,7 @@ async def test_guarantees_hold_on_real_processes(name: str, kind: FaultKind, tmp
     assert found.applied > 1
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_leader_behind_cut_links_is_replaced(tmp_path: Path) -> None:
     """Shows that members use the links that scenarios cut."""
@@ -169,6 +171,7 @@ def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.Captu
     assert capsys.readouterr().err.startswith("disk-full: real processes cannot do this: the fault file-full")
 
 
+@pytest.mark.slow
 def test_many_shipped_scenarios_are_possible() -> None:
     left_out: list[str] = []
     found = real_run.possible(left_out.append)

@@ -46,6 +46,7 @@ async def live(cluster: RecordedProcesses) -> int:
     return killed
 
 
+@pytest.mark.slow
 async def test_recording_of_a_killed_member_can_be_replayed(tmp_path: Path) -> None:
     cluster = RecordedProcesses(tmp_path, 3, options=("--workers", "0"))
     try:

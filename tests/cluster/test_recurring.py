@@ -86,6 +86,7 @@ async def until(app: App, recurring_id: str, holds: Callable[[RecurringJob], obj
     return await poll(ask, f"{recurring_id} is as expected")
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_schedule_declared_by_three_members_fires_once_for_each_slot(
     apps: tuple[dict[int, App], list[Any]],
@@ -102,6 +103,7 @@ async def test_schedule_declared_by_three_members_fires_once_for_each_slot(
     assert (known.managed_by, known.is_paused) == ("shop", True)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_edited_schedule_replaces_the_declared_one(apps: tuple[dict[int, App], list[Any]]) -> None:
     members, seen = apps
@@ -116,6 +118,7 @@ async def test_edited_schedule_replaces_the_declared_one(apps: tuple[dict[int, A
     assert await members[1].schedules.aremove("tick") is True
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_trigger_runs_a_job_at_once_and_keeps_the_plan(apps: tuple[dict[int, App], list[Any]]) -> None:
     members, _ = apps
@@ -130,6 +133,7 @@ async def test_trigger_runs_a_job_at_once_and_keeps_the_plan(apps: tuple[dict[in
 # ------------------------------------------------------------------ log entries
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_idle_cluster_with_recurring_jobs_writes_only_keep_alives(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
@@ -148,6 +152,7 @@ def all_planned(node: Node) -> bool:
     return len(entries) == RECURRING and all(entry.next_wt for entry in entries)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_jobs_due_together_are_enqueued_by_one_entry(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
@@ -182,6 +187,7 @@ def slots_of(node: Node) -> dict[str, list[int]]:
     return {name: sorted(slots) for name, slots in found.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_missed_slots_follow_the_misfire_policy(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
@@ -209,6 +215,7 @@ async def test_missed_slots_follow_the_misfire_policy(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ killed leaders
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_each_slot_enqueues_one_job_while_leaders_are_killed() -> None:
     verdict = await recurring_kills(SECONDS, RECURRING, secrets.randbelow(2**32), print)

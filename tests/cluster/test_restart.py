@@ -95,6 +95,7 @@ async def test_new_member_gets_a_snapshot(tmp_path: Path) -> None:
         await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, **SMALL_LOG) as cluster:
         await cluster.elect(1)
@@ -107,6 +108,7 @@ async def test_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -
         await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_large_snapshot_arrives_during_writes(tmp_path: Path) -> None:
     """It is larger than the window of unacknowledged bytes, so flow control has to work."""
     settings: dict[str, Any] = SMALL_LOG | {"segment_bytes": 1 << 20}

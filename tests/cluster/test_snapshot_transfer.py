@@ -63,6 +63,7 @@ class Lossy:
         return self._say(to, record)
 
 
+@pytest.mark.slow
 async def test_next_leader_restarts_the_transfer(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,6 +75,7 @@ async def test_next_leader_restarts_the_transfer(
     await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_restarted_receiver_gets_the_snapshot_again_at_once(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,6 +90,7 @@ async def test_restarted_receiver_gets_the_snapshot_again_at_once(
     await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_snapshot_is_not_read_on_the_event_loop(cluster, monkeypatch):
     readers, pread = set(), RealFileSystem.pread
 
@@ -104,6 +107,7 @@ async def test_snapshot_is_not_read_on_the_event_loop(cluster, monkeypatch):
     assert threading.current_thread() not in readers
 
 
+@pytest.mark.slow
 async def test_stalled_transfer_is_repeated(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_sender, "TRANSFER_SECONDS", 0.2)
     lossy = Lossy(cluster[1], monkeypatch)
@@ -134,6 +138,7 @@ async def test_lost_reply_of_the_receiver_is_harmless(
     assert lost[0].index > 2, "it was the answer to the snapshot"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["receive_snapshot", "add"])
 async def test_receiver_with_a_full_disk_refuses_the_snapshot_and_stays_connected(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, step: str

@@ -9,6 +9,7 @@ from quorker_jepsen_like.soak import Gauges, grown, soak
 from quorker_jepsen_like.troubled_member import WallClock, read_clock_from
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_steady_load_survives_deploys_and_wrong_clocks():
     verdict = await soak(5, 50, secrets.randbelow(2**32), print)

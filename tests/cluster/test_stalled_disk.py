@@ -97,6 +97,7 @@ async def test_calls_end_in_time_and_are_written_in_order_afterwards(tmp_path, m
         assert [*dict(cluster[1].replica.store.jobs).items()][:-1] == [*jobs.items()]
 
 
+@pytest.mark.slow
 async def test_leader_steps_down_and_the_others_go_on(tmp_path, monkeypatch):
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)
@@ -111,6 +112,7 @@ async def test_leader_steps_down_and_the_others_go_on(tmp_path, monkeypatch):
         await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_member_that_stops_waits_for_the_write(tmp_path, monkeypatch):
     monkeypatch.setattr(errands, "COPY_WRITTEN_MS", 3_600_000)
     async with local_cluster(tmp_path, 1) as cluster, trio.open_nursery() as nursery:
@@ -165,6 +167,7 @@ async def test_log_is_written_by_errands_until_old_files_are_freed(tmp_path, mon
         await wait_until(lambda: not node.snapshots.errands.users, "the loop writes the log again")
 
 
+@pytest.mark.slow
 async def test_calls_end_in_time_while_the_next_segment_is_allocated(tmp_path, monkeypatch):
     go, begun = threading.Event(), []
     async with local_cluster(tmp_path) as cluster:

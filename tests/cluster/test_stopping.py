@@ -47,6 +47,7 @@ async def test_jobs_of_a_stopping_member_run_elsewhere_without_a_spent_attempt(
     assert [cluster[3].replica.store.jobs[job_id].lost for job_id in ids] == [0, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 2])
 async def test_session_of_a_stopped_member_is_closed(cluster: LocalCluster, number: int) -> None:
     await cluster.stop(number)
@@ -55,6 +56,7 @@ async def test_session_of_a_stopped_member_is_closed(cluster: LocalCluster, numb
     assert f"node-{number}" not in session_names(cluster[3])
 
 
+@pytest.mark.slow
 async def test_cancelled_member_releases_its_jobs(cluster: LocalCluster, tmp_path: Path) -> None:
     config = cluster.configs[3]
     await cluster.stop(3)

@@ -22,6 +22,7 @@ async def test_write_through_any_member_is_visible_on_all(cluster: LocalCluster)
             assert (await node.query("job", {"job_id": job_id})).value["state"] == "Enqueued"
 
 
+@pytest.mark.slow
 async def test_follower_sees_its_own_writes_at_once(cluster: LocalCluster) -> None:
     for round_number in range(1, 11):
         for node in cluster.nodes[1:]:

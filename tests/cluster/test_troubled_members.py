@@ -13,6 +13,8 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 from quorker_jepsen_like.waiting import until, wait_until
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 import trio
 from quorker import App

@@ -45,6 +45,7 @@ async def test_new_cluster_begins_at_the_newest_level(tmp_path: Path) -> None:
         await cluster.wait_equal()
 
 
+@pytest.mark.slow
 async def test_level_rises_while_the_cluster_works(tmp_path: Path) -> None:
     async with old_cluster(tmp_path, raise_after_ms=500) as cluster:
         await cluster.wait_leader()
@@ -63,6 +64,7 @@ async def test_level_rises_while_the_cluster_works(tmp_path: Path) -> None:
         assert not any(node.contradiction for node in cluster.nodes)
 
 
+@pytest.mark.slow
 async def test_member_can_be_taken_back_until_the_raise(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -93,6 +95,7 @@ async def upgrade_again(cluster: LocalCluster, number: int) -> None:
     await cluster.wait_leader()
 
 
+@pytest.mark.slow
 async def test_member_that_was_away_delays_the_raise(tmp_path: Path) -> None:
     async with old_cluster(tmp_path, raise_after_ms=0) as cluster:
         await cluster.wait_leader()
@@ -106,6 +109,7 @@ async def test_member_that_was_away_delays_the_raise(tmp_path: Path) -> None:
         await wait_level(cluster, NEW)
 
 
+@pytest.mark.slow
 async def test_member_without_data_learns_the_level_from_a_snapshot(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, supports=NEW, snapshot_after_entries=20, keep_entries=1) as cluster:
         await wait_level(cluster, NEW)

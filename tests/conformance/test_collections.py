@@ -170,6 +170,7 @@ async def test_list_range_is_inclusive_and_clamped(storage: StorageConnection) -
     assert await storage.get_list_count("nothing") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keep_from", "keep_to", "kept"),
     [
@@ -248,6 +249,7 @@ async def test_counter_adds_up_and_is_removed_at_zero(storage: StorageConnection
     assert await storage.get_counter("nothing") == 0
 
 
+@pytest.mark.slow
 async def test_counter_expiry_only_moves_later(storage: StorageConnection, advance: Advance) -> None:
     await write(
         storage,

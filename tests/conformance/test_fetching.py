@@ -265,6 +265,7 @@ async def test_reclaimed_jobs_return_to_the_head_oldest_first(
     assert [(await storage.fetch_next_job(["default"])).job_id for _ in ids] == ids
 
 
+@pytest.mark.slow
 async def test_reclaimed_jobs_keep_their_order_after_a_restart(
     storage: StorageConnection, new_job: NewJob, advance: Advance, restart: Callable[[], Awaitable[None]]
 ) -> None:

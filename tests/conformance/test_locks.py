@@ -133,6 +133,7 @@ async def test_open_session_keeps_its_lock(
             await other.acquire_distributed_lock("jobs", 0)
 
 
+@pytest.mark.slow
 async def test_lock_survives_a_restart(
     storage: StorageConnection, other: StorageConnection, restart: Callable[[], Awaitable[None]]
 ) -> None:
@@ -241,6 +242,7 @@ async def test_lease_out_of_bounds_is_refused(storage: StorageConnection) -> Non
     await storage.maintain(2**40)
 
 
+@pytest.mark.slow
 async def test_token_of_a_lock_can_be_a_precondition(
     storage: StorageConnection, other: StorageConnection
 ) -> None:

@@ -187,6 +187,7 @@ def test_every_call_has_a_scenario() -> None:
     assert sorted(each.OP for each in named) == sorted(STORAGE_API)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 async def test_scenario_sends_its_calls(

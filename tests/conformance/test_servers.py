@@ -92,6 +92,7 @@ async def test_invalid_server_calls_are_refused(storage: StorageConnection) -> N
         await storage.heartbeat("")
 
 
+@pytest.mark.slow
 async def test_servers_survive_a_restart(
     storage: StorageConnection, restart: Callable[[], Awaitable[None]]
 ) -> None:

@@ -100,6 +100,7 @@ async def test_job_created_in_a_transaction_has_its_id_at_once(storage: StorageC
     assert (found.state, found.parameters) == ("Enqueued", {"a": "1", "b": "2"})
 
 
+@pytest.mark.slow
 async def test_transaction_commits_if_its_preconditions_hold(
     storage: StorageConnection, new_job: NewJob
 ) -> None:
@@ -133,6 +134,7 @@ FAILING: list[Precondition] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("condition", FAILING, ids=lambda condition: type(condition).__name__)
 async def test_failed_precondition_changes_nothing(
     storage: StorageConnection, condition: Precondition
@@ -194,6 +196,7 @@ WRONG: list[Callable[[WriteTransaction], Any]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", range(len(WRONG)))
 async def test_invalid_arguments_are_refused_at_once(storage: StorageConnection, wrong: int) -> None:
     transaction = storage.create_write_transaction()
@@ -255,6 +258,7 @@ READS: list[Callable[[StorageConnection], Awaitable[Any]]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", range(len(READS)))
 async def test_invalid_reads_are_refused(storage: StorageConnection, wrong: int) -> None:
     with pytest.raises(InvalidInput):

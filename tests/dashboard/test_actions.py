@@ -7,6 +7,7 @@ import pytest
 OWN = {"Sec-Fetch-Site": "same-origin"}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_scheduled_job_is_run_and_requeued(shop, open_dashboard, see, press):
     async with open_dashboard() as browser:

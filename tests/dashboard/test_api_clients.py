@@ -31,6 +31,7 @@ async def output(*command, **env):
     return ran.stdout.decode()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
 @pytest.mark.trio
 async def test_javascript_enqueues_and_awaits_a_job(open_dashboard, tmp_path):

@@ -27,6 +27,7 @@ def is_needed(parameter):
     return parameter["required"] and parameter["in"] == "query"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("has_job", "statuses"), [(True, {200, 201, 400, 409}), (False, {200, 201, 400, 404, 409})]
 )

@@ -54,6 +54,7 @@ async def read(program, count, last_id="", on_start=nothing, query=""):
     raise AssertionError("the stream ended")
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_stream_resumes_at_another_member(tmp_path, open_dashboard_of):
     async with local_cluster(tmp_path) as cluster:

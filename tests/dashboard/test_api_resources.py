@@ -25,6 +25,7 @@ async def test_queues_workers_and_recurring_jobs_are_paused(shop, open_dashboard
         assert (mail["paused"], mail["reason"]) == (True, "new disk")
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_recurring_job_is_triggered_and_removed(shop, open_dashboard):
     async with open_dashboard() as browser:

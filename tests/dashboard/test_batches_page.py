@@ -9,6 +9,7 @@ from quorker.dashboard.batch_graph import LINE, lay_out
 HOSTILE = "<b>import</b>"
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_batch_is_shown_as_a_graph_and_cancelled(shop, open_dashboard, see, press):
     welcome = shop.tasks["welcome"]

@@ -8,6 +8,8 @@ from quorker import JobFailed
 from quorker.dashboard import job_pages, matching_jobs
 from quorker_jepsen_like.processes import process_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.trio
 async def test_new_jobs_wait_behind_a_button(shop, open_dashboard, open_chromium):

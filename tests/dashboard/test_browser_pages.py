@@ -98,6 +98,7 @@ async def faults_of(page):
         yield "text of users became HTML"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not AXE.exists(), reason="needs axe-core, which `make test-slow` installs with npm")
 @pytest.mark.timeout(900)  # about 40 pages, on a machine that also does other things
 @pytest.mark.trio

@@ -163,6 +163,7 @@ async def test_requests_that_lost_their_search_change_nothing(shop, open_dashboa
         assert await states(shop) == before
 
 
+@pytest.mark.slow
 async def test_searches_refuse_parameters_that_they_would_ignore(open_dashboard):
     async with open_dashboard(workers=0) as browser:
         for path in ("jobs?", "jobs.csv?", "jobs.jsonl?", "counts?by=task&"):

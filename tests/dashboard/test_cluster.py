@@ -14,6 +14,7 @@ from quorker_transport.connection import Status
 OWN = {"Sec-Fetch-Site": "same-origin"}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_members_page_says_who_led_and_why_it_changed(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:
@@ -49,6 +50,7 @@ async def test_member_of_one_is_shown_with_its_disk(open_dashboard, see):
             assert text in shown
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_leadership_is_transferred_and_a_member_removed(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:
@@ -73,6 +75,7 @@ async def test_leadership_is_transferred_and_a_member_removed(tmp_path, open_das
         await cluster.wait_failed(leader.node_id)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_step_that_loses_the_quorum_is_refused(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:

@@ -36,6 +36,7 @@ def use_dashboard(member, listen):
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_command_serves_until_a_signal(shop, tmp_path):
     (listen,) = free_addresses(1)
@@ -43,6 +44,7 @@ async def test_command_serves_until_a_signal(shop, tmp_path):
         await trio.to_thread.run_sync(use_dashboard, node.address, listen)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_command_may_start_before_the_cluster(shop, tmp_path):
     listen, member = free_addresses(2)
@@ -55,6 +57,7 @@ async def test_command_may_start_before_the_cluster(shop, tmp_path):
         process.terminate()
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_command_ends_if_no_waiting_helps(shop, tmp_path):
     async with shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
@@ -72,6 +75,7 @@ def run_node(data, *options):
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
+@pytest.mark.slow
 def test_member_serves_the_dashboard(tmp_path):
     (tmp_path / "token").write_text("a token of the shop")
     with run_node(tmp_path / "n1", "--dashboard", "127.0.0.1:0") as process:
@@ -94,6 +98,7 @@ def test_member_refuses_a_dashboard_that_others_can_use(tmp_path, capsys):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_dashboard_of_dev_stays_while_members_restart(tmp_path):
     tasks = tmp_path / "edited.py"
     tasks.write_text("from quorker import App\napp = App('shop')\n")

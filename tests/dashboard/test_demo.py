@@ -7,9 +7,12 @@ import subprocess
 import sys
 import urllib.request
 
+import pytest
+
 COMMAND = (sys.executable, "-m", "quorker_jepsen_like.dashboard_demo", "--listen", "127.0.0.1:0")
 
 
+@pytest.mark.slow
 def test_demo_has_a_day_of_history():
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, text=True) as demo:
         told = (re.search(r"the dashboard is at (http://\S+)", line) for line in demo.stdout)

@@ -63,6 +63,7 @@ async def refusal(browser, job, **body):
     return answer.json()["error"]["message"]
 
 
+@pytest.mark.slow
 async def test_values_survive_an_edit_of_another_argument(shop, anything, open_dashboard):
     async with open_dashboard(workers=0) as browser:
         for value in JSON_VALUES + OTHER_VALUES:

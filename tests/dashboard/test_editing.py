@@ -34,6 +34,7 @@ async def test_job_gets_other_arguments_and_keeps_all_else(shop, open_dashboard,
         assert new.unique_key == "one"
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_job_that_starts_meanwhile_keeps_its_arguments(shop, open_dashboard):
     """Edits race with workers: each job runs once, with the old or with the new arguments."""
@@ -87,6 +88,7 @@ async def test_wrong_arguments_are_explained(shop, open_dashboard, see):
         assert await job.astate() == "Enqueued"
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_hidden_arguments_are_kept_unseen(shop, open_dashboard, see):
     @shop.task(hide=["token"])

@@ -33,6 +33,7 @@ def test_text_stays_text_in_spreadsheets(text, cell):
     assert _as_text(text) == cell
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_all_matches_are_exported(shop, open_dashboard):
     async with open_dashboard(workers=0) as browser:

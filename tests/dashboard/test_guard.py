@@ -15,6 +15,7 @@ from quorker_core.errors import ConfigurationError
 TOKEN = "a token of the shop"
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_pages_load_nothing_from_elsewhere(open_dashboard, see):
     async with open_dashboard() as browser:
@@ -57,6 +58,7 @@ async def test_login_of_another_dashboard_on_this_machine_is_ignored(open_dashbo
         assert "Log out" not in answer.text
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_token_is_needed_for_every_page(open_dashboard, see):
     async with open_dashboard(TOKEN) as browser:

@@ -30,6 +30,7 @@ async def test_limit_shows_who_runs_and_who_waits(shop, open_dashboard, see):
         await second.aresult(timeout=20)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_lock_shows_its_holder_and_token(shop, open_dashboard, see):
     async with open_dashboard() as browser:

@@ -10,6 +10,7 @@ from quorker_jepsen_like.local_cluster import local_cluster
 from quorker_transport.client.client import open_client
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_log_of_each_member_is_shown_in_words(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:
@@ -25,6 +26,7 @@ async def test_log_of_each_member_is_shown_in_words(tmp_path, open_dashboard_of,
                 assert "secret" not in shown
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_log_is_read_in_pages(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:

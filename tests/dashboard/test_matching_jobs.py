@@ -31,6 +31,7 @@ async def states_of(jobs):
     return [await job.astate() for job in jobs]
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_all_matches_are_counted_then_changed(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
@@ -67,6 +68,7 @@ async def test_long_change_continues_step_by_step(shop, open_dashboard, see, mon
         assert set(await states_of(jobs)) == {"Deleted"}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_selected_jobs_are_changed_and_others_left_alone(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:

@@ -39,6 +39,7 @@ def mount(shop, tmp_path):
     return mounting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_pages_use_the_connection_of_the_app(shop, mount, see, backend):
     with browse(mount(), backend) as browser:

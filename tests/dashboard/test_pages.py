@@ -48,6 +48,7 @@ async def test_failed_job_is_reached_from_the_overview(shop, open_dashboard, see
         assert "failed with it" not in shown
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_history_is_shown_by_hour_day_and_week(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -61,6 +62,7 @@ async def test_history_is_shown_by_hour_day_and_week(shop, open_dashboard, see):
         assert "write hour, day, week" in (await browser.get("/?by=year")).text
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_job_leads_to_others_with_its_error(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -76,6 +78,7 @@ async def test_job_leads_to_others_with_its_error(shop, open_dashboard, see):
         assert "Requeue 3 jobs" in see((await browser.get(requeue)).text).text
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_words_of_an_error_lead_to_its_jobs(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -88,6 +91,7 @@ async def test_words_of_an_error_lead_to_its_jobs(shop, open_dashboard, see):
             assert "no address: nobody" in listed
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_text_of_jobs_stays_text(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -109,6 +113,7 @@ async def test_text_of_jobs_stays_text(shop, open_dashboard, see):
         assert "img" not in {tag for tag, _ in see(refused.text).tags}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_jobs_are_read_in_pages(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
@@ -121,6 +126,7 @@ async def test_jobs_are_read_in_pages(shop, open_dashboard, see):
         assert len(found) == len(set(found)) == 120
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_wrong_addresses_are_explained(open_dashboard, see):
     async with open_dashboard() as browser:
@@ -161,6 +167,7 @@ async def test_side_lists_count_the_matches(shop, open_dashboard, see):
         assert "Queue mail 3 default 1" in see((await browser.get("/jobs")).text).text
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_long_search_says_how_far_back_it_looked(shop, open_dashboard, see, monkeypatch):
     monkeypatch.setattr(job_pages, "SEARCH_SECONDS", 0)

@@ -109,6 +109,7 @@ def is_up(url, server, log):
         return httpx2.get(url, timeout=30)
 
 
+@pytest.mark.slow
 def test_pages_and_api_work_inside_the_framework(browser, see):
     assert browser.get("/quorker/").status_code == 403
     browser.headers |= {"X-User": "ada", "Sec-Fetch-Site": "same-origin"}

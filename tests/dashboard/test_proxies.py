@@ -33,6 +33,7 @@ async def refusal(browser, path, headers):
         return (await answer.aread()).decode()
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_forwarded_requests_are_refused_with_the_remedy(shop, open_dashboard):
     async with open_dashboard(workers=0) as browser:

@@ -8,6 +8,7 @@ from quorker.dashboard import queue_table
 from quorker_transport.clock import wall_ms
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_queue_is_paused_with_a_reason_and_resumed(shop, open_dashboard, see, press):
     async with open_dashboard() as browser:

@@ -66,6 +66,7 @@ def test_ticks_lie_between_the_dates():
     assert day_ticks({**row(every_ms=60_000), "ended": True}, NOON) == []
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_recurring_job_is_run_paused_and_removed(recurring_shop, open_dashboard, see, press):
     async with open_dashboard() as browser:

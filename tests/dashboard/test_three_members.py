@@ -10,6 +10,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_jepsen_like.local_cluster import local_cluster
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_dashboard_continues_when_its_member_stops(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:

@@ -65,6 +65,7 @@ async def test_simulated_run_is_opened(open_dashboard, see):
         assert "img" not in {tag for tag, _ in shown.tags}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_recordings_of_members_are_replayed_together(tmp_path, open_dashboard_of, see):
     paths = {number: tmp_path / f"rec{number}" for number in (1, 2, 3)}
@@ -85,6 +86,7 @@ async def test_recordings_of_members_are_replayed_together(tmp_path, open_dashbo
             assert f"leader, term {term}, " in shown
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_bad_recordings_are_refused_in_one_sentence(open_dashboard, see):
     content = json.loads(json.dumps({"lanes": ["n1"], "kinds": ["start"], "events": {}}))
@@ -107,6 +109,7 @@ def test_story_is_read_back_from_its_page():
     assert again.events == story.events
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_recording_is_dropped_onto_the_page(open_dashboard, open_chromium):
     async with open_dashboard(workers=0) as browser, open_chromium() as page:

@@ -35,6 +35,7 @@ async def test_worker_is_shown_with_its_jobs(shop, open_dashboard, see):
         await job.aresult(timeout=20)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_worker_that_is_no_member_tells_its_version_and_memory(shop, open_dashboard):
     worker = App("shop")

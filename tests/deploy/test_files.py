@@ -59,12 +59,14 @@ def test_dockerfile_is_valid(path):
     assert output_of(BIN / "hadolint", path) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", COMPOSE, ids=name)
 def test_compose_file_is_valid(path):
     code, said = output_of(BIN / "check-jsonschema", "--builtin-schema", "vendor.compose-spec", path)
     assert code == 0, said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlay", OVERLAYS, ids=name)
 def test_manifests_are_valid(overlay, tmp_path):
     (tmp_path / "all.yaml").write_text(rendered(overlay))

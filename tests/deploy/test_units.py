@@ -54,6 +54,7 @@ def started(unit, machine):
                 process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", ["quorker.service", "quorker-worker.service"])
 def test_unit_is_ready_before_there_is_a_majority(unit, machine):
     """Or the first member would never have started, and the others would wait for it."""

@@ -151,6 +151,7 @@ SCENARIOS: dict[str, tuple[Act, Act]] = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_every_crash_state_recovers(
     name: str, fs: ForgetfulFileSystem, witness: Witness, opener: Opener
@@ -167,6 +168,7 @@ def test_every_crash_state_recovers(
     assert (names_in(fs, "wal") != segments) == (name in CHANGES_SEGMENTS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["append over several sectors", "segment change", "install a snapshot"])
 def test_crash_during_a_recovery_loses_nothing(
     name: str, fs: ForgetfulFileSystem, witness: Witness, opener: Opener
@@ -185,6 +187,7 @@ def test_crash_during_a_recovery_loses_nothing(
         assert inquest.points > 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["append", "segment change", "save and compact", "install a snapshot"])
 def test_kill_restart_and_power_cut_lose_nothing(
     name: str, opener: Opener, first_snapshot: SnapshotMeta

@@ -140,6 +140,7 @@ def test_undamaged_directory_is_complete(case: Case, snapshot_case: Case, sealed
     assert outcome(sealed_case.image) == sealed_case.acknowledged
 
 
+@pytest.mark.slow
 def test_flipped_bit_in_an_older_segment_is_corruption(case: Case) -> None:
     """Everywhere: in the header, in records, in the zeros behind them."""
     assert len(case.segments) > 1
@@ -147,6 +148,7 @@ def test_flipped_bit_in_an_older_segment_is_corruption(case: Case) -> None:
         assert {outcome(image) for _, image in case.flipped(path)} == {CORRUPT}
 
 
+@pytest.mark.slow
 def test_flipped_bit_loses_at_most_the_last_batch(case: Case) -> None:
     """Before the last batch: corruption. Inside: it is cut, or corruption. Behind: nothing is
     lost."""
@@ -160,6 +162,7 @@ def test_flipped_bit_loses_at_most_the_last_batch(case: Case) -> None:
     assert found["behind"] == {case.acknowledged}
 
 
+@pytest.mark.slow
 def test_flipped_bit_in_a_sealed_log_is_corruption(sealed_case: Case) -> None:
     """Damage to the seal itself counts too: it may have hit later records."""
     (*_, newest) = sealed_case.segments
@@ -169,6 +172,7 @@ def test_flipped_bit_in_a_sealed_log_is_corruption(sealed_case: Case) -> None:
         assert outcome(image) == (CORRUPT if byte < sealed_end else sealed_case.acknowledged)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["STATE.0", "STATE.1"])
 def test_flipped_bit_in_one_state_slot_loses_nothing(name: str, case: Case) -> None:
     assert {outcome(image) for _, image in case.flipped(name)} == {case.acknowledged}
@@ -199,6 +203,7 @@ def test_flipped_bit_in_the_identity_is_corruption(case: Case) -> None:
     assert {outcome(image) for _, image in case.flipped("IDENT")} == {CORRUPT}
 
 
+@pytest.mark.slow
 def test_damaged_snapshot_is_replaced_by_the_older_one(snapshot_case: Case) -> None:
     older, newest = (path for path in sorted(snapshot_case.image) if path.endswith(".snap"))
     fallback = snapshot_case.ledger.held(SnapshotMeta(4, 2, MEMBERS))
@@ -221,6 +226,7 @@ def test_damaged_snapshot_is_not_removed(snapshot_case: Case) -> None:
     assert any(newest in note for note in storage.notes)
 
 
+@pytest.mark.slow
 def test_truncated_files_are_detected_or_harmless(case: Case, snapshot_case: Case) -> None:
     """Every file, shortened to every length: found, or harmless."""
     for whole in (case, snapshot_case):

@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from quorker_core.wire.disk.identity import Identity
 from quorker_core.wire.disk.storage import StorageSettings
 from quorker_transport.directory.disk import Disk
@@ -57,6 +59,7 @@ def killed_while_writing(data_dir: Path, after: int) -> list[int]:
     return [int(number) for number in acknowledged[-1]]
 
 
+@pytest.mark.slow
 def test_acknowledged_writes_survive_a_kill(tmp_path: Path) -> None:
     data_dir = tmp_path / "data"
     for count in ACKNOWLEDGED_BEFORE_KILL:

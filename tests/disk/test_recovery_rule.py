@@ -378,6 +378,7 @@ def test_newer_format_is_not_reported_as_damage(segment: Segment) -> None:
 # Any bytes at all
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=400), st.integers(0, 400))
 def test_random_bytes_are_never_read_as_a_record(garbage: bytes, offset: int) -> None:
     segment = Segment.begin()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -144,4 +145,4 @@ class StorageMachine(RuleBasedStateMachine):
 StorageMachine.TestCase.settings = hypothesis_settings(
     max_examples=120, stateful_step_count=40, deadline=None, derandomize=True
 )
-TestStorageMachine = StorageMachine.TestCase
+TestStorageMachine = pytest.mark.slow(StorageMachine.TestCase)

@@ -10,6 +10,8 @@ import pytest
 
 from quorker import App
 
+pytestmark = pytest.mark.slow
+
 MANAGE = str(Path(__file__).with_name("project") / "manage.py")
 
 
@@ -42,7 +44,6 @@ def only_manage_py(environment):
     }
 
 
-@pytest.mark.slow
 def test_worker_runs_all_kinds_of_tasks_in_the_cluster_of_the_settings(tmp_path, only_manage_py, run):
     member = App("store")
     with member.node(tmp_path / "data", workers=0, profile="fast") as node:
@@ -72,7 +73,6 @@ def test_worker_runs_all_kinds_of_tasks_in_the_cluster_of_the_settings(tmp_path,
     assert "".join(log).count("the newsletter is out") == 1
 
 
-@pytest.mark.slow
 def test_development_server_runs_a_task(tmp_path, only_manage_py, run):
     with running(["dev", "--fresh", "--port", "0"], tmp_path, only_manage_py, "Ctrl-C stops\n") as log:
         address = re.search(r"QUORKER_ADDRESS=(\S+)", "".join(log))[1]
@@ -80,7 +80,6 @@ def test_development_server_runs_a_task(tmp_path, only_manage_py, run):
     assert ran.stdout.endswith("succeeded: 5\n"), ran.stderr
 
 
-@pytest.mark.slow
 def test_mistakes_get_one_line_and_an_exit_code(run):
     mistakes = [
         (

@@ -154,6 +154,7 @@ def test_too_large_messages_and_results_are_refused(broker, url):
         message.get_result()
 
 
+@pytest.mark.slow
 def test_sending_without_members_fails_in_one_sentence(tmp_path, monkeypatch):
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
     with App("shop").node(tmp_path, workers=0, listen="127.0.0.1:0") as node:
@@ -165,6 +166,7 @@ def test_sending_without_members_fails_in_one_sentence(tmp_path, monkeypatch):
         broker.enqueue(Message("default", "lost", (3,), {}, {}))
 
 
+@pytest.mark.slow
 def test_pipeline_continues_after_an_outage(tmp_path, monkeypatch, open_broker, working):
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
     (address,) = free_addresses(1)

@@ -31,6 +31,7 @@ def test_mutex_has_one_holder_at_a_time(backend):
             assert sum(threads.map(try_it, range(4))) == 1
 
 
+@pytest.mark.slow
 def test_window_limits_threads_that_race(backend):
     window = WindowRateLimiter(backend, "window", limit=3, window=60)
 

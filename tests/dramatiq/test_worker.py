@@ -15,6 +15,8 @@ import trio
 
 from quorker_jepsen_like.processes import process_cluster
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 MS = 120_000
 

@@ -12,6 +12,8 @@ import pytest
 from quorker import App
 from quorker.members.loopback_addresses import free_addresses
 
+pytestmark = pytest.mark.slow
+
 SHOP = Path(__file__).resolve().parents[2] / "examples/shop"
 KILL_AT_EACH_STEP = """
 import os

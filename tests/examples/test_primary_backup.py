@@ -10,6 +10,8 @@ import pytest
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.protocol import find, shrink, tell
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/primary_backup"
 
 

@@ -269,6 +269,7 @@ def test_search_agrees_with_trying_every_order(subject: Subject) -> None:
     assert min(found[GOOD], found[BAD]) > HISTORIES / 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
 def test_search_that_retreats_all_the_time_agrees_too(subject: Subject, monkeypatch) -> None:
     """It also asks for conflicts before it has tried everything."""
@@ -291,11 +292,13 @@ def test_50_clients_need_few_steps_whatever_the_order(name: str, order: str) -> 
     assert judge(with_old_answer(history), model, steps_max=50_000).verdict is BAD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_values_may_repeat(order: str) -> None:
     assert judge(busy_history(LiveRegister(values=5), 1, order), Register()).verdict is GOOD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", THINGS)
 def test_shortcuts_change_no_verdict(name: str, monkeypatch) -> None:
     monkeypatch.setattr(linearizability, "STEPS_A_TURN", 5)

@@ -395,6 +395,7 @@ def rows_of(tables: Collections) -> list[Any]:
     return list(tables.freeze().rows())
 
 
+@pytest.mark.slow
 @given(st.lists(OPERATIONS, max_size=60), st.lists(OPERATIONS, max_size=30))
 def test_frozen_copy_never_changes_and_restores_the_same_rows(
     before: list[tuple[int, str, str, int, int]], after: list[tuple[int, str, str, int, int]]
@@ -514,6 +515,7 @@ json_like = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.integers(-1, 5), st.text(max_size=1), st.none() | json_like, json_like) | json_like)
 )

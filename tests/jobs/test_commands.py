@@ -336,6 +336,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.integers(0, 100), st.lists(values, max_size=8))
 def test_decoding_raises_only_bad_command(op: int, fields: list[Any]) -> None:
     try:

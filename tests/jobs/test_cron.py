@@ -186,6 +186,7 @@ CHANGES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("expression", FIXED + FOLLOWING)
 def test_slots_do_not_depend_on_where_counting_starts(
@@ -250,6 +251,7 @@ def test_fixed_time_fires_once_on_every_day(zone: str, day: tuple[int, int, int]
 ANY_FIELD = st.text("0123456789*,-/L#WMONJAN@ ", max_size=12)
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.lists(ANY_FIELD, min_size=1, max_size=7).map(" ".join),

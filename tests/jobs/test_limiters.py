@@ -306,6 +306,7 @@ def starts(lone: LoneStore, worker: int, ms: int, step_ms: int = 1) -> list[int]
     return found
 
 
+@pytest.mark.slow
 def test_rate_spaces_starts_evenly(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
     lone.enqueue(*[limited(rules=StartRules("k", 0, 4, 100))] * 5)

@@ -19,6 +19,7 @@ REPORTS = st.tuples(st.integers(0, 5), st.sampled_from((0, 0, 0, 1000)))
 """Which of the granted jobs, and what is added to its token."""
 
 
+@pytest.mark.slow
 @given(st.lists(JOBS, min_size=6, max_size=9), st.lists(REPORTS, min_size=1), st.sampled_from([(), (2, 1)]))
 def test_one_command_acts_like_one_for_each_job(jobs, reports, weights) -> None:
     def prepared():

@@ -5,6 +5,7 @@ Commands are repeated, and the store is restored from a snapshot at any point.
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -262,5 +263,5 @@ class StoreMachineAtLevel3(StoreMachine):
 
 StoreMachine.TestCase.settings = settings(max_examples=100, stateful_step_count=60, deadline=None)
 StoreMachineAtLevel3.TestCase.settings = settings(max_examples=20, stateful_step_count=60, deadline=None)
-TestJobStore = StoreMachine.TestCase
-TestJobStoreAtLevel3 = StoreMachineAtLevel3.TestCase
+TestJobStore = pytest.mark.slow(StoreMachine.TestCase)
+TestJobStoreAtLevel3 = pytest.mark.slow(StoreMachineAtLevel3.TestCase)

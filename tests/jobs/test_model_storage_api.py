@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -461,4 +462,4 @@ class StorageApiMachine(RuleBasedStateMachine):
 
 
 StorageApiMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
-TestStorageApi = StorageApiMachine.TestCase
+TestStorageApi = pytest.mark.slow(StorageApiMachine.TestCase)

@@ -44,6 +44,7 @@ class PlainTraffic(StoreTraffic):
         return NewJob(self._pick(("send", "resize")), b"x" * self.random.randint(1, 9), queue)
 
 
+@pytest.mark.slow
 @settings(max_examples=settings().max_examples // 4)  # each example takes a second
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]), st.sampled_from([6, 2, 1]))
 def test_short_way_of_plain_jobs_leads_to_the_same_store(seed: int, level: int, history_max: int) -> None:
@@ -110,6 +111,7 @@ def test_snapshot_keeps_jobs_as_they_were() -> None:
     check_store(lone.store)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 490)], ids=["waiting", "succeeded"])
 def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored: bool) -> None:
@@ -152,6 +154,7 @@ def test_other_ids_have_no_number(foreign: str) -> None:
     assert number_of(foreign) == 0
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.tuples(st.integers(1, 6), st.integers(1, 30)))), st.randoms())
 def test_retention_is_a_sorted_set(batches, random) -> None:
     with pytest.MonkeyPatch.context() as patched:

@@ -195,6 +195,7 @@ def asked(draw: st.DrawFn) -> tuple[str, dict[str, Any]]:
     return name, {each: draw(anything) for each in QUERIES[name].arguments if draw(st.integers(0, 9))}
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(asked())
 def test_any_arguments_give_a_value_or_a_query_error(question: tuple[str, dict[str, Any]]) -> None:

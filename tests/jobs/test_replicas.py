@@ -24,6 +24,7 @@ print(traffic.store.digest().hex())
 """
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=25)
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]))
 def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> None:
@@ -40,6 +41,7 @@ def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> Non
     assert replica.digest() == traffic.store.digest()
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=10)
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]))
 def test_random_traffic_keeps_the_invariants(seed: int, level: int) -> None:
@@ -48,6 +50,7 @@ def test_random_traffic_keeps_the_invariants(seed: int, level: int) -> None:
         check_store(traffic.store)
 
 
+@pytest.mark.slow
 def test_random_traffic_reaches_every_state_and_kind_of_reply() -> None:
     """The tests above depend on this coverage."""
     traffic = StoreTraffic(2)

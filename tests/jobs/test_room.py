@@ -54,6 +54,7 @@ def keep_at_least(lone: LoneStore, ms: int) -> None:
     lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(ms)),)))
 
 
+@pytest.mark.slow
 def test_store_for_50_jobs_runs_10_000_one_after_the_other() -> None:
     lone = store_for(50, careful=False)
     lone.worker()

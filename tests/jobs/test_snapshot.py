@@ -93,6 +93,7 @@ def test_chunks_have_the_given_size_and_join_to_the_same_bytes(limit: int) -> No
     assert b"".join(chunks) == whole(store)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=20)
 @given(st.lists(st.integers(1, 3000), min_size=1, max_size=8))
 def test_snapshot_can_be_read_in_chunks_of_any_size(sizes: list[int]) -> None:
@@ -125,6 +126,7 @@ def test_digest_is_that_of_the_footer() -> None:
     assert whole(store)[-32:] == store.digest() == store.snapshot().digest()
 
 
+@pytest.mark.slow
 def test_digest_with_cached_jobs_is_the_same() -> None:
     traffic, packed = StoreTraffic(11), PackedJobs()
     for _ in traffic.entries(300):
@@ -167,6 +169,7 @@ def test_every_truncation_is_refused() -> None:
         refused(cut(data[:length], 500))
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(st.data())
 def test_every_flipped_byte_is_refused(data: st.DataObject) -> None:

@@ -129,24 +129,28 @@ anything = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_are_safe_to_apply(data: bytes) -> None:
     assert_total(data)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(anything)
 def test_arbitrary_msgpack_is_safe_to_apply(value: Any) -> None:
     assert_total(_codec.packb(value))
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.integers(0, 99), st.lists(anything, max_size=6))
 def test_arbitrary_arguments_are_safe_to_apply(op: int, arguments: list[Any]) -> None:
     assert_total(encode_entry(0, 0, [_codec.packb([0, 0, [[1, [op, *arguments]]]])]))
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.integers(0, 2**32), st.data())
 def test_mutated_entries_are_safe_to_apply(seed: int, data: st.DataObject) -> None:

@@ -36,7 +36,7 @@ from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll, wait_unt
 from quorker_sim.recordings.replay import replay
 from quorker_transport.client.client import open_client
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 RELEASED_APP = "quorker.jepsen_like.recorded_tasks:app"
 RELEASED_CODE = """
@@ -260,7 +260,6 @@ async def test_members_are_replaced_one_at_a_time(tmp_path, released_python, rec
         await check_new_member(cluster)
 
 
-@pytest.mark.slow
 async def test_members_of_0_2_are_replaced_and_then_offer_what_level_5_brings(
     tmp_path, python_of_0_2, record_property
 ):

@@ -40,6 +40,8 @@ from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_core.jobs.tables.tables import ORDINALS_FOR_COMMANDS
 from quorker_sim.bare.store_traffic import SMALL_LIMITS, StoreTraffic
 
+pytestmark = pytest.mark.slow
+
 APPLY_LOG = Path(__file__).with_name("apply_log.py")
 SEEDS = 3
 TRAFFIC_ENTRIES = 300
@@ -260,7 +262,6 @@ def test_same_outcome_of_every_entry(logs, released):
     assert list(differences(released, applied(logs))) == []
 
 
-@pytest.mark.slow
 def test_same_outcome_of_every_entry_at_level_4(logs, python_of_0_2):
     old, new = (applied(logs, python, options=["4"]) for python in (python_of_0_2, sys.executable))
     assert list(differences(old, new)) == []

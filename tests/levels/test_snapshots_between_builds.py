@@ -24,7 +24,7 @@ from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.recordings.replay import replay
 from quorker_transport.client.client import open_client
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 MEMBER = Path(__file__).with_name("member.py")
 ENTRIES = 8

@@ -204,6 +204,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [member, candidate, leader, settled_leader])
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(st.lists(MESSAGES, max_size=12), st.integers(0, 1 << 30))

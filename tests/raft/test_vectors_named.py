@@ -17,6 +17,7 @@ USERS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["empty", "missing"])
 def test_missing_vectors_in_a_named_folder_are_an_error(folder: str, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()

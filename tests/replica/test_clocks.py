@@ -20,6 +20,7 @@ def differences(ahead_ms, *instants):
     return [clock_differences(found.at(at).leader.store) for at in instants]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [3_600_000, -2_000])
 def test_member_with_another_clock_is_named_until_it_agrees(ahead_ms):
     wrong, right = differences(ahead_ms, "9s", "15900ms")
@@ -28,6 +29,7 @@ def test_member_with_another_clock_is_named_until_it_agrees(ahead_ms):
     assert right == {}
 
 
+@pytest.mark.slow
 def test_usual_difference_is_not_named():
     assert differences(900, "9s") == [{}]
 

@@ -14,6 +14,8 @@ from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.mutants.hunt import overlooked, run_with
 from quorker_sim.runs.cluster import Report, run_case
 
+pytestmark = pytest.mark.slow
+
 FILES = shipped()
 
 

@@ -59,6 +59,7 @@ def test_answer_as_new_as_it_says_is_accepted(ages: Ages, index: int, age_ms: in
     assert ages.told == (age_ms != UNKNOWN)
 
 
+@pytest.mark.slow
 def test_members_know_the_age_of_their_answers_under_faults() -> None:
     """The age was once the time since the member had heard a leader: 0 for a leader behind a
     partition.

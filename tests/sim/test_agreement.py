@@ -17,6 +17,8 @@ from quorker_sim.oracles.levels import Levels
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.host import ignore
 
+pytestmark = pytest.mark.slow
+
 OWN = "members agree on their state [C5]"
 RUNS = 20
 

@@ -32,6 +32,7 @@ def test_no_seed_breaks_a_promise(profile: Profile, seeds: int) -> None:
     run_seeds(profile, range(seeds))
 
 
+@pytest.mark.slow
 def test_campaign_reaches_its_situations() -> None:
     """All kinds of faults strike with effect: otherwise a clean campaign proves little."""
     seen = run_seeds(SHORT, range(1000, 1120))
@@ -47,6 +48,7 @@ def test_campaign_reaches_its_situations() -> None:
     assert wanted <= seen
 
 
+@pytest.mark.slow
 def test_campaign_on_files_reaches_its_situations() -> None:
     seen = run_seeds(FILES, range(1000, 1120))
     wanted = {f"fault {kind}" for kind in FaultKind if kind.startswith("file-")}
@@ -55,6 +57,7 @@ def test_campaign_on_files_reaches_its_situations() -> None:
     assert wanted <= seen
 
 
+@pytest.mark.slow
 def test_job_stores_on_full_disks_keep_their_promises() -> None:
     missing = {"fault file-full", "disk nearly full", "disk has space again"}
     profile = replace(JOBS, files_ppm=FILES.files_ppm)

@@ -101,6 +101,7 @@ def test_waiter_leaves_even_after_a_late_grant() -> None:
     assert client.notes == ["lock granted to one who had given up"]
 
 
+@pytest.mark.slow
 def test_lock_that_stays_with_a_former_waiter_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(StoreAsks, "_leave", ignore)
     violation = run_case(CANCELLING).violation
@@ -109,6 +110,7 @@ def test_lock_that_stays_with_a_former_waiter_is_rejected(monkeypatch: pytest.Mo
     assert "which no client wants any more" in violation.detail
 
 
+@pytest.mark.slow
 def test_job_that_stays_with_a_client_that_takes_none_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     def on_grant(client: SimClient, grant: Any) -> None:
         if client.takes_jobs:
@@ -142,6 +144,7 @@ def test_every_malformed_command_is_refused_with_a_reason() -> None:
     assert replies[-1] == (0, False)
 
 
+@pytest.mark.slow
 def test_client_sends_all_malformed_commands() -> None:
     case = Case(1, jobs=JobsKnobs(clients=1, colocated=0), calm_ns=5 * SECOND)
     ops = tuple(Op((200 + 5 * place) * MS, OpKind.STRANGE, 1, draw=0) for place in range(len(STRANGE) + 1))

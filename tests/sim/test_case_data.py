@@ -61,6 +61,7 @@ def values_of_kind(kind: Any) -> st.SearchStrategy[Any]:
     return st.text() if kind is str else st.integers(-(1 << 62), 1 << 62)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [READABLE, RAW], ids=["readable", "raw"])
 @settings(max_examples=60, deadline=None)
 @given(case=made_of(Case))
@@ -68,6 +69,7 @@ def test_case_survives_a_table(form: bool, case: Case) -> None:
     assert from_table(Case, to_table(case, form), "case", form) == case
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_seed_survives_a_token_and_keeps_the_limits(profile: Any) -> None:
     for seed in range(25):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ from quorker_sim.world.kernel import MS, SECOND
 RATES = st.integers(-100_000, 100_000)
 
 
+@pytest.mark.slow
 @given(rate=RATES, reading=st.integers(0, 10**7))
 def test_timer_fires_at_its_reading(rate: int, reading: int) -> None:
     clock = NodeClock(rate)

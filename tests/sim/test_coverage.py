@@ -79,6 +79,7 @@ def test_missing_situation_is_reported_with_its_meaning() -> None:
     assert all(re.fullmatch(r".{10,90}", text) for text in SITUATIONS.values())
 
 
+@pytest.mark.slow
 def test_short_campaign_reaches_most_situations() -> None:
     seeds = {"short": 150, "churn": 40, "long-jobs": 20, "damage": 60, "files": 40}
     seen: Counter[str] = Counter()
@@ -91,6 +92,7 @@ def test_short_campaign_reaches_most_situations() -> None:
     assert set(seen) <= NOTED
 
 
+@pytest.mark.slow
 def test_runs_in_bursts_reach_their_situations() -> None:
     missing = set(IN_BURSTS)
     for seed in range(150):
@@ -183,6 +185,7 @@ def noted_when(kind: FaultKind) -> dict[str, int]:
     return run_case(Case(3, chaos_ns=2_200 * MS, jobs=jobs, plan=plan, ops=(lock,))).sometimes
 
 
+@pytest.mark.slow
 def test_lease_expires_while_its_holder_is_alive_or_dead() -> None:
     name = "lease expired while its holder was alive"
     assert name in noted_when(FaultKind.ISOLATE)

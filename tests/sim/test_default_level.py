@@ -28,12 +28,14 @@ def test_stores_of_tests_are_at_the_newest_level():
     assert LoneStore().store.level == StoreTraffic(1).store.level == NEWEST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
 def test_profile_runs_the_newest_level_and_two_profiles_run_the_older_ones_too(profile):
     levels = {expand(seed, profile).jobs.supports for seed in range(40)}
     assert levels == (set(RULES) if profile in (JOBS, UPGRADES) else {NEWEST})
 
 
+@pytest.mark.slow
 def test_shipped_scenarios_run_the_newest_level():
     cases = [load(path).case for path in shipped()]
     assert {case.jobs.supports for case in cases if case.jobs} == {NEWEST}

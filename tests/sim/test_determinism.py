@@ -30,10 +30,12 @@ def test_seed_expands_to_one_case() -> None:
     assert expand(5, LONG) != expand(5)
 
 
+@pytest.mark.slow
 def test_runs_differ_between_seeds(digests: list[str]) -> None:
     assert len(set(digests)) == len(digests)
 
 
+@pytest.mark.slow
 def test_runs_do_not_depend_on_their_order(digests: list[str]) -> None:
     again = {seed: run_case(expand(seed)).digest for seed in reversed(SEEDS)}
     assert [again[seed] for seed in SEEDS] == digests
@@ -45,6 +47,7 @@ def test_trace_changes_nothing(digests: list[str]) -> None:
     assert any("becomes leader" in line for line in lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["1", "4711"])
 def test_another_process_with_another_hash_seed(digests: list[str], hash_seed: str) -> None:
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}

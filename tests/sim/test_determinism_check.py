@@ -20,17 +20,20 @@ network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 ALSO_SUPPORTED: Final = [python for python in interpreters() if python != sys.executable]
 
 
+@pytest.mark.slow
 def test_hash_seeds_change_nothing() -> None:
     places = [place for place in everywhere() if place.python == sys.executable]
     assert len(places) == 3
     assert check(CASES, places) == []
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not ALSO_SUPPORTED, reason="no other interpreter from 3.11 on is installed")
 def test_other_interpreters_change_nothing() -> None:
     assert check(CASES, [Place(), *(Place(python) for python in ALSO_SUPPORTED)]) == []
 
 
+@pytest.mark.slow
 def test_planted_randomness_is_found_at_its_first_event() -> None:
     (found,) = check(ONE, [Place(hash_seed="1", setup=PLANTED), Place(hash_seed="2", setup=PLANTED)])
     assert found.events[0] != found.events[1]
@@ -39,6 +42,7 @@ def test_planted_randomness_is_found_at_its_first_event() -> None:
     assert "delivered" in str(found)
 
 
+@pytest.mark.slow
 def test_store_that_depends_on_hashes_is_found_at_its_first_event() -> None:
     """Such a byte changes no message or write for a long time, only the digest of the store."""
     salted = """
@@ -57,6 +61,7 @@ JobStore._apply_entry = apply_entry
     assert one != other
 
 
+@pytest.mark.slow
 def test_late_difference_is_found_after_equal_checkpoints() -> None:
     late = """
 from quorker_sim.world.network import Network

@@ -156,6 +156,7 @@ def test_crashed_member_is_down_to_the_end() -> None:
     assert (" stays " in away.text, away.to_ns) == (True, story.events[-1].at_ns)
 
 
+@pytest.mark.slow
 def test_every_span_ends_after_its_beginning(jobs: Story) -> None:
     spans = spans_of(jobs)
     assert {span.kind for span in spans} >= {"life", "write", "hold", "fault", "down", "frozen"}
@@ -195,6 +196,7 @@ def test_lanes_are_in_the_expected_order() -> None:
 # ---------------------------------------------------------------------- the page
 
 
+@pytest.mark.slow
 def test_page_contains_the_story_and_loads_nothing(jobs: Story) -> None:
     page = page_of(jobs, "one run", "of many")
     assert story_in(page) == json.loads(json.dumps(content_of(jobs)))
@@ -237,6 +239,7 @@ def shown_in_node(page: str, address: str = "") -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ["", "#order,dark"])
 def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
     found = shown_in_node(page_of(jobs, "one run"), address)
@@ -244,6 +247,7 @@ def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
     assert f"in view: {len(jobs.events):,} of {len(jobs.events):,} events" in found["shown"]["in-view"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begin", [0.2, 0.5, 0.8])
 def test_script_paints_every_event(jobs: Story, begin: float) -> None:
     """Zoomed in, so that no event hides another."""
@@ -276,6 +280,7 @@ def shown(page: str, directory: Path, address: str = "") -> tuple[str, str]:
     return ran.stdout, "\n".join(line for line in ran.stderr.splitlines() if "CONSOLE" in line)
 
 
+@pytest.mark.slow
 def test_page_runs_without_errors(jobs: Story, tmp_path: Path) -> None:
     document, said = shown(page_of(jobs, "one run"), tmp_path)
     assert said == ""
@@ -284,6 +289,7 @@ def test_page_runs_without_errors(jobs: Story, tmp_path: Path) -> None:
     assert '<pre id="trouble" hidden="">' in document
 
 
+@pytest.mark.slow
 def test_click_shows_causes_and_search_counts(jobs: Story, tmp_path: Path) -> None:
     event = next(event for event in jobs.events if event.kind is Kind.ROLE)
     document, said = shown(
@@ -297,6 +303,7 @@ def test_click_shows_causes_and_search_counts(jobs: Story, tmp_path: Path) -> No
     assert f"{found:,} found" in document
 
 
+@pytest.mark.slow
 def test_violation_is_shown_first(broken: Story, tmp_path: Path) -> None:
     document, said = shown(page_of(broken, "broken"), tmp_path)
     assert said == ""
@@ -304,6 +311,7 @@ def test_violation_is_shown_first(broken: Story, tmp_path: Path) -> None:
     assert "causal past" in document
 
 
+@pytest.mark.slow
 def test_error_of_the_page_is_shown(jobs: Story, tmp_path: Path) -> None:
     page = page_of(jobs, "one run").replace("function drawAxis(", "function drawNothing(")
     document, _ = shown(page, tmp_path)
@@ -331,6 +339,7 @@ document.body.dataset.cleared = String(scene.focus === null);
 """
 
 
+@pytest.mark.slow
 def test_pointer_wheel_keys_and_legend_work(jobs: Story, tmp_path: Path) -> None:
     event = next(event for event in jobs.events if event.kind is Kind.ROLE)
     script = POINT.replace("NUMBER", str(event.number))

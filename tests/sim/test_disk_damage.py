@@ -92,6 +92,7 @@ def test_roll_back_after_the_chaos_never_strikes() -> None:
 # Runs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seeds"), [(DAMAGE, 120), (DAMAGED_JOBS, 8)], ids=["raft", "jobs"])
 def test_no_damage_breaks_a_promise(profile: Profile, seeds: int) -> None:
     seen: Counter[str] = Counter()

@@ -70,6 +70,7 @@ class Sent:
         return sorted([each.__name__ for each in wanted] + list(set(c.StartRules._fields) - self.start_rules))
 
 
+@pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
     for seed in count():

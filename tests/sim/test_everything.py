@@ -42,6 +42,7 @@ def test_every_run_has_crashes_partitions_and_clock_jumps() -> None:
         assert wanted <= {fault.kind for fault in expand(seed, EVERYTHING).plan}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bug", "oracle"), RULES.items())
 def test_broken_rule_is_found_among_all_the_others(bug: str, oracle: str) -> None:
     with planted(MUTANTS[bug]):

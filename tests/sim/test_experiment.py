@@ -56,6 +56,7 @@ def test_whole_numbers_of_other_libraries_are_seeds() -> None:
     assert run(CASE, seed=cast("int", Number())).report.digest == run(CASE, seed=7).report.digest
 
 
+@pytest.mark.slow
 def test_file_scenario_and_case_run_alike(tmp_path: Path) -> None:
     scenario = load("partition-leader")
     path = tmp_path / "mine.toml"
@@ -139,6 +140,7 @@ def test_views_have_readable_names() -> None:
     assert leader.entries(first, first + 1) == leader.log[:2]
 
 
+@pytest.mark.slow
 def test_store_can_be_inspected() -> None:
     r = run(expand(3, LONG_JOBS))
     node = r.at("1s").leader or r.at("1s").node(1)
@@ -176,6 +178,7 @@ def test_missing_violation_is_raised() -> None:
         run(scenario).check()
 
 
+@pytest.mark.slow
 def test_tables_are_plain_rows() -> None:
     r = run(CASE)
     rows = r.table("crash", Kind.START)
@@ -199,6 +202,7 @@ def test_missing_node_is_refused() -> None:
         run(CASE).table("nonsense")
 
 
+@pytest.mark.slow
 def test_package_loads_nothing_before_it_is_used() -> None:
     script = (
         "import sys, quorker_sim; assert 'simpy' not in sys.modules; from quorker_sim import run, Run, Moment"

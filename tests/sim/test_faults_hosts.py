@@ -136,6 +136,7 @@ def test_clients_have_their_own_clocks() -> None:
     assert cluster.nodes[1].clock.monotonic_ms(1_100 * MS) == 1_100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", [point for point in Point if point is not Point.SNAPSHOT_RECEIVED])
 def test_every_trap_can_spring_under_a_job_store(point: Point) -> None:
     """Snapshots come every few entries. A received one needs a member that lags."""
@@ -151,6 +152,7 @@ def test_every_trap_can_spring_under_a_job_store(point: Point) -> None:
     assert sprung(case, point)
 
 
+@pytest.mark.slow
 def test_member_can_crash_at_a_received_snapshot() -> None:
     cut = Fault(300 * MS, FaultKind.ISOLATE, 700 * MS, Target.FOLLOWER, 2)
     case = expand(11, LONG_JOBS)
@@ -172,6 +174,7 @@ def sprung(case: Case, point: Point) -> bool:
     return not armed and cluster.world.traps.reached[point] >= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "kinds"), [(SHORT, {*OF_HOSTS} - OF_WALL_CLOCKS), (LONG_JOBS, {*OF_HOSTS, *OF_CLIENTS})]
 )
@@ -181,6 +184,7 @@ def test_seeds_draw_every_possible_kind(profile: Profile, kinds: set[FaultKind])
     assert profile.jobs or not drawn & OF_WALL_CLOCKS
 
 
+@pytest.mark.slow
 def test_members_change_while_clients_work() -> None:
     changed = 0
     for seed in range(6):

@@ -140,6 +140,7 @@ def test_reset_is_reported_to_the_senders(monkeypatch: pytest.MonkeyPatch) -> No
     assert sorted(heard) == [1, 2, 2, 2, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
 def test_seeds_draw_every_kind_and_every_knob() -> None:
     cases = [expand(seed, SHORT) for seed in range(300)]
     assert set(OF_NETWORKS) <= {fault.kind for case in cases for fault in case.plan}

@@ -86,6 +86,7 @@ def test_acknowledged_writes_survive_every_crash() -> None:
         assert machine.durable.entries[-1].data == bytes([6]) * 100
 
 
+@pytest.mark.slow
 def test_interrupted_write_survives_whole_or_not_at_all() -> None:
     kept: set[int] = set()
     for seed in range(60):
@@ -212,6 +213,7 @@ def test_stalled_disk_finishes_when_it_resumes() -> None:
     assert machine.safe == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [rot, make_stale, misdirect, spoil_snapshot])
 def test_damage_is_noticed_or_harmless(
     damage: Callable[[ForgetfulFileSystem, int], str],
@@ -258,6 +260,7 @@ def segment_of(machine: Machine) -> str:
     return max(path for path in proven(machine.disk.fs) if path.endswith(".wal"))
 
 
+@pytest.mark.slow
 def test_damage_stays_within_the_budget() -> None:
     case = expand(1, FILES)
     blows = tuple(

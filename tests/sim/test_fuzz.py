@@ -88,6 +88,7 @@ def test_endless_campaign_continues() -> None:
     assert [next(chunks).first for _ in range(3)] == [0, 50, 100]
 
 
+@pytest.mark.slow
 def test_clean_campaign_counts_its_runs() -> None:
     totals = campaign(Plan(("short", "long"), 3, start=40))
     assert totals.runs == 6
@@ -96,6 +97,7 @@ def test_clean_campaign_counts_its_runs() -> None:
     assert totals.sometimes["older entry committed by a newer term"] > 0
 
 
+@pytest.mark.slow
 def test_two_processes_find_what_one_does() -> None:
     plan = Plan(("short",), 60, start=100)
     alone, together = campaign(plan), campaign(Plan(("short",), 60, start=100, jobs=2))
@@ -142,6 +144,7 @@ def test_stopped_chunk_ends() -> None:
     assert totals.done == [Chunk("short", 0, 3)]
 
 
+@pytest.mark.slow
 def test_campaign_ends_in_time() -> None:
     for jobs in (1, 2):
         totals = campaign(Plan(("short",), None, seconds=0.0, jobs=jobs))
@@ -204,6 +207,7 @@ def interrupts(monkeypatch: pytest.MonkeyPatch, seed: int, times: int = 1) -> li
     return ended
 
 
+@pytest.mark.slow
 def test_interruption_counts_finished_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, totals = Plan(("short",), 10), Totals()
     with monkeypatch.context() as patch:
@@ -227,6 +231,7 @@ def counted(totals: Totals) -> tuple[object, ...]:
     return totals.runs, totals.events, totals.true_ns, totals.sometimes
 
 
+@pytest.mark.slow
 def test_interruption_counts_the_runs_of_all_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Threads replace processes. The second part is at its third seed when the first ends."""
     plan, totals = Plan(("short",), 100, jobs=2), Totals()
@@ -259,6 +264,7 @@ def test_interruption_counts_the_runs_of_all_processes(monkeypatch: pytest.Monke
     assert counted(campaign(plan, totals)) == counted(campaign(plan))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.name == "nt", reason="a console of Windows has no such signal")
 def test_interrupted_campaign_continues_later(tmp_path: Path) -> None:
     """Ctrl-C reaches the whole process group, as from a terminal."""
@@ -281,6 +287,7 @@ def test_interrupted_campaign_continues_later(tmp_path: Path) -> None:
     assert "Traceback" not in err
 
 
+@pytest.mark.slow
 def test_interruption_waits_until_results_are_counted() -> None:
     """Otherwise the totals and the saved state would differ."""
     told: list[int] = []

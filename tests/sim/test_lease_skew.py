@@ -18,6 +18,7 @@ from quorker_sim.experiments.lease_skew import (
 ROUNDING_MS = 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [0, 2_000])
 def test_log_time_prevents_overlaps_for_any_wall_clock(skew_ms: int) -> None:
     found = measure_one(LeaseTime.LOG, skew_ms, seed=1)
@@ -25,6 +26,7 @@ def test_log_time_prevents_overlaps_for_any_wall_clock(skew_ms: int) -> None:
     assert found.handovers > 10, "jobs went from hand to hand, so they could have overlapped"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [400, 700])
 def test_submitter_time_overlaps_within_the_formula(skew_ms: int) -> None:
     overlaps = [found.overlap_ms for found in measure(LeaseTime.SUBMITTER, [skew_ms], range(2))]

@@ -20,6 +20,7 @@ from quorker_sim.world.trace import Trace
 RUNS_MAX = 10
 
 
+@pytest.mark.slow
 def test_addresses_travel_with_simulated_changes() -> None:
     changes: list[Entry] = []
     for seed in count():

@@ -50,6 +50,7 @@ def test_stopped_leader_hands_over() -> None:
     assert len(cluster.world.oracles.leaders) == 2
 
 
+@pytest.mark.slow
 def test_learner_gets_its_vote_from_the_leader() -> None:
     case = replace(CASE, spares=1, ops=(Op(500 * MS, OpKind.ADD_MEMBER, 4),))
     leader = leader_of(suffered(case=case).nodes)

@@ -24,6 +24,8 @@ from quorker_sim.mutants.matrix import Row, is_accepted, measure, replayed
 from quorker_sim.mutants.mutant import PlantError, around, bug, instead, planted
 from quorker_sim.runs.cluster import run_case
 
+pytestmark = pytest.mark.slow
+
 FAST: Final = [mutant.name for mutant in fast()]
 EQUIVALENT: Final = [mutant.name for mutant in MUTANTS.values() if mutant.equivalent]
 OTHERS: Final = [python for python in interpreters() if python != sys.executable]

@@ -88,6 +88,7 @@ def test_amounts_of_0_1_0_keep_their_meaning(former, named):
     assert asked_in(former) == asked_in(named)
 
 
+@pytest.mark.slow
 def test_every_number_survives_its_names():
     for kind in OpKind:
         for number in range(0, 1 << 17, 997):

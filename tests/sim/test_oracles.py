@@ -27,6 +27,7 @@ def test_every_oracle_has_one_row_in_the_order_of_the_names():
     assert list(TABLE["rejects"]) == list(ORACLES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("oracle", ORACLES)
 def test_oracle_is_raised_and_has_its_test(oracle):
     assert any(f'"{oracle}"' in source for source in SOURCES.values())

@@ -65,6 +65,7 @@ class Datagrams(Connected):
     connections = False
 
 
+@pytest.mark.slow
 def test_connections_keep_the_order_and_end_with_a_process():
     assert find(Connected, 20) is None
 
@@ -84,6 +85,7 @@ def test_fault_strikes(kind):
     assert (report.violation, report.sometimes[f"fault {kind}"]) == (None, 1)
 
 
+@pytest.mark.slow
 def test_all_faults_are_drawn():
     assert {fault.kind for seed in range(200) for fault in drawn(Three, seed).plan} == set(FAULTS)
 
@@ -203,6 +205,7 @@ def test_service_that_stays_broken_is_found():
     assert run(Hopeful, one_request(1)).violation.oracle == "recovery"
 
 
+@pytest.mark.slow
 def test_code_of_the_page_finds_its_bug():
     """The note repeats the smallest run."""
     code = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)[-1]

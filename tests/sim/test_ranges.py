@@ -75,6 +75,7 @@ def test_every_number_has_a_range() -> None:
         assert without <= FITTING, cls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", list(ends()), ids=lambda end: f"{end[0]}.{end[1]}={end[2]}")
 def test_allowed_numbers_run(end: tuple[str, str, int]) -> None:
     """It may be too slow to recover in time, but nothing raises or loops forever."""
@@ -84,6 +85,7 @@ def test_allowed_numbers_run(end: tuple[str, str, int]) -> None:
     assert violation is None or violation.oracle == "liveness"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_no_seed_draws_a_refused_case(profile: Profile) -> None:
     for seed in range(10_000, 10_400):

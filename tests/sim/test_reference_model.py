@@ -144,6 +144,7 @@ def test_reads_are_judged_at_their_place_in_the_log(pair):
     rejects(lambda: model.on_read("state", job, last, None), "state of")
 
 
+@pytest.mark.slow
 def test_runs_ask_for_everything_and_are_judged():
     """Otherwise a clean campaign proves little."""
     reads = linearizable = 0

@@ -58,6 +58,7 @@ def test_first_joiner_gets_in_over_a_snapshot_without_its_name() -> None:
     assert run_case(case).violation is None
 
 
+@pytest.mark.slow
 def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
     """A connection ends with either process.
 
@@ -67,11 +68,13 @@ def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
     assert run_case(at_level(expand(8102006, LONG_JOBS), 3)).violation is None
 
 
+@pytest.mark.slow
 def test_client_whose_commands_are_refused_is_not_gone() -> None:
     """It came back through another member, and rightly got a job. The oracle was wrong."""
     assert run_case(at_level(expand(600002718, JOBS), NEWEST)).violation is None
 
 
+@pytest.mark.slow
 def test_job_scheduled_by_a_fast_clock_is_not_awaited() -> None:
     """Jobs requested before the recovery may arrive during it.
 
@@ -91,6 +94,7 @@ def test_members_campaign_again_after_their_disks_recover() -> None:
     assert run_case(case).violation is None
 
 
+@pytest.mark.slow
 def test_answer_to_a_former_incarnation_answers_no_read() -> None:
     """Reads have new numbers in each incarnation.
 
@@ -136,6 +140,7 @@ def test_frozen_leader_learns_the_fate_of_its_snapshot() -> None:
     assert run_case(case).violation is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_saved_case_stays_the_same_case(path: Path) -> None:
     """The seed may expand differently later, so the file holds the whole case."""
@@ -145,6 +150,7 @@ def test_saved_case_stays_the_same_case(path: Path) -> None:
     assert [run_case(case).violation for case in scenario.cases()] == [None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MISTAKES)
 def test_case_still_shows_its_planted_bug(name: str) -> None:
     """If this fails, members behave differently now: try another `seed` in the file."""

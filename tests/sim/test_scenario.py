@@ -96,6 +96,7 @@ def test_repeated_item_expands_in_order_of_time() -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_seed_survives_writing_and_reading(profile: Profile) -> None:
     for seed in range(20):
@@ -239,6 +240,7 @@ def test_mistake_is_named_with_the_allowed_values(text: str, complaint: str) -> 
         parse(text, "f.toml")
 
 
+@pytest.mark.slow
 def test_file_is_found_by_path_or_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     mine = tmp_path / "mine.toml"
@@ -267,6 +269,7 @@ def test_run_is_compared_with_its_expectation() -> None:
     assert judge(other, broken) == "breaks liveness: stuck; expected was one vote"
 
 
+@pytest.mark.slow
 def test_unreached_situation_is_reported() -> None:
     scenario = replace(load("partition-leader"), sometimes=("fault isolate", "fault crash"))
     assert unreached(scenario, [run_case(case) for case in scenario.cases()[:2]]) == ["fault crash"]
@@ -310,6 +313,7 @@ def oracles_in(path: Path) -> set[str]:
     return names | chosen
 
 
+@pytest.mark.slow
 def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None:
     """Those of other protocols are the assertions of their users."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())

@@ -83,6 +83,7 @@ def test_other_violation_is_not_accepted() -> None:
     assert found.report.violation.oracle == "first"
 
 
+@pytest.mark.slow
 def test_other_seeds_are_tried_before_a_candidate_is_rejected() -> None:
     """With fewer faults only one seed in three fails."""
     full = big_case()
@@ -221,6 +222,7 @@ def test_time_for_the_recovery_stays() -> None:
     assert shrink(big_case(), judged(lambda _: "liveness")).case.calm_ns == big_case().calm_ns
 
 
+@pytest.mark.slow
 def test_some_runs_are_kept_for_refining() -> None:
     """Shortening the list could use up all runs."""
     case = replace(big_case(), plan=tuple(fault(kind, at, for_ms=512) for at, kind in enumerate(FaultKind)))

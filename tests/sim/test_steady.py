@@ -27,6 +27,7 @@ def oracle_of(report: Report) -> str:
     return report.violation.oracle if report.violation is not None else ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [3, 4, 5])
 def test_healthy_cluster_takes_every_step(voters: int) -> None:
     for seed in range(8):
@@ -53,17 +54,20 @@ def test_cases_that_cannot_keep_a_leader_are_not_judged(case: Case) -> None:
     assert KEPT not in report.sometimes
 
 
+@pytest.mark.slow
 def test_members_with_a_job_store_are_judged_alike() -> None:
     seen = run_case(replace(JOBS_CASE, seed=2)).sometimes
     for what in (KEPT, "stalled leader handed over", "full leader handed over", "stopped leader handed over"):
         assert seen[what] == 1
 
 
+@pytest.mark.slow
 def test_full_leader_that_stays_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Member, "_offer_leadership", always(None))
     assert oracle_of(run_case(replace(JOBS_CASE, seed=2))) == "full leader hands over [D5]"
 
 
+@pytest.mark.slow
 def test_profiles_judge_steadiness_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
         cases = [expand(seed, profile) for seed in range(400)]
@@ -101,6 +105,7 @@ def test_leader_with_a_stalled_disk_that_stays_is_rejected(monkeypatch: pytest.M
     assert oracle_of(run_case(CASE)) == "stalled leader hands over [A1]"
 
 
+@pytest.mark.slow
 def test_leader_that_stops_without_a_successor_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Member, "hand_over", always(False))
     assert oracle_of(run_case(replace(JOBS_CASE, seed=2))) == "stopped leader hands over [A1]"

@@ -57,6 +57,7 @@ def stories() -> list[Story]:
     return [told(expand(seed, profile))[0] for profile, seed in RUNS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), [*RUNS, (LONG, 1)], ids=str)
 def test_recording_changes_nothing(profile: Profile, seed: int) -> None:
     story, report = told(expand(seed, profile))
@@ -65,6 +66,7 @@ def test_recording_changes_nothing(profile: Profile, seed: int) -> None:
     assert len(story.events) > 100
 
 
+@pytest.mark.slow
 def test_recording_changes_nothing_when_messages_are_late() -> None:
     """Steady steps begin after the last late message, so a recorded run must wait for it, too."""
     for seed in (1, 2, 8):
@@ -75,10 +77,12 @@ def test_recording_changes_nothing_when_messages_are_late() -> None:
         assert told(case)[1].digest == run_case(case).digest
 
 
+@pytest.mark.slow
 def test_run_has_the_same_story_again() -> None:
     assert told(expand(3, LONG_JOBS))[0].events == told(expand(3, LONG_JOBS))[0].events
 
 
+@pytest.mark.slow
 def test_lines_are_the_events_of_the_story() -> None:
     lines: list[str] = []
     story = Story()
@@ -86,6 +90,7 @@ def test_lines_are_the_events_of_the_story() -> None:
     assert lines == [line_of(event) for event in story.events]
 
 
+@pytest.mark.slow
 def test_events_are_numbered_and_follow_from_earlier_ones(stories: list[Story]) -> None:
     for story in stories:
         assert [event.number for event in story.events] == list(range(1, len(story.events) + 1))
@@ -143,6 +148,7 @@ def test_reply_follows_from_its_request(stories: list[Story]) -> None:
                 )
 
 
+@pytest.mark.slow
 def test_fault_causes_its_effects() -> None:
     plan = (Fault(300 * MS, FaultKind.CRASH, 40 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -155,6 +161,7 @@ def test_fault_causes_its_effects() -> None:
     assert restart.at_ns == crash.at_ns + 40 * MS
 
 
+@pytest.mark.slow
 def test_lost_message_follows_from_the_cut() -> None:
     plan = (Fault(300 * MS, FaultKind.ISOLATE, 200 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -170,6 +177,7 @@ def test_lost_message_follows_from_the_cut() -> None:
         assert fault.at_ns <= event.at_ns <= end.at_ns
 
 
+@pytest.mark.slow
 def test_held_message_follows_from_its_release() -> None:
     plan = (Fault(300 * MS, FaultKind.CLOG, 50 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -180,6 +188,7 @@ def test_held_message_follows_from_its_release() -> None:
         assert story[int(str(event.details["sent"]))].at_ns <= end.at_ns <= event.at_ns
 
 
+@pytest.mark.slow
 def test_frozen_process_handles_its_inbox_later() -> None:
     plan = (Fault(300 * MS, FaultKind.PAUSE, 60 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -194,6 +203,7 @@ def test_frozen_process_handles_its_inbox_later() -> None:
     assert resume.at_ns == pause.at_ns + 60 * MS
 
 
+@pytest.mark.slow
 def test_slow_node_keeps_the_causes_of_its_answers() -> None:
     """It is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
@@ -212,6 +222,7 @@ def test_slow_node_keeps_the_causes_of_its_answers() -> None:
     assert len(of_kind(story, Kind.RESUME)) <= 2
 
 
+@pytest.mark.slow
 def test_holds_of_clients_begin_and_end() -> None:
     story, _ = told(expand(3, LONG_JOBS))
     held: set[tuple[str, object, object]] = set()

@@ -43,6 +43,7 @@ from quorker_sim.runs.cluster import run_case
 SLOW = (HealthCheck.too_slow, HealthCheck.data_too_large)
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=SLOW)
 @given(raft_cases())
 def test_raft_members_keep_their_promises(case: Case) -> None:
@@ -50,6 +51,7 @@ def test_raft_members_keep_their_promises(case: Case) -> None:
     assert report.violation is None, f"{report.violation}: {describe(case)}"
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=SLOW, max_examples=settings().max_examples // 4)
 @given(jobs_cases())
 def test_members_with_jobs_keep_their_promises(case: Case) -> None:
@@ -116,6 +118,7 @@ def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
     return [section for section in sections if isinstance(section, cls)]
 
 
+@pytest.mark.slow
 def test_every_knob_that_seeds_vary_has_its_choices(expanded: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for each in fields(cls):
@@ -129,6 +132,7 @@ def test_every_field_of_a_case_is_drawn() -> None:
     assert {each.name for each in fields(Case)} == GROUPS | FLAGS | OTHERS
 
 
+@pytest.mark.slow
 def test_every_choice_is_drawn(examples: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for name, choices in table.items():
@@ -138,6 +142,7 @@ def test_every_choice_is_drawn(examples: list[Case]) -> None:
         assert len({str(getattr(case, name)) for case in examples}) > 1, name
 
 
+@pytest.mark.slow
 def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
     kinds = kinds_of_faults(jobs=True, files=True, spares=0)
     assert {*kinds} == {*FaultKind}, "even those that no seed draws"
@@ -149,6 +154,7 @@ def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
         assert {fault.kind for fault in case.plan} <= {*allowed}
 
 
+@pytest.mark.slow
 def test_every_kind_of_operation_is_drawn() -> None:
     assert {*ASKED_OF_MEMBERS, *CHANGES, *ASKED_OF_CLIENTS} == {*OpKind}
     for asked, kinds in (
@@ -162,6 +168,7 @@ def test_every_kind_of_operation_is_drawn() -> None:
         assert len(found) >= len(kinds) // 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in OpKind if parts_of(kind)])
 def test_every_detail_of_an_operation_is_drawn(kind: OpKind) -> None:
     for name, details in details_of(kind, integers(1, 4)).items():
@@ -186,6 +193,7 @@ def test_every_drawn_case_is_within_the_limits(examples: list[Case]) -> None:
         check_case(case, "drawn")
 
 
+@pytest.mark.slow
 def test_simplest_cases_are_plain() -> None:
     """Shrinking ends here if nothing matters."""
     for strategy in (raft_cases(), jobs_cases()):

@@ -54,12 +54,14 @@ def levels(cluster: JobsCluster) -> set[int]:
     return {node.replica.store.level for node in cluster.nodes.values()}
 
 
+@pytest.mark.slow
 def test_level_rises_when_the_last_member_is_upgraded() -> None:
     assert levels(suffered(*upgrade(1, 2))) == {OLD}
     assert levels(suffered(*upgrade(1, 2, 3))) == {NEW}
     assert levels(suffered(supports=NEW)) == {NEW}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", range(OLD + 1, NEW))
 def test_cluster_of_a_later_release_is_rolled_back_and_upgraded(before: int) -> None:
     rolled_back = suffered(*upgrade(1, 2), downgrade(1, 900), supports=before)
@@ -68,6 +70,7 @@ def test_cluster_of_a_later_release_is_rolled_back_and_upgraded(before: int) -> 
     assert levels(suffered(*upgrade(1, 2, 3), supports=before)) == {NEW}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", [False, True])
 def test_member_is_taken_back_only_before_the_raise(files: bool) -> None:
     refused = "older version refused by its disk"
@@ -88,6 +91,7 @@ FOUND = (
 )
 
 
+@pytest.mark.slow
 def test_no_seed_with_upgrades_breaks_a_promise() -> None:
     for seed in (*range(12), *FOUND):
         assert run_case(expand(seed, UPGRADES)).violation is None, seed

@@ -98,6 +98,7 @@ def test_reset_tears_the_first_message_in_flight() -> None:
     assert (network.torn, network.lost) == (1, 3)
 
 
+@pytest.mark.slow
 def test_run_over_real_bytes_is_the_same_run() -> None:
     """Nothing else depends on the bytes."""
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 5))
@@ -119,6 +120,7 @@ def test_run_over_real_bytes_is_the_same_run() -> None:
     assert real.violation is None
 
 
+@pytest.mark.slow
 def test_run_with_resets_recovers() -> None:
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 2))
     plan = tuple(

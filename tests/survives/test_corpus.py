@@ -25,6 +25,7 @@ def name_of(code):
     return getattr(code, "name", getattr(code, "__name__", None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bug", "twin", "fault"), PAIRS, ids=name_of)
 def test_bug_is_found_within_its_runs(scenario, bug, twin, fault):
     with pytest.raises(AssertionError) as caught:
@@ -36,12 +37,14 @@ def test_bug_is_found_within_its_runs(scenario, bug, twin, fault):
     assert len(report.splitlines()) <= 24
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bug", "twin", "fault"), PAIRS, ids=name_of)
 def test_right_twin_survives(scenario, bug, twin, fault):
     tried = try_faults(app, lambda world: scenario(world, twin), runs=RIGHT_RUNS)
     assert tried.runs >= RIGHT_RUNS
 
 
+@pytest.mark.slow
 def test_bug_that_needs_two_faults_is_found():
     with pytest.raises(AssertionError) as caught:
         try_faults(app, lambda world: order_is_paid_once(world, ask_once))

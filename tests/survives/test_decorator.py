@@ -66,6 +66,7 @@ class TestShop:
 """
 
 
+@pytest.mark.slow
 def test_pytest_passes_fixtures_and_shows_the_story(tmp_path):
     (tmp_path / "test_shop.py").write_text(TESTS)
     ran = subprocess.run(
@@ -90,6 +91,7 @@ def test_hypothesis_brings_the_arguments(names, world):
     assert sorted(bank.paid) == sorted((name, 20) for name in names)
 
 
+@pytest.mark.slow
 def test_hypothesis_finds_the_smallest_input():
     @settings(deadline=None, max_examples=5, database=None, phases=[Phase.generate, Phase.shrink])
     @given(names=st.lists(st.sampled_from(["ann", "bob"]), max_size=3))
@@ -122,6 +124,7 @@ def test_mistakes_are_named():
             pass
 
 
+@pytest.mark.slow
 def test_missing_package_is_named():
     code = "import sys; sys.modules['greenback'] = None; from quorker.testing import AppUnderTest, World"
     ran = subprocess.run(
@@ -130,6 +133,7 @@ def test_missing_package_is_named():
     assert "World needs the package greenback: pip install 'quorker[faults]'" in ran.stderr
 
 
+@pytest.mark.slow
 def test_module_name_of_0_1_0_needs_no_extra():
     code = "import sys; sys.modules['greenback'] = None; from quorker.app.testing import *; open_memory"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)

@@ -45,6 +45,7 @@ def outcome(job):
         return type(error).__name__, str(error).partition("\n")[0].replace(job.id, "ID")
 
 
+@pytest.mark.slow
 def test_production_refuses_what_depends_on_the_kind_of_task(in_production):
     for name, error in REFUSED.items():
         assert error in in_production[name][1]

@@ -44,6 +44,7 @@ def app():
     return App("world")
 
 
+@pytest.mark.slow
 def test_every_kind_of_task_waits_in_virtual_time(app):
     @app.task
     def plain():
@@ -117,6 +118,7 @@ def test_clocks_are_virtual(app):
     assert try_faults(app, scenario).singles
 
 
+@pytest.mark.slow
 def test_fastapi_and_flask_enqueue(app):
     flask, fastapi = Flask("shop"), FastAPI()
 
@@ -157,6 +159,7 @@ def test_fastapi_and_flask_enqueue(app):
     assert try_faults(app, scenario).singles > 20
 
 
+@pytest.mark.slow
 def test_jobs_wait_for_each_other_and_for_locks(app):
     @app.task
     def child(number):
@@ -386,6 +389,7 @@ for scenario, bug, *_ in PAIRS[::4]:
 """
 
 
+@pytest.mark.slow
 def test_stories_do_not_depend_on_the_hash_seed():
     told = [
         subprocess.run(
@@ -401,6 +405,7 @@ def test_stories_do_not_depend_on_the_hash_seed():
 # ---------------------------------------------------------------------- refusals
 
 
+@pytest.mark.slow
 def test_fakes_of_earlier_runs_are_refused():
     bank = Bank()
 

@@ -33,6 +33,7 @@ def count():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_lines_have_job_task_and_trace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "shop.py").write_text(SHOP)

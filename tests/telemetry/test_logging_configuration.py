@@ -48,6 +48,7 @@ format=own %(message)s
 USUAL = "INFO quorker.worker: news"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("configure", "level", "log_format", "expected"),
     [

@@ -106,6 +106,7 @@ async def test_restarted_member_counts_nothing_again(tmp_path: Path, scrape: Scr
     assert found("quorker_jobs_ended_total") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_only_the_leader_shows_jobs(tmp_path: Path, scrape: Scraping) -> None:
     listening, http = free_addresses(3), free_addresses(3)

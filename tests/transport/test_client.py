@@ -300,6 +300,7 @@ async def test_group_refused_as_a_whole_is_sent_again() -> None:
     assert jobs_in(members) == 1
 
 
+@pytest.mark.slow
 async def test_failed_opening_of_a_session_is_repeated(caplog: pytest.LogCaptureFixture) -> None:
     async with cluster(1) as members:
         member = members.all[0]

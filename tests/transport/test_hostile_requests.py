@@ -73,6 +73,7 @@ async def say(address: str, requests: list[ClientRequest]) -> None:
         await dialler.wait_closed()
 
 
+@pytest.mark.slow
 async def test_node_survives_every_hostile_request(tmp_path: Path) -> None:
     with trio.fail_after(60):
         async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:

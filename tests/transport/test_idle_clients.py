@@ -32,6 +32,7 @@ async def test_session_is_open_only_while_it_is_used(monkeypatch: pytest.MonkeyP
         assert jobs_in(members) == 2
 
 
+@pytest.mark.slow
 async def test_quiet_client_does_not_take_its_member_for_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its silence counts from the first question, not from the last answer."""
     monkeypatch.setattr(client_module, "STUCK_MS", 250)

@@ -111,6 +111,7 @@ async def test_malformed_input_without_authentication_has_no_effect() -> None:
         assert not server.listener.counts.unauthenticated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hello", "records"), [(CLIENT, CLIENT_SAYS), (hello_of(2), MEMBER_SAYS)], ids=["client", "member"]
 )

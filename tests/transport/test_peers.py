@@ -159,6 +159,7 @@ async def test_messages_to_unconnected_members_are_dropped() -> None:
     dialling.links.flush()
 
 
+@pytest.mark.slow
 async def test_members_may_start_in_any_order(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:

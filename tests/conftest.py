@@ -1,4 +1,4 @@
-"""How many examples Hypothesis tries, and which files come first.
+"""How many examples Hypothesis tries, which files come first, and what each file leaves behind.
 
 `change`: at every change, the same examples each time; `campaign`: many and always new, chosen by
 `QUORKER_HYPOTHESIS=campaign`. No profile has a deadline: speed is measured in `bench/`.
@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -45,3 +47,14 @@ LONGEST: Final = (
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     places = {TESTS / name: place for place, name in enumerate(LONGEST)}
     items.sort(key=lambda item: places.get(item.path, len(places)))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _forget_temporary_modules(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Many files write and import a module named `shop`. The next file must not get that one."""
+    before = set(sys.modules)
+    yield
+    temporary = str(tmp_path_factory.getbasetemp())
+    for name in sys.modules.keys() - before:
+        if str(getattr(sys.modules[name], "__dict__", {}).get("__file__")).startswith(temporary):
+            del sys.modules[name]

@@ -11,10 +11,10 @@ import trio
 from member_protocol import commands
 
 from quorker import App
+from quorker.client.gateway import LoopGateway
 from quorker.dashboard.guard import Access
 from quorker.dashboard.serving import serve
-from quorker.gateway import LoopGateway
-from quorker.payload import PAYLOAD_BYTES_MAX, encode_call
+from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.memory_pauses import tune_gc
 from quorker_transport.network.endpoint import Endpoint

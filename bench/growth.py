@@ -17,8 +17,8 @@ from typing import Any, Final
 from jobs_apply import BATCH, Feeder, completions
 from rounds import in_turns, parser_of
 
-from quorker.job_search import JobSearch, search_page
-from quorker.plans import Plan
+from quorker.admin.search import JobSearch, search_page
+from quorker.client.operations import Operation
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, Subscribe
 from quorker_core.jobs.commands.new_job import JobGrant, StartRules
@@ -69,11 +69,11 @@ class Store:
         assert len(self._held) == BATCH
 
     def search(self) -> None:
-        plan: Plan[Any] = search_page(JobSearch(states=(ENQUEUED,), task=PLAIN.task), PAGE_ROWS)
+        operation: Operation[Any] = search_page(JobSearch(states=(ENQUEUED,), task=PLAIN.task), PAGE_ROWS)
         try:
-            asked: Any = next(plan)
+            asked: Any = next(operation)
             while True:
-                asked = plan.send(self._feeder.store.query(asked.name, asked.args))
+                asked = operation.send(self._feeder.store.query(asked.name, asked.args))
         except StopIteration as end:
             rows, _ = end.value
         assert len(rows) == PAGE_ROWS

@@ -30,7 +30,7 @@ FURTHER: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     "Start and end of workers": {"quorker.hooks": ("WorkerHooks",)},
     "`app.monitoring`": {
         "quorker.monitoring": ("Monitoring",),
-        "quorker.job_facts": (
+        "quorker.admin.records": (
             *("Page", "JobSummary", "JobDetails", "StateEntry", "QueueFacts", "WorkerFacts"),
             *("FetchedJob", "AwaitingJob", "LockFacts", "LimitFacts", "TaskFigures", "Percentiles"),
         ),
@@ -62,7 +62,7 @@ FURTHER: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     },
 }
 TYPES: Final = (
-    *("quorker.checks", "quorker.options", "quorker.limits"),
+    *("quorker.values.checks", "quorker.options", "quorker.limits"),
     "quorker_transport.member.config",
 )
 """Modules of types that signatures use."""

@@ -35,11 +35,11 @@ settings.load_profile(os.environ.get("QUORKER_HYPOTHESIS", "change"))
 
 TESTS: Final = Path(__file__).parent
 LONGEST: Final = (
-    "sim/test_mutants.py",
-    "scenarios/test_shipped.py",
-    "cluster/test_kill_single.py",
-    "notebooks/test_notebooks.py",
-    "sim/test_campaign.py",
+    "sim/mutants/test_mutants.py",
+    "sim/scenarios/test_shipped.py",
+    "e2e/cluster/test_kill_single.py",
+    "project/test_notebooks.py",
+    "sim/campaign/test_campaign.py",
 )
 """These start first. If a process started a long file last, the others would wait for it."""
 

@@ -25,7 +25,7 @@ def main() -> int:
             name = f"{file.name} on Python {version}"
             print(f"--- {name}", flush=True)
             tested = {"QUORKER_TESTED_FILE": str(file), "QUORKER_TESTED_PYTHON": python}
-            test = [sys.executable, "-m", "pytest", "-q", "tests/test_installed.py"]
+            test = [sys.executable, "-m", "pytest", "-q", "tests/project/test_installed.py"]
             ran = subprocess.run(test, cwd=ROOT, env=os.environ | tested, check=False)
             results[name] = "passed" if ran.returncode == 0 else "FAILED"
     print(*(f"{name}: {result}" for name, result in results.items()), sep="\n")

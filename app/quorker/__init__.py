@@ -3,7 +3,7 @@
 from quorker import App, Retry, current_job
 """
 
-from quorker import former_names
+from quorker.admin.records import JobLog, LogLine, Progress
 from quorker.application import App
 from quorker.batches import Batch, BatchCounts, BatchHandle
 from quorker.calls import Call
@@ -27,7 +27,6 @@ from quorker.errors import (
     ResultNotStored,
     ServerNotFound,
 )
-from quorker.failure import Failure
 from quorker.filters import (
     Applied,
     Delete,
@@ -41,16 +40,17 @@ from quorker.filters import (
     Performing,
     Succeed,
 )
-from quorker.job_facts import JobLog, LogLine, Progress
 from quorker.jobs import JobHandle
 from quorker.limits import Limit, Rate
 from quorker.locks import HeldLock
 from quorker.queues import Queues, Servers
 from quorker.recurring import RecurringJob
 from quorker.retry import NO_RETRY, Retry
+from quorker.runtime import former_names
 from quorker.schedules import Schedules
 from quorker.task_groups import TaskGroup
 from quorker.tasks import AsyncTask, PlainTask, Task
+from quorker.values.failure import Failure
 from quorker_core.errors import Busy, InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 
 __all__ = [

@@ -10,21 +10,13 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeGuard, TypeVar, Unpack, overload
 
-from quorker.app_origin import all_apps
 from quorker.batches import Batch, BatchHandle, Callbacks
-from quorker.bulk_enqueue import enqueue_calls
 from quorker.calls import Callback, jobs_of
-from quorker.celery_names import refuse_attribute
-from quorker.checks import (
-    Duration,
-    checked_option,
-    in_seconds,
-    instant_ms,
-    items_of,
-    mapping_of,
-    milliseconds,
-    timeout_in_seconds,
-)
+from quorker.client.bulk_enqueue import enqueue_calls
+from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
+from quorker.client.lock_requests import LockRequest
+from quorker.client.operations import Operation, run_async, run_sync
+from quorker.client.results import JobError, ids_of, read_results
 from quorker.connection_context import (
     ConnectionContext,
     Lifespan,
@@ -32,25 +24,11 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
-from quorker.django_support import connect_from_settings, is_django_project, registered_django_task
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
-from quorker.flask_support import connect_in_app_context
-from quorker.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.hooks import WorkerHooks
 from quorker.jobs import WAIT_SECONDS, JobHandle
-from quorker.late_imports import import_the_rest
-from quorker.location import (
-    FACTORY_REMEDY,
-    import_attribute,
-    import_or_explain,
-    is_same_function,
-    require_same_function,
-    whereabouts,
-)
-from quorker.lock_requests import LockWish
 from quorker.locks import Lock
-from quorker.loop_choice import Loop, LoopChoice
 from quorker.options import (
     SHUTDOWN_SECONDS,
     After,
@@ -62,14 +40,25 @@ from quorker.options import (
     queues_or_none,
     read_options,
     read_waiting_time,
-    read_work_plan,
+    read_worker_settings,
     taken_options,
 )
-from quorker.payload import PAYLOAD_BYTES_MAX
-from quorker.plans import Plan, ask, ask_blocking
 from quorker.queues import Queues, Servers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
-from quorker.results import JobError, ids_of, read_results
+from quorker.runtime.app_origin import all_apps
+from quorker.runtime.django_support import connect_from_settings, is_django_project, registered_django_task
+from quorker.runtime.flask_support import connect_in_app_context
+from quorker.runtime.hints import refuse_attribute
+from quorker.runtime.importing import (
+    FACTORY_REMEDY,
+    import_attribute,
+    import_or_explain,
+    is_same_function,
+    require_same_function,
+    whereabouts,
+)
+from quorker.runtime.late_imports import import_the_rest
+from quorker.runtime.loop_choice import Loop, LoopChoice
 from quorker.schedules import Schedules
 from quorker.task_options import RecurringOptions, RegisteringOptions, TaskOptions
 from quorker.tasks import (
@@ -85,7 +74,18 @@ from quorker.tasks import (
     place_of,
     refuse_method,
 )
-from quorker.typed_values import typed_result
+from quorker.values.checks import (
+    Duration,
+    checked_option,
+    in_seconds,
+    instant_ms,
+    items_of,
+    mapping_of,
+    milliseconds,
+    timeout_in_seconds,
+)
+from quorker.values.payload import PAYLOAD_BYTES_MAX
+from quorker.values.typed_values import typed_result
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_transport.forks import call_in_forked_child
@@ -212,7 +212,7 @@ class App(WorkerHooks):
         `PartlyEnqueued` tells which calls are enqueued if a part fails. Also raises what
         `task.enqueue` raises.
         """
-        made = ask_blocking(
+        made = run_sync(
             self, "app.aenqueue_many(...)", enqueue_calls(*jobs_of(calls, self), self.filters_for)
         )
         return [JobHandle(job_id, self, existed) for job_id, existed in made]
@@ -223,7 +223,7 @@ class App(WorkerHooks):
     async def aenqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for async code."""
-        made = await ask(self, enqueue_calls(*jobs_of(calls, self), self.filters_for))
+        made = await run_async(self, enqueue_calls(*jobs_of(calls, self), self.filters_for))
         return [JobHandle(job_id, self, existed) for job_id, existed in made]
 
     @overload
@@ -252,9 +252,7 @@ class App(WorkerHooks):
         result raises `JobFailed`, `JobCancelled` or `JobNotFound`. With `return_exceptions`, these
         errors take the place of the results.
         """
-        return ask_blocking(
-            self, "app.aresults(...)", self._reading_results(jobs, timeout, return_exceptions)
-        )
+        return run_sync(self, "app.aresults(...)", self._reading_results(jobs, timeout, return_exceptions))
 
     @overload
     async def aresults(
@@ -276,11 +274,11 @@ class App(WorkerHooks):
         return_exceptions: bool = False,
     ) -> list[Any]:
         """Like `results`, for async code."""
-        return await ask(self, self._reading_results(jobs, timeout, return_exceptions))
+        return await run_async(self, self._reading_results(jobs, timeout, return_exceptions))
 
     def _reading_results(
         self, jobs: Iterable[JobHandle[Any] | str], timeout: Duration, return_exceptions: bool
-    ) -> Plan[list[Any]]:
+    ) -> Operation[list[Any]]:
         seconds = timeout_in_seconds(timeout)
         return read_results(ids_of(jobs), seconds, self.read_result, return_exceptions=return_exceptions)
 
@@ -337,7 +335,7 @@ class App(WorkerHooks):
         if ttl is not None and not ttl_ms:
             raise InvalidInput(f"ttl is {ttl!r}: give at least a millisecond, or None")
         seconds = None if timeout is None else milliseconds(timeout, "timeout") / 1000
-        return Lock(self, LockWish(resource, ttl_ms, seconds), on_lost)
+        return Lock(self, LockRequest(resource, ttl_ms, seconds), on_lost)
 
     # ---------------------------------------- filters
 
@@ -550,7 +548,7 @@ class App(WorkerHooks):
         import_the_rest()
         from pathlib import Path
 
-        from quorker.home import expand_home
+        from quorker.runtime.home import expand_home
         from quorker_transport.member.config import NodeConfig
 
         config = NodeConfig(
@@ -574,8 +572,8 @@ class App(WorkerHooks):
             rejoin=rejoin,
             shared=shared,
         )
-        plan = read_work_plan(workers, queues, shutdown_timeout)
-        return ConnectionContext(lambda: open_member(self, config, plan, http))
+        operation = read_worker_settings(workers, queues, shutdown_timeout)
+        return ConnectionContext(lambda: open_member(self, config, operation, http))
 
     def connect(
         self,
@@ -602,8 +600,8 @@ class App(WorkerHooks):
         in the background, also if no member runs yet.
         """
         import_the_rest()
-        plan = read_work_plan(workers, queues, shutdown_timeout)
-        from quorker.environment import ClientSettings, client_settings
+        operation = read_worker_settings(workers, queues, shutdown_timeout)
+        from quorker.runtime.environment import ClientSettings, client_settings
 
         if not addresses:
             found = client_settings()
@@ -611,7 +609,9 @@ class App(WorkerHooks):
             secret, tls = secret or found.secret, tls or found.tls
         name = self.name if cluster is None else cluster
         seconds = read_waiting_time(timeout, "timeout")
-        opening = partial(open_client_connection, self, addresses, name, secret, tls, plan, seconds, http)
+        opening = partial(
+            open_client_connection, self, addresses, name, secret, tls, operation, seconds, http
+        )
         at_once = partial(opening, wait=False, enqueue_seconds=min(seconds, ENQUEUE_SECONDS))
         return ConnectionContext(
             opening if wait else at_once,

@@ -11,26 +11,26 @@ from datetime import datetime
 from itertools import count
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
-from quorker.bulk_enqueue import fits_one_command
+from quorker.admin.records import Page, instant, unknown_page
 from quorker.calls import Callback, call_of, jobs_of
-from quorker.checks import Duration, JobState, checked_option, checked_states, timeout_in_seconds
-from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
-from quorker.filters import FilterChain
-from quorker.gateway import QueryRequest, Submit, refuse_blocking
-from quorker.job_facts import Page, instant, unknown_page
-from quorker.jobs import WAIT_SECONDS, JobHandle, ReadResult, wait_finished
-from quorker.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
-from quorker.options import After
-from quorker.plans import (
+from quorker.client.bulk_enqueue import fits_one_command
+from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
+from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
+from quorker.client.operations import (
     JobHost,
-    Plan,
-    ask,
-    ask_blocking,
-    carry_out_blocking,
+    Operation,
     read_anywhere,
+    run_async,
+    run_operation_sync,
+    run_sync,
     through_filters,
 )
-from quorker.results import likely_last, read_results
+from quorker.client.results import likely_last, read_results
+from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
+from quorker.filters import FilterChain
+from quorker.jobs import WAIT_SECONDS, JobHandle, ReadResult, wait_finished
+from quorker.options import After
+from quorker.values.checks import Duration, JobState, checked_option, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -105,23 +105,25 @@ class BatchHandle:
 
     def counts(self) -> BatchCounts:
         """How many members there are, by outcome."""
-        return ask_blocking(self._host, "batch.acounts()", read_counts(self.id))
+        return run_sync(self._host, "batch.acounts()", read_counts(self.id))
 
     async def acounts(self) -> BatchCounts:
         """Like `counts`, for async code."""
-        return await ask(self._host, read_counts(self.id))
+        return await run_async(self._host, read_counts(self.id))
 
     def members(self, *, state: JobState | Sequence[JobState] = ()) -> list[JobHandle[Any]]:
         """The jobs of the batch in the order in which they were enqueued, without expired ones.
 
         `state`: only jobs in one of these states.
         """
-        plan = read_members(self.id, checked_states("state", state))
-        return self._handles(ask_blocking(self._host, "batch.amembers()", plan))
+        operation = read_members(self.id, checked_states("state", state))
+        return self._handles(run_sync(self._host, "batch.amembers()", operation))
 
     async def amembers(self, *, state: JobState | Sequence[JobState] = ()) -> list[JobHandle[Any]]:
         """Like `members`, for async code."""
-        return self._handles(await ask(self._host, read_members(self.id, checked_states("state", state))))
+        return self._handles(
+            await run_async(self._host, read_members(self.id, checked_states("state", state)))
+        )
 
     def wait_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
         """Wait up to `timeout` until all members have finished. Callbacks may still be
@@ -129,13 +131,13 @@ class BatchHandle:
 
         Raises `BatchPending` (a TimeoutError) when the time is up.
         """
-        return ask_blocking(
+        return run_sync(
             self._host, "batch.await_ended()", wait_until_ended(self.id, timeout_in_seconds(timeout))
         )
 
     async def await_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
         """Like `wait_ended`, for async code."""
-        return await ask(self._host, wait_until_ended(self.id, timeout_in_seconds(timeout)))
+        return await run_async(self._host, wait_until_ended(self.id, timeout_in_seconds(timeout)))
 
     def results(self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False) -> list[Any]:
         """Wait until all members have finished, and return their results in the order in which the
@@ -145,15 +147,15 @@ class BatchHandle:
         error of the first member that did not succeed. With `return_exceptions`, such errors take
         the place of the results.
         """
-        return ask_blocking(self._host, "batch.aresults()", self._reading_results(timeout, return_exceptions))
+        return run_sync(self._host, "batch.aresults()", self._reading_results(timeout, return_exceptions))
 
     async def aresults(
         self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
     ) -> list[Any]:
         """Like `results`, for async code."""
-        return await ask(self._host, self._reading_results(timeout, return_exceptions))
+        return await run_async(self._host, self._reading_results(timeout, return_exceptions))
 
-    def _reading_results(self, timeout: Duration, return_exceptions: bool) -> Plan[list[Any]]:
+    def _reading_results(self, timeout: Duration, return_exceptions: bool) -> Operation[list[Any]]:
         seconds = timeout_in_seconds(timeout)
         return read_batch_results(
             self.id, seconds, self._host.read_result, return_exceptions=return_exceptions
@@ -161,11 +163,11 @@ class BatchHandle:
 
     def cancel(self) -> int:
         """Delete the unfinished members; running ones are stopped. Returns how many."""
-        return ask_blocking(self._host, "batch.acancel()", cancel_batch(self.id))
+        return run_sync(self._host, "batch.acancel()", cancel_batch(self.id))
 
     async def acancel(self) -> int:
         """Like `cancel`, for async code."""
-        return await ask(self._host, cancel_batch(self.id))
+        return await run_async(self._host, cancel_batch(self.id))
 
     def _handles(self, job_ids: Sequence[str]) -> list[JobHandle[Any]]:
         return [JobHandle(job_id, self._host) for job_id in job_ids]
@@ -254,12 +256,12 @@ class Batch(BatchHandle):
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._is_open = False
         if error is None:
-            self._set_ids(carry_out_blocking(self._enqueueing(), self._host.gateway()))
+            self._set_ids(run_operation_sync(self._enqueueing(), self._host.gateway()))
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._is_open = False
         if error is None:
-            self._set_ids(await ask(self._host, self._enqueueing()))
+            self._set_ids(await run_async(self._host, self._enqueueing()))
 
     def _open(self) -> Self:
         if self._is_open or self._id or self._collected:
@@ -267,7 +269,7 @@ class Batch(BatchHandle):
         self._is_open = True
         return self
 
-    def _enqueueing(self) -> Plan[EnqueuedIds]:
+    def _enqueueing(self) -> Operation[EnqueuedIds]:
         command = EnqueueBatch(self.name, tuple(self._collected), self._waiting, self._retention_ms)
         return make_batch(command, self._host.filters_for)
 
@@ -308,13 +310,13 @@ def _waiting(given: Callbacks, on: After, host: JobHost) -> Iterable[NewJob]:
 # ---------------------------------------- requests to the store
 
 
-def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain]) -> Plan[EnqueuedIds]:
+def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain]) -> Operation[EnqueuedIds]:
     """Enqueue the batch. Each job passes the filters of its task."""
     batch_id = ""
     size = len(command.jobs)
     create = submit_batch if fits_one_command(command) else submit_large_batch
 
-    def submit(jobs: tuple[NewJob, ...]) -> Plan[list[str]]:
+    def submit(jobs: tuple[NewJob, ...]) -> Operation[list[str]]:
         nonlocal batch_id
         batch_id, members, callbacks = yield from create(
             replace(command, jobs=jobs[:size], callbacks=jobs[size:])
@@ -325,7 +327,7 @@ def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain])
     return batch_id, ids[:size], ids[size:]
 
 
-def read_counts(batch_id: str) -> Plan[BatchCounts]:
+def read_counts(batch_id: str) -> Operation[BatchCounts]:
     found = yield from read_anywhere("batch", {"batch_id": batch_id})
     if found is None:
         raise BatchNotFound(
@@ -338,7 +340,7 @@ def _counts(found: Mapping[str, Any]) -> BatchCounts:
     return BatchCounts(*[found[each.name] for each in fields(BatchCounts)])
 
 
-def read_batches(limit: int, after: str) -> Plan[Page[BatchFacts]]:
+def read_batches(limit: int, after: str) -> Operation[Page[BatchFacts]]:
     """Newest first."""
     cursor = int(after) if after.isascii() and after.isdigit() else None
     if after and cursor is None:
@@ -353,7 +355,7 @@ def read_batches(limit: int, after: str) -> Plan[Page[BatchFacts]]:
     return Page(tuple(found), "" if page["next"] is None else str(page["next"]))
 
 
-def read_members(batch_id: str, states: Sequence[str]) -> Plan[list[str]]:
+def read_members(batch_id: str, states: Sequence[str]) -> Operation[list[str]]:
     """The ids of stored members in these states (() for all), in the order in which they were
     enqueued."""
     yield from read_counts(batch_id)
@@ -363,7 +365,7 @@ def read_members(batch_id: str, states: Sequence[str]) -> Plan[list[str]]:
     ]
 
 
-def _read_members(batch_id: str) -> Plan[list[tuple[str, str, str]]]:
+def _read_members(batch_id: str) -> Operation[list[tuple[str, str, str]]]:
     """Return the id, task and state of each stored member."""
     found: list[tuple[str, str, str]] = []
     after: int | None = 0
@@ -376,7 +378,7 @@ def _read_members(batch_id: str) -> Plan[list[tuple[str, str, str]]]:
 
 def read_batch_results(
     batch_id: str, timeout: float, read: ReadResult, *, return_exceptions: bool
-) -> Plan[list[Any]]:
+) -> Operation[list[Any]]:
     """Return the results of all members. A list without the expired ones would look complete, so
     they are an error."""
     deadline = time.monotonic() + timeout
@@ -392,14 +394,14 @@ def read_batch_results(
     return (yield from read_results(job_ids, left, read, return_exceptions=return_exceptions))
 
 
-def _members_after(batch_id: str, after: int) -> Plan[dict[str, Any]]:
+def _members_after(batch_id: str, after: int) -> Operation[dict[str, Any]]:
     """`rows`, and `next`: where the next page starts, None at the end."""
     args = {"batch_id": batch_id, "count": PAGE_ROWS, "newest_first": False, "after": after}
     page: dict[str, Any] = yield QueryRequest("jobs_by_batch", args)
     return page
 
 
-def wait_until_ended(batch_id: str, timeout: float) -> Plan[BatchCounts]:
+def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
     """Waits for one page of members after the other. That includes members that join or are
     requeued in the meantime."""
     deadline = time.monotonic() + timeout
@@ -415,7 +417,7 @@ def wait_until_ended(batch_id: str, timeout: float) -> Plan[BatchCounts]:
             yield from _wait_for_members(batch_id, deadline)
 
 
-def _wait_for_members(batch_id: str, deadline: float) -> Plan[None]:
+def _wait_for_members(batch_id: str, deadline: float) -> Operation[None]:
     after: int | None = 0
     while after is not None:
         page = yield from _members_after(batch_id, after)
@@ -426,7 +428,7 @@ def _wait_for_members(batch_id: str, deadline: float) -> Plan[None]:
             after = page["next"]
 
 
-def cancel_batch(batch_id: str) -> Plan[int]:
+def cancel_batch(batch_id: str) -> Operation[int]:
     """Deletes the members page by page. Returns their number."""
     deleted, after = 0, 0
     while after is not None:

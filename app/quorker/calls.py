@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
-from quorker.app_origin import require_same_cluster
-from quorker.bulk_enqueue import require_whole_chain
-from quorker.checks import checked_option
+from quorker.client.bulk_enqueue import require_whole_chain
+from quorker.client.operations import JobHost, Operation, make_jobs, run_async, run_sync
 from quorker.errors import BadPayload
 from quorker.options import After
-from quorker.plans import JobHost, Plan, ask, ask_blocking, make_jobs
+from quorker.runtime.app_origin import require_same_cluster
+from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
@@ -51,19 +51,19 @@ class Call(Generic[R_co]):
         """Enqueue this call and the calls before it in its chain, all or none. Returns the handle
         of the last job. Raises what `task.enqueue` raises."""
         host = self._own_host()
-        return host.job(ask_blocking(host, "call.aenqueue()", self._enqueueing(host))[-1])
+        return host.job(run_sync(host, "call.aenqueue()", self._enqueueing(host))[-1])
 
     async def aenqueue(self) -> JobHandle[R_co]:
         """Like `enqueue`, for async code."""
         host = self._own_host()
-        return host.job((await ask(host, self._enqueueing(host)))[-1])
+        return host.job((await run_async(host, self._enqueueing(host)))[-1])
 
     def _own_host(self) -> CallHost:
         if self.host is None:
             raise InvalidInput(f"this call of {self.job.task} belongs to no app: make it with task.call(...)")
         return self.host
 
-    def _enqueueing(self, host: CallHost) -> Plan[list[str]]:
+    def _enqueueing(self, host: CallHost) -> Operation[list[str]]:
         jobs = jobs_of([self], host).jobs
         require_whole_chain(jobs)
         return make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds)

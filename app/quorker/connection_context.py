@@ -17,27 +17,27 @@ from dataclasses import dataclass, field, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
-from quorker.app_origin import AppOrigin
-from quorker.declared_schedules import declaring
-from quorker.failure import error_line, sole_member, type_names
-from quorker.gateway import (
-    AskStatus,
+from quorker.client.declared_schedules import declaring
+from quorker.client.gateway import (
     Gateway,
     LoopGateway,
     OpensClients,
+    StatusRequest,
     async_library,
     inherited_gateways,
     refuse_blocking,
 )
 from quorker.hooks import RunOnAsyncio
-from quorker.late_imports import platform, trio
-from quorker.location import OpenedDuringImport, locate_function
-from quorker.loop_choice import enter_internal_loop
-from quorker.options import WorkPlan
+from quorker.options import WorkerSettings
+from quorker.runtime.app_origin import AppOrigin
+from quorker.runtime.importing import OpenedDuringImport, locate_function
+from quorker.runtime.late_imports import platform, trio
+from quorker.runtime.loop_choice import enter_internal_loop
+from quorker.runtime.task_logging import enable_own_loggers
+from quorker.runtime.unsupported import refuse_green_threads, refuse_system
 from quorker.schedules import ScheduleHost
-from quorker.task_logging import enable_own_loggers
 from quorker.tasks import Registry
-from quorker.unsupported import refuse_green_threads, refuse_system
+from quorker.values.failure import error_line, sole_member, type_names
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
 
@@ -45,9 +45,9 @@ if TYPE_CHECKING:  # clients and worker processes do not need these
     import asyncio
     from pathlib import Path
 
-    from quorker.environment import ClientSettings
+    from quorker.runtime.environment import ClientSettings
     from quorker.telemetry.monitor import Monitor
-    from quorker.worker.worker_server import WorkerServer
+    from quorker.worker.worker import Worker
     from quorker_transport.client.client import Client
     from quorker_transport.member.config import NodeConfig
     from quorker_transport.network.tls import TlsPaths
@@ -80,7 +80,7 @@ class OpenConnection:
     """
 
     def __init__(
-        self, gateway: LoopGateway, address: str, node_id: int, worker: WorkerServer | None = None
+        self, gateway: LoopGateway, address: str, node_id: int, worker: Worker | None = None
     ) -> None:
         self.address = address
         self.node_id = node_id
@@ -91,7 +91,7 @@ class OpenConnection:
     def set_address(self, address: str) -> None:
         self.address = address
 
-    def report_to(self, monitor: Monitor, plan: WorkPlan) -> None:
+    def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
         """Show what its worker does, if it has one."""
         self.monitor = monitor
         if self._worker is not None:
@@ -121,11 +121,11 @@ class OpenConnection:
     def status(self) -> Status:
         """The state of this member, or of the member that this client talks to."""
         refuse_blocking("await node.astatus()")
-        return cast("Status", self._gateway.request_blocking(AskStatus()))
+        return cast("Status", self._gateway.request_blocking(StatusRequest()))
 
     async def astatus(self) -> Status:
         """Like `status`, for async code."""
-        return cast("Status", await self._gateway.request(AskStatus()))
+        return cast("Status", await self._gateway.request(StatusRequest()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +158,7 @@ NO_MEMBERS: Final = SameCluster("", None, None)
 
 @asynccontextmanager
 async def open_member(
-    app: Attachable, config: NodeConfig, plan: WorkPlan, http: str | None = None
+    app: Attachable, config: NodeConfig, plan: WorkerSettings, http: str | None = None
 ) -> AsyncGenerator[OpenConnection]:
     """A member in this event loop, or a share of the member in another process of this host.
 
@@ -193,7 +193,7 @@ async def open_client_connection(
     cluster: str,
     secret: bytes | str | Path | None,
     tls: TlsPaths | None,
-    plan: WorkPlan,
+    plan: WorkerSettings,
     timeout: float,
     http: str | None = None,
     *,
@@ -266,7 +266,7 @@ def client_name() -> str:
 async def attach(
     app: Attachable,
     connection: Connection,
-    plan: WorkPlan,
+    plan: WorkerSettings,
     address: str = "",
     node_id: int = 0,
     *,
@@ -298,11 +298,11 @@ async def attach(
 
 
 def _worker(
-    gateway: LoopGateway, app: Attachable, plan: WorkPlan
-) -> AbstractAsyncContextManager[WorkerServer | None]:
+    gateway: LoopGateway, app: Attachable, plan: WorkerSettings
+) -> AbstractAsyncContextManager[Worker | None]:
     if not plan.slots:
         return nullcontext()
-    from quorker.worker.worker_server import open_worker
+    from quorker.worker.worker import open_worker
 
     return open_worker(gateway, app, plan)
 
@@ -321,7 +321,7 @@ def _refuse_in_worker_process(*, only_connects: bool) -> None:
         )
 
 
-def _require_importable_tasks(app: Attachable, plan: WorkPlan) -> None:
+def _require_importable_tasks(app: Attachable, plan: WorkerSettings) -> None:
     """Finds out before any job arrives whether worker processes can import the tasks."""
     for task in app.tasks.values() if plan.slots else ():
         if task.runs_in == "process":

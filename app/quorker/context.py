@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
 
-from quorker.checks import checked_option
 from quorker.errors import NotInJob
-from quorker.late_imports import trio
 from quorker.retry import own_headers
+from quorker.runtime.late_imports import trio
+from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import JobGrant, WriteJournal
@@ -262,7 +262,7 @@ class JobLogHandler(logging.Handler):
 Submit: TypeAlias = Callable[[WriteJournal, Resolve], None]
 
 GATE_PREFIX: Final = "batch-gate-"
-"""Begins the id of a parent that tasks do not see: see `quorker.large_batches`."""
+"""Begins the id of a parent that tasks do not see: see `quorker.client.large_batches`."""
 PAUSE_SECONDS: Final = 1.0
 
 

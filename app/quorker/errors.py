@@ -22,7 +22,7 @@ QuorkerError
 
 from __future__ import annotations
 
-from quorker.printable import printable_lines
+from quorker.values.printable import printable_lines
 from quorker_core.errors import *  # so users find all errors here
 
 

@@ -12,11 +12,8 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
-from quorker.checks import Duration, milliseconds
 from quorker.context import JobContext
-from quorker.failure import MESSAGE_CHARS_MAX, Failure
 from quorker.options import read_options
-from quorker.payload import decode_call, decode_result, encode_result
 from quorker.retry import (
     RETRIES_ASKED_FOR,
     DelayFunction,
@@ -27,6 +24,9 @@ from quorker.retry import (
     require_own,
     wants_failure,
 )
+from quorker.values.checks import Duration, milliseconds
+from quorker.values.failure import MESSAGE_CHARS_MAX, Failure
+from quorker.values.payload import decode_call, decode_result, encode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX

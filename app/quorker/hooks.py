@@ -10,10 +10,10 @@ from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, c
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar, cast, overload
 
-from quorker.app_origin import TracedApp
-from quorker.late_imports import trio
-from quorker.loop_choice import Loop, LoopChoice
-from quorker.task_logging import app_may_configure_logging
+from quorker.runtime.app_origin import TracedApp
+from quorker.runtime.late_imports import trio
+from quorker.runtime.loop_choice import Loop, LoopChoice
+from quorker.runtime.task_logging import app_may_configure_logging
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")

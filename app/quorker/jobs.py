@@ -7,9 +7,25 @@ from dataclasses import field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
+from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
 from quorker.calls import Callback, call_of
-from quorker.celery_names import no_attribute
-from quorker.checks import (
+from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
+from quorker.client.operations import (
+    JobHost,
+    Operation,
+    make_jobs,
+    read_anywhere,
+    run_async,
+    run_operation,
+    run_operation_sync,
+    run_sync,
+)
+from quorker.context import GATE_PREFIX, current_job
+from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
+from quorker.options import After
+from quorker.retry import Retry
+from quorker.runtime.hints import no_attribute
+from quorker.values.checks import (
     Duration,
     JobState,
     checked_option,
@@ -17,24 +33,8 @@ from quorker.checks import (
     start_instant,
     timeout_in_seconds,
 )
-from quorker.context import GATE_PREFIX, current_job
-from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
-from quorker.failure import error_line
-from quorker.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
-from quorker.job_facts import JobLog, Progress, instant, job_log, job_progress
-from quorker.options import After
-from quorker.payload import decode_result
-from quorker.plans import (
-    JobHost,
-    Plan,
-    ask,
-    ask_blocking,
-    carry_out,
-    carry_out_blocking,
-    make_jobs,
-    read_anywhere,
-)
-from quorker.retry import Retry
+from quorker.values.failure import error_line
+from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -87,11 +87,11 @@ class JobHandle(Generic[R_co]):
     def state(self) -> str:
         """One of "Enqueued", "Scheduled", "Awaiting", "Processing", "Succeeded", "Failed",
         "Deleted", "Quarantined". A failed job that will be retried is Scheduled."""
-        return ask_blocking(self.host, "job.astate()", job_state(self.id))
+        return run_sync(self.host, "job.astate()", job_state(self.id))
 
     async def astate(self) -> str:
         """Like `state`, for async code."""
-        return await ask(self.host, job_state(self.id))
+        return await run_async(self.host, job_state(self.id))
 
     def result(self, timeout: Duration = WAIT_SECONDS) -> R_co:
         """What the task returned. Waits up to `timeout` for the job to finish.
@@ -99,13 +99,13 @@ class JobHandle(Generic[R_co]):
         Raises `JobFailed`, `JobCancelled`, or when the time is up `JobPending` (a TimeoutError)
         with the current state of the job.
         """
-        plan = job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
-        result: R_co = ask_blocking(self.host, "job.aresult()", plan)
+        operation = job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
+        result: R_co = run_sync(self.host, "job.aresult()", operation)
         return result
 
     async def aresult(self, timeout: Duration = WAIT_SECONDS) -> R_co:
         """Like `result`, for async code."""
-        result: R_co = await ask(
+        result: R_co = await run_async(
             self.host, job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
         )
         return result
@@ -113,40 +113,40 @@ class JobHandle(Generic[R_co]):
     def progress(self) -> Progress | None:
         """The last `current_job.progress(...)` of the job, up to a second late; None if there was
         none."""
-        return job_progress(ask_blocking(self.host, "job.aprogress()", _journal(self.id)))
+        return job_progress(run_sync(self.host, "job.aprogress()", _journal(self.id)))
 
     async def aprogress(self) -> Progress | None:
         """Like `progress`, for async code."""
-        return job_progress(await ask(self.host, _journal(self.id)))
+        return job_progress(await run_async(self.host, _journal(self.id)))
 
     def log(self, *, after: int = 0) -> JobLog:
         """The log lines of the job with a number above `after`, oldest first, up to a second
         late."""
-        return job_log(ask_blocking(self.host, "job.alog()", _journal(self.id, after)))
+        return job_log(run_sync(self.host, "job.alog()", _journal(self.id, after)))
 
     async def alog(self, *, after: int = 0) -> JobLog:
         """Like `log`, for async code."""
-        return job_log(await ask(self.host, _journal(self.id, after)))
+        return job_log(await run_async(self.host, _journal(self.id, after)))
 
     def cancel(self) -> bool:
         """Delete the job unless it has finished; a running job is stopped. Returns False if it had
         finished."""
-        return ask_blocking(self.host, "job.acancel()", change_job(DeleteJob(self.id, UNFINISHED)))
+        return run_sync(self.host, "job.acancel()", change_job(DeleteJob(self.id, UNFINISHED)))
 
     async def acancel(self) -> bool:
         """Like `cancel`, for async code."""
-        return await ask(self.host, change_job(DeleteJob(self.id, UNFINISHED)))
+        return await run_async(self.host, change_job(DeleteJob(self.id, UNFINISHED)))
 
     def delete(self, *, expected: Expected = ()) -> bool:
         """Delete the job in any state; a running job is stopped. It is kept for its retention.
 
         `expected`: only in one of these states. Returns whether it changed.
         """
-        return ask_blocking(self.host, "job.adelete()", change_job(self._deletion(expected)))
+        return run_sync(self.host, "job.adelete()", change_job(self._deletion(expected)))
 
     async def adelete(self, *, expected: Expected = ()) -> bool:
         """Like `delete`, for async code."""
-        return await ask(self.host, change_job(self._deletion(expected)))
+        return await run_async(self.host, change_job(self._deletion(expected)))
 
     def requeue(self, *, expected: Expected = ()) -> bool:
         """Put the job at the tail of its queue. If it had finished, it gets all its attempts again.
@@ -154,11 +154,11 @@ class JobHandle(Generic[R_co]):
         `expected`: only in one of these states. Returns whether it changed; an enqueued job does
         not.
         """
-        return ask_blocking(self.host, "job.arequeue()", change_job(self._requeueing(expected)))
+        return run_sync(self.host, "job.arequeue()", change_job(self._requeueing(expected)))
 
     async def arequeue(self, *, expected: Expected = ()) -> bool:
         """Like `requeue`, for async code."""
-        return await ask(self.host, change_job(self._requeueing(expected)))
+        return await run_async(self.host, change_job(self._requeueing(expected)))
 
     def reschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
@@ -169,22 +169,22 @@ class JobHandle(Generic[R_co]):
         `expected`: only in one of these states. Returns whether it changed.
         """
         change = change_job(self._rescheduling(delay, at, expected))
-        return ask_blocking(self.host, "job.areschedule(...)", change)
+        return run_sync(self.host, "job.areschedule(...)", change)
 
     async def areschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
     ) -> bool:
         """Like `reschedule`, for async code."""
-        return await ask(self.host, change_job(self._rescheduling(delay, at, expected)))
+        return await run_async(self.host, change_job(self._rescheduling(delay, at, expected)))
 
     def then(self, call: Callback[T], on: After = "success") -> JobHandle[T]:
         """Enqueue a call that starts when this job has finished as `on` says, or at once if it
         already has."""
-        return JobHandle(ask_blocking(self.host, "job.athen(...)", self._following(call, on))[0], self.host)
+        return JobHandle(run_sync(self.host, "job.athen(...)", self._following(call, on))[0], self.host)
 
     async def athen(self, call: Callback[T], on: After = "success") -> JobHandle[T]:
         """Like `then`, for async code."""
-        return JobHandle((await ask(self.host, self._following(call, on)))[0], self.host)
+        return JobHandle((await run_async(self.host, self._following(call, on)))[0], self.host)
 
     def _deletion(self, expected: Expected) -> DeleteJob:
         return DeleteJob(self.id, checked_states("expected", expected))
@@ -195,7 +195,7 @@ class JobHandle(Generic[R_co]):
     def _rescheduling(self, delay: Duration | None, at: datetime | None, expected: Expected) -> RescheduleJob:
         return RescheduleJob(self.id, *start_instant(delay, at), checked_states("expected", expected))
 
-    def _following(self, call: Callback[Any], on: After) -> Plan[list[str]]:
+    def _following(self, call: Callback[Any], on: After) -> Operation[list[str]]:
         return make_jobs(
             EnqueueJobs((call_of(call, self.host).following(self.id, on),)), self.host.filters_for
         )
@@ -204,11 +204,11 @@ class JobHandle(Generic[R_co]):
 # ---------------------------------------- requests to the store
 
 
-def job_state(job_id: str) -> Plan[str]:
+def job_state(job_id: str) -> Operation[str]:
     return str((yield from read_job(job_id))["state"])
 
 
-def read_job(job_id: str, query: str = "job", **args: Any) -> Plan[dict[str, Any]]:
+def read_job(job_id: str, query: str = "job", **args: Any) -> Operation[dict[str, Any]]:
     """The answer to a query about one job. Raises `JobNotFound`."""
     found: dict[str, Any] | None = yield from read_anywhere(query, {"job_id": job_id, **args})
     if found is None:
@@ -220,12 +220,12 @@ def no_such_job(job_id: str) -> JobNotFound:
     return JobNotFound(f"no job {job_id} in this cluster: it was never enqueued here, or it has expired")
 
 
-def _journal(job_id: str, after: int = 0) -> Plan[dict[str, Any]]:
+def _journal(job_id: str, after: int = 0) -> Operation[dict[str, Any]]:
     checked_option("log(after)", after, bounds.TOKEN)
     return read_job(job_id, "job_journal", after=after)
 
 
-def change_job(command: Change) -> Plan[bool]:
+def change_job(command: Change) -> Operation[bool]:
     """Returns whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
     try:
         return bool((yield Submit(command)))
@@ -237,14 +237,14 @@ def change_job(command: Change) -> Plan[bool]:
         raise
 
 
-def job_result(job_id: str, timeout: float, read: ReadResult) -> Plan[Any]:
+def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
     found = yield from _wait(job_id, timeout)
     if found["state"] not in ENDED:  # this member had not applied the enqueueing yet
         found = yield from _wait(job_id, timeout)
     return (yield from result_of(found, read))
 
 
-def _wait(job_id: str, timeout: float) -> Plan[dict[str, Any]]:
+def _wait(job_id: str, timeout: float) -> Operation[dict[str, Any]]:
     """The job after the wait. Raises `JobPending`, which says what is known of an unfinished
     job."""
     try:
@@ -265,7 +265,7 @@ def wait_finished(job_id: str, timeout: float) -> WaitFinished:
     return WaitFinished(job_id, timeout, waiting.queue if waiting else "")
 
 
-def _read_pending(job_id: str, pending: JobPending) -> Plan[dict[str, Any]]:
+def _read_pending(job_id: str, pending: JobPending) -> Operation[dict[str, Any]]:
     """If the store does not answer, the caller still learns that the time was up."""
     try:
         return (yield from read_job(job_id, "job_details"))
@@ -275,7 +275,7 @@ def _read_pending(job_id: str, pending: JobPending) -> Plan[dict[str, Any]]:
         raise pending from None
 
 
-def result_of(found: Mapping[str, Any], read: ReadResult) -> Plan[Any]:
+def result_of(found: Mapping[str, Any], read: ReadResult) -> Operation[Any]:
     """The result of a finished job. Raises `JobFailed` or `JobCancelled`."""
     job_id = found["id"]
     if found["state"] == "Succeeded":
@@ -307,13 +307,13 @@ class Parent:
     def result(self) -> Any:
         """See `CurrentJob.parent_result`."""
         refuse_blocking("await current_job.aparent_result()")
-        return carry_out_blocking(self._plan(), self._gateway)
+        return run_operation_sync(self._plan(), self._gateway)
 
     async def aresult(self) -> Any:
         """Like `result`, for async code."""
-        return await carry_out(self._plan(), self._gateway)
+        return await run_operation(self._plan(), self._gateway)
 
-    def _plan(self) -> Plan[Any]:
+    def _plan(self) -> Operation[Any]:
         """Never waits: the parent finished before this job was granted, and a linearizable read
         sees that."""
         job_id, parent_id = self._grant.job_id, self._grant.parent_id
@@ -336,7 +336,7 @@ class Parent:
 # ---------------------------------------- unfinished jobs
 
 
-def is_served(queue: str) -> Plan[bool]:
+def is_served(queue: str) -> Operation[bool]:
     """Whether a server takes jobs from this queue. True if that is unknown."""
     try:
         sessions = yield QueryRequest("sessions", {"start": 0, "count": SERVERS_ASKED})

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from string import Formatter
 from typing import Any, Final, TypeAlias
 
-from quorker.checks import UNIT_MS, Duration, checked_option, milliseconds
+from quorker.values.checks import UNIT_MS, Duration, checked_option, milliseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds

@@ -5,10 +5,18 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
+from quorker.client.gateway import (
+    Gateway,
+    HoldLock,
+    LoopGateway,
+    Submit,
+    TakeLock,
+    async_library,
+    refuse_blocking,
+)
+from quorker.client.lock_requests import WATCH_SECONDS, Held, Hold, LockRequest, OnLost, tell_lost, why_over
+from quorker.client.operations import Host, Operation, run_operation, run_operation_sync
 from quorker.errors import LockLost
-from quorker.gateway import Gateway, HoldLock, LoopGateway, Submit, TakeLock, async_library, refuse_blocking
-from quorker.lock_requests import WATCH_SECONDS, Held, Hold, LockWish, OnLost, tell_lost, why_over
-from quorker.plans import Host, Plan, carry_out, carry_out_blocking
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_transport.clock import monotonic_ms
@@ -57,30 +65,30 @@ class HeldLock:
 class Lock:
     """Made by `app.lock(...)`, for one block at a time."""
 
-    def __init__(self, host: Host, wish: LockWish, on_lost: OnLost | None) -> None:
+    def __init__(self, host: Host, wish: LockRequest, on_lost: OnLost | None) -> None:
         self._host = host
         self._wish = wish
         self._on_lost = on_lost
         self._held: HeldLock | None = None
         self._gateway: Gateway
-        self._release: Callable[[], Plan[str]]  # returns why the lock was lost, or ""
+        self._release: Callable[[], Operation[str]]  # returns why the lock was lost, or ""
 
     def __enter__(self) -> HeldLock:
         refuse_blocking("async with app.lock(...):")
         self._gateway = self._host.gateway()
-        return carry_out_blocking(self._take(self._gateway), self._gateway)
+        return run_operation_sync(self._take(self._gateway), self._gateway)
 
     async def __aenter__(self) -> HeldLock:
         self._gateway = self._host.gateway()
-        return await carry_out(self._take(self._gateway), self._gateway)
+        return await run_operation(self._take(self._gateway), self._gateway)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        carry_out_blocking(self._end(error), self._gateway)
+        run_operation_sync(self._end(error), self._gateway)
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await carry_out(self._end(error), self._gateway)
+        await run_operation(self._end(error), self._gateway)
 
-    def _take(self, gateway: Gateway) -> Plan[HeldLock]:
+    def _take(self, gateway: Gateway) -> Operation[HeldLock]:
         if self._held is not None:
             raise InvalidInput(
                 f"this lock of {self._wish.resource} is in use: make another one with app.lock(...)"
@@ -91,13 +99,13 @@ class Lock:
             self._held = yield from self._take_alone(gateway)
         return self._held
 
-    def _end(self, error: BaseException | None) -> Plan[None]:
+    def _end(self, error: BaseException | None) -> Operation[None]:
         assert self._held is not None
         reason = yield from self._release()
         held, self._held = self._held, None
         held.end(reason, error)
 
-    def _take_on_loop(self, gateway: LoopGateway) -> Plan[HeldLock]:
+    def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:
         """The loop of the connection watches the lock."""
         hold, name = Hold(self._wish, self._on_lost), self._wish.resource
         holding = gateway.start(HoldLock(hold))
@@ -111,7 +119,7 @@ class Lock:
         def why_lost() -> str:
             return "its connection was closed" if hold.is_ended else gateway.why_lost(name, held)
 
-        def release() -> Plan[str]:
+        def release() -> Operation[str]:
             holding.run_there(hold.release.set)
             try:
                 return str((yield holding.future))
@@ -121,14 +129,14 @@ class Lock:
         self._release = release
         return HeldLock(name, held.token, why_lost)
 
-    def _take_alone(self, gateway: Gateway) -> Plan[HeldLock]:
+    def _take_alone(self, gateway: Gateway) -> Operation[HeldLock]:
         """For worker processes and in-memory stores, where no event loop watches the lock."""
         name = self._wish.resource
         held = Held(*(yield TakeLock(self._wish)))
         lock = HeldLock(name, held.token, lambda: gateway.why_lost(name, held))
         watch = LockWatch(name, held, self._on_lost)
 
-        def release() -> Plan[str]:
+        def release() -> Operation[str]:
             lock.see_lost()  # the store may accept a release that is slightly late
             watch.end()
             try:

@@ -10,10 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
-from quorker.batches import BatchFacts, read_batches
-from quorker.checks import Duration, JobState, checked_option, checked_states, instant_ms, milliseconds
-from quorker.gateway import QueryRequest
-from quorker.job_facts import (
+from quorker.admin.records import (
     AwaitingJob,
     FetchedJob,
     JobDetails,
@@ -28,19 +25,22 @@ from quorker.job_facts import (
     fetched_job,
     job_details,
     job_summary,
-    limit_facts,
-    lock_facts,
-    queue_facts,
+    limit_info,
+    lock_info,
+    queue_info,
     task_figures,
     unknown_page,
-    worker_facts,
+    worker_info,
 )
-from quorker.job_search import TASK_PATTERN, JobSearch, condition, search_page
+from quorker.admin.search import TASK_PATTERN, JobSearch, condition, search_page
+from quorker.batches import BatchFacts, read_batches
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import PAGE_ROWS, Operation, all_rows, run_async, run_sync
 from quorker.jobs import read_job
 from quorker.limits import positional
 from quorker.options import known_options
-from quorker.plans import PAGE_ROWS, Plan, all_rows, ask, ask_blocking
 from quorker.tasks import Registry
+from quorker.values.checks import Duration, JobState, checked_option, checked_states, instant_ms, milliseconds
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 
@@ -96,30 +96,30 @@ class Monitoring:
         """Search jobs. The newest come first: by their last change of state, or by their creation
         if the search names a task or a tag. Raises `InvalidInput`."""
         found = self._found("Monitoring.jobs", search, limit, after)
-        return ask_blocking(self._host, "app.monitoring.ajobs(...)", found)
+        return run_sync(self._host, "app.monitoring.ajobs(...)", found)
 
     async def ajobs(
         self, *, limit: int = JOBS_PER_PAGE, after: str = "", **search: Unpack[SearchOptions]
     ) -> Page[JobSummary]:
         """Like `jobs`, for async code."""
-        return await ask(self._host, self._found("Monitoring.ajobs", search, limit, after))
+        return await run_async(self._host, self._found("Monitoring.ajobs", search, limit, after))
 
     def job(self, job_id: str) -> JobDetails:
         """All details of a job. Raises `JobNotFound`."""
-        return ask_blocking(self._host, "app.monitoring.ajob(...)", _job(job_id))
+        return run_sync(self._host, "app.monitoring.ajob(...)", _job(job_id))
 
     async def ajob(self, job_id: str) -> JobDetails:
         """Like `job`, for async code."""
-        return await ask(self._host, _job(job_id))
+        return await run_async(self._host, _job(job_id))
 
     def statistics(self) -> Mapping[str, int]:
         """How many jobs there are by state, queues and servers. `succeeded` and `deleted` count all
         since the cluster began."""
-        return ask_blocking(self._host, "app.monitoring.astatistics()", _read("statistics"))
+        return run_sync(self._host, "app.monitoring.astatistics()", _read("statistics"))
 
     async def astatistics(self) -> Mapping[str, int]:
         """Like `statistics`, for async code."""
-        return await ask(self._host, _read("statistics"))
+        return await run_async(self._host, _read("statistics"))
 
     def history(
         self, what: Ended, unit: Unit = "hour", count: int = 24
@@ -129,112 +129,114 @@ class Monitoring:
 
         The cluster keeps 24 hours and 31 days.
         """
-        return ask_blocking(self._host, "app.monitoring.ahistory(...)", _history(what, unit, count))
+        return run_sync(self._host, "app.monitoring.ahistory(...)", _history(what, unit, count))
 
     async def ahistory(
         self, what: Ended, unit: Unit = "hour", count: int = 24
     ) -> builtins.list[tuple[datetime, int]]:
         """Like `history`, for async code."""
-        return await ask(self._host, _history(what, unit, count))
+        return await run_async(self._host, _history(what, unit, count))
 
     def queues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
         """The queues by name, each with its `first` jobs (at most 100)."""
-        return ask_blocking(self._host, "app.monitoring.aqueues()", _queues(first))
+        return run_sync(self._host, "app.monitoring.aqueues()", _queues(first))
 
     async def aqueues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
         """Like `queues`, for async code."""
-        return await ask(self._host, _queues(first))
+        return await run_async(self._host, _queues(first))
 
     def enqueued_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
         """The jobs that wait in a queue, the next one first."""
         page = _in_queue(job_summary, "enqueued_jobs", queue, limit, after)
-        return ask_blocking(self._host, "app.monitoring.aenqueued_jobs(...)", page)
+        return run_sync(self._host, "app.monitoring.aenqueued_jobs(...)", page)
 
     async def aenqueued_jobs(
         self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = ""
     ) -> Page[JobSummary]:
         """Like `enqueued_jobs`, for async code."""
-        return await ask(self._host, _in_queue(job_summary, "enqueued_jobs", queue, limit, after))
+        return await run_async(self._host, _in_queue(job_summary, "enqueued_jobs", queue, limit, after))
 
     def fetched_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[FetchedJob]:
         """The jobs of a queue that workers have, and which worker has each."""
         page = _in_queue(fetched_job, "fetched_jobs", queue, limit, after)
-        return ask_blocking(self._host, "app.monitoring.afetched_jobs(...)", page)
+        return run_sync(self._host, "app.monitoring.afetched_jobs(...)", page)
 
     async def afetched_jobs(
         self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = ""
     ) -> Page[FetchedJob]:
         """Like `fetched_jobs`, for async code."""
-        return await ask(self._host, _in_queue(fetched_job, "fetched_jobs", queue, limit, after))
+        return await run_async(self._host, _in_queue(fetched_job, "fetched_jobs", queue, limit, after))
 
     def scheduled_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
         """The jobs that wait for their time, retries included; the next one first."""
         page = _page(job_summary, limit, after, "scheduled_jobs")
-        return ask_blocking(self._host, "app.monitoring.ascheduled_jobs()", page)
+        return run_sync(self._host, "app.monitoring.ascheduled_jobs()", page)
 
     async def ascheduled_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
         """Like `scheduled_jobs`, for async code."""
-        return await ask(self._host, _page(job_summary, limit, after, "scheduled_jobs"))
+        return await run_async(self._host, _page(job_summary, limit, after, "scheduled_jobs"))
 
     def awaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
         """The jobs that wait for another job or a batch, with the state of that; the longest
         waiting first."""
-        return ask_blocking(self._host, "app.monitoring.aawaiting_jobs()", _awaiting(limit, after))
+        return run_sync(self._host, "app.monitoring.aawaiting_jobs()", _awaiting(limit, after))
 
     async def aawaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
         """Like `awaiting_jobs`, for async code."""
-        return await ask(self._host, _awaiting(limit, after))
+        return await run_async(self._host, _awaiting(limit, after))
 
     def batches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchFacts]:
         """The batches, newest first, and how their members have ended."""
-        return ask_blocking(self._host, "app.monitoring.abatches()", read_batches(limit, after))
+        return run_sync(self._host, "app.monitoring.abatches()", read_batches(limit, after))
 
     async def abatches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchFacts]:
         """Like `batches`, for async code."""
-        return await ask(self._host, read_batches(limit, after))
+        return await run_async(self._host, read_batches(limit, after))
 
     def locks(self) -> builtins.list[LockFacts]:
         """The locks that are held."""
-        return ask_blocking(self._host, "app.monitoring.alocks()", all_rows(lock_facts, "locks"))
+        return run_sync(self._host, "app.monitoring.alocks()", all_rows(lock_info, "locks"))
 
     async def alocks(self) -> builtins.list[LockFacts]:
         """Like `locks`, for async code."""
-        return await ask(self._host, all_rows(lock_facts, "locks"))
+        return await run_async(self._host, all_rows(lock_info, "locks"))
 
     def limits(self) -> builtins.list[LimitFacts]:
         """The keys that limit jobs now, by name."""
-        return ask_blocking(self._host, "app.monitoring.alimits()", all_rows(limit_facts, "limits"))
+        return run_sync(self._host, "app.monitoring.alimits()", all_rows(limit_info, "limits"))
 
     async def alimits(self) -> builtins.list[LimitFacts]:
         """Like `limits`, for async code."""
-        return await ask(self._host, all_rows(limit_facts, "limits"))
+        return await run_async(self._host, all_rows(limit_info, "limits"))
 
     def workers(self) -> builtins.list[WorkerFacts]:
         """The connected processes, the longest connected first."""
-        return ask_blocking(self._host, "app.monitoring.aworkers()", all_rows(worker_facts, "sessions"))
+        return run_sync(self._host, "app.monitoring.aworkers()", all_rows(worker_info, "sessions"))
 
     async def aworkers(self) -> builtins.list[WorkerFacts]:
         """Like `workers`, for async code."""
-        return await ask(self._host, all_rows(worker_facts, "sessions"))
+        return await run_async(self._host, all_rows(worker_info, "sessions"))
 
     def tasks(self) -> Mapping[str, int]:
         """How many jobs are stored of each task, by name."""
-        return dict(ask_blocking(self._host, "app.monitoring.atasks()", all_rows(_name_and_jobs, "tasks")))
+        return dict(run_sync(self._host, "app.monitoring.atasks()", all_rows(_name_and_jobs, "tasks")))
 
     async def atasks(self) -> Mapping[str, int]:
         """Like `tasks`, for async code."""
-        return dict(await ask(self._host, all_rows(_name_and_jobs, "tasks")))
+        return dict(await run_async(self._host, all_rows(_name_and_jobs, "tasks")))
 
     def task(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:
         """States of the newest `sample` jobs of a task, and percentiles of how long they waited and
         ran."""
-        return ask_blocking(self._host, "app.monitoring.atask(...)", _task(name, sample))
+        return run_sync(self._host, "app.monitoring.atask(...)", _task(name, sample))
 
     async def atask(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:
         """Like `task`, for async code."""
-        return await ask(self._host, _task(name, sample))
+        return await run_async(self._host, _task(name, sample))
 
-    def _found(self, method: str, search: SearchOptions, limit: int, after: str) -> Plan[Page[JobSummary]]:
+    def _found(
+        self, method: str, search: SearchOptions, limit: int, after: str
+    ) -> Operation[Page[JobSummary]]:
         wanted = _search(self._host.gateway().now_wt(), **known_options(method, search, SearchOptions))
         checked_option("limit", limit, _LIMIT)
         rows, following = yield from search_page(wanted, limit, after, self._names)
@@ -288,48 +290,48 @@ def _wall_ms(name: str, at: datetime | None) -> int | None:
 # ---------------------------------------- requests to the store
 
 
-def _read(query: str) -> Plan[Any]:
+def _read(query: str) -> Operation[Any]:
     return (yield QueryRequest(query, {}))
 
 
-def _job(job_id: str) -> Plan[JobDetails]:
+def _job(job_id: str) -> Operation[JobDetails]:
     checked_option("job id", job_id, bounds.JOB_ID)
     return job_details((yield from read_job(job_id, "job_details")))
 
 
-def _history(what: Ended, unit: Unit, count: int) -> Plan[list[tuple[datetime, int]]]:
+def _history(what: Ended, unit: Unit, count: int) -> Operation[list[tuple[datetime, int]]]:
     rows = yield QueryRequest("history", {"what": what, "unit": unit, "count": count})
     return [(datetime.strptime(label, _FORMS[unit]).replace(tzinfo=UTC), number) for label, number in rows]
 
 
-def _queues(first: int) -> Plan[list[QueueFacts]]:
+def _queues(first: int) -> Operation[list[QueueFacts]]:
     checked_option("first", first, bounds.whole("first", 0, 100))
-    return (yield from all_rows(queue_facts, "queues", PAGE_ROWS // (first + 1), first=first))
+    return (yield from all_rows(queue_info, "queues", PAGE_ROWS // (first + 1), first=first))
 
 
 def _name_and_jobs(row: Mapping[str, Any]) -> tuple[str, int]:
     return row["task"], row["jobs"]
 
 
-def _task(name: str, sample: int) -> Plan[TaskFigures]:
+def _task(name: str, sample: int) -> Operation[TaskFigures]:
     checked_option("task", name, bounds.TASK)
     return task_figures((yield QueryRequest("task_figures", {"task": name, "sample": sample})))
 
 
 def _in_queue(
     of: Callable[[Mapping[str, Any]], T], query: str, queue: str, limit: int, after: str
-) -> Plan[Page[T]]:
+) -> Operation[Page[T]]:
     checked_option("queue", queue, bounds.QUEUE)
     return _page(of, limit, after, query, queue=queue)
 
 
-def _awaiting(limit: int, after: str) -> Plan[Page[AwaitingJob]]:
+def _awaiting(limit: int, after: str) -> Operation[Page[AwaitingJob]]:
     return _page(awaiting_job, limit, after, "jobs_by_state", state="Awaiting", newest_first=False)
 
 
 def _page(
     of: Callable[[Mapping[str, Any]], T], limit: int, after: str, query: str, **args: Any
-) -> Plan[Page[T]]:
+) -> Operation[Page[T]]:
     """A page by rank, without jobs that are gone. One row more is read, to know whether a page
     follows."""
     if after and not (after.isascii() and after.isdigit() and len(after) < 19):

@@ -8,7 +8,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
-from quorker.checks import (
+from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
+from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
+from quorker.runtime.cpus import usable_cpus
+from quorker.values.checks import (
     Duration,
     checked_option,
     in_seconds,
@@ -17,9 +20,6 @@ from quorker.checks import (
     mapping_of,
     milliseconds,
 )
-from quorker.cpus import usable_cpus
-from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
-from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -77,7 +77,7 @@ class JobSettings:
     expires_wt: int = 0
     batch: Collector | None = None
     enqueue_seconds: float | None = None
-    hide: tuple[str, ...] = ()  # see `quorker.hidden`
+    hide: tuple[str, ...] = ()  # see `quorker.values.hidden`
 
     def new_job(self, task: str, args: bytes) -> NewJob:
         """The job of an encoded call."""
@@ -314,7 +314,7 @@ class ProcessLimits:
 
 
 @record
-class WorkPlan:
+class WorkerSettings:
     """`slots`: jobs at a time. `queues`: None for those of the app's tasks. `allocation`: how the
     slots are divided among the queues. `is_alone`: no other server will come, as in a test."""
 
@@ -330,9 +330,9 @@ class WorkPlan:
         return min(5 * usable_cpus(), 20)
 
 
-def read_work_plan(
+def read_worker_settings(
     workers: Workers | None, queues: QueueChoice | None, shutdown_timeout: Duration
-) -> WorkPlan:
+) -> WorkerSettings:
     """Raises `InvalidInput`."""
     shutdown_timeout = in_seconds(shutdown_timeout, "shutdown_timeout")
     if isinstance(workers, Mapping):
@@ -342,12 +342,12 @@ def read_work_plan(
             )
         names, slots = _by_queue("workers", workers, bounds.SLOTS)
         total = checked_option("workers, all together,", sum(slots), _SLOTS)
-        return WorkPlan(total, names, shutdown_timeout, SlotAllocation(slots_by_queue=slots))
-    total = checked_option("workers", WorkPlan.default_slots() if workers is None else workers, _SLOTS)
+        return WorkerSettings(total, names, shutdown_timeout, SlotAllocation(slots_by_queue=slots))
+    total = checked_option("workers", WorkerSettings.default_slots() if workers is None else workers, _SLOTS)
     if isinstance(queues, Mapping):
         names, weights = _by_queue("queues", queues, bounds.WEIGHT)
-        return WorkPlan(total, names, shutdown_timeout, SlotAllocation(weights=weights))
-    return WorkPlan(total, queues_or_none(queues), shutdown_timeout)
+        return WorkerSettings(total, names, shutdown_timeout, SlotAllocation(weights=weights))
+    return WorkerSettings(total, queues_or_none(queues), shutdown_timeout)
 
 
 def queues_or_none(queues: Sequence[str] | None) -> tuple[str, ...] | None:

@@ -7,12 +7,12 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, Final, NamedTuple, TypedDict
 
-from quorker.checks import Duration, checked_option, instant_ms, milliseconds
-from quorker.job_facts import facts, instant
-from quorker.late_imports import cron_rules
+from quorker.admin.records import facts, instant
 from quorker.options import Misfire
-from quorker.payload import call_values
 from quorker.retry import MANAGED
+from quorker.runtime.late_imports import cron_rules
+from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
+from quorker.values.payload import call_values
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds

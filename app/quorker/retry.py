@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeAlias
 
-from quorker.checks import Duration, checked_option, items_of, milliseconds
-from quorker.failure import Failure, qualified_name
+from quorker.values.checks import Duration, checked_option, items_of, milliseconds
+from quorker.values.failure import Failure, qualified_name
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import RetryPolicy

@@ -11,19 +11,18 @@ from datetime import datetime
 from typing import Any, Final, Protocol, TypeAlias, Unpack
 
 from quorker.calls import Callback, call_of
-from quorker.checks import checked_option, reason_and_author
-from quorker.errors import RecurringNotFound
-from quorker.gateway import QueryRequest, Submit
-from quorker.jobs import JobHandle
-from quorker.options import known_options
-from quorker.plans import (
+from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.operations import (
     PAGE_ROWS,
     JobHost,
-    Plan,
-    ask,
-    ask_blocking,
+    Operation,
     read_anywhere,
+    run_async,
+    run_sync,
 )
+from quorker.errors import RecurringNotFound
+from quorker.jobs import JobHandle
+from quorker.options import known_options
 from quorker.recurring import (
     Declaration,
     RecurringJob,
@@ -34,6 +33,7 @@ from quorker.recurring import (
     read_timing,
     recurring_job,
 )
+from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.recurring import (
@@ -89,7 +89,7 @@ class Schedules:
         slot is planned again. A paused job stays paused. Raises `InvalidInput`.
         """
         change = store_recurring(_definition(self._host, "set", recurring_id, call, cron, timing))
-        return bool(ask_blocking(self._host, "app.schedules.aset(...)", change))
+        return bool(run_sync(self._host, "app.schedules.aset(...)", change))
 
     async def aset(
         self,
@@ -101,7 +101,7 @@ class Schedules:
     ) -> bool:
         """Like `set`, for async code."""
         return bool(
-            await ask(
+            await run_async(
                 self._host, store_recurring(_definition(self._host, "aset", recurring_id, call, cron, timing))
             )
         )
@@ -112,21 +112,21 @@ class Schedules:
         A recurring job that code declares comes back when a member or worker with that code starts.
         """
         removal = _submit(RemoveRecurring(checked_id(recurring_id)))
-        return bool(ask_blocking(self._host, "app.schedules.aremove(...)", removal))
+        return bool(run_sync(self._host, "app.schedules.aremove(...)", removal))
 
     async def aremove(self, recurring_id: str) -> bool:
         """Like `remove`, for async code."""
-        return bool(await ask(self._host, _submit(RemoveRecurring(checked_id(recurring_id)))))
+        return bool(await run_async(self._host, _submit(RemoveRecurring(checked_id(recurring_id)))))
 
     def trigger(self, recurring_id: str) -> JobHandle[Any]:
         """Enqueue a job of it now, even while it is paused. Its next slot does not change."""
         change = self._change(TriggerRecurring(checked_id(recurring_id)))
-        return JobHandle(ask_blocking(self._host, "app.schedules.atrigger(...)", change), self._host)
+        return JobHandle(run_sync(self._host, "app.schedules.atrigger(...)", change), self._host)
 
     async def atrigger(self, recurring_id: str) -> JobHandle[Any]:
         """Like `trigger`, for async code."""
         change = self._change(TriggerRecurring(checked_id(recurring_id)))
-        return JobHandle(await ask(self._host, change), self._host)
+        return JobHandle(await run_async(self._host, change), self._host)
 
     def pause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
         """Skip its slots until it is resumed. `author`: USER@HOST by default.
@@ -134,55 +134,55 @@ class Schedules:
         Returns whether it was running. If it was paused, this replaces its reason and author.
         """
         change = self._change(_pause(recurring_id, reason, author))
-        return bool(ask_blocking(self._host, "app.schedules.apause(...)", change))
+        return bool(run_sync(self._host, "app.schedules.apause(...)", change))
 
     async def apause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
         """Like `pause`, for async code."""
-        return bool(await ask(self._host, self._change(_pause(recurring_id, reason, author))))
+        return bool(await run_async(self._host, self._change(_pause(recurring_id, reason, author))))
 
     def resume(self, recurring_id: str) -> bool:
         """Fire again from the next slot on. Returns whether it was paused."""
         change = self._change(PauseRecurring(checked_id(recurring_id), False))
-        return bool(ask_blocking(self._host, "app.schedules.aresume(...)", change))
+        return bool(run_sync(self._host, "app.schedules.aresume(...)", change))
 
     async def aresume(self, recurring_id: str) -> bool:
         """Like `resume`, for async code."""
-        return bool(await ask(self._host, self._change(PauseRecurring(checked_id(recurring_id), False))))
+        return bool(
+            await run_async(self._host, self._change(PauseRecurring(checked_id(recurring_id), False)))
+        )
 
     def get(self, recurring_id: str) -> RecurringJob:
         """The recurring job as the cluster stores it."""
-        return recurring_job(ask_blocking(self._host, "app.schedules.aget(...)", self._read(recurring_id)))
+        return recurring_job(run_sync(self._host, "app.schedules.aget(...)", self._read(recurring_id)))
 
     async def aget(self, recurring_id: str) -> RecurringJob:
         """Like `get`, for async code."""
-        return recurring_job(await ask(self._host, self._read(recurring_id)))
+        return recurring_job(await run_async(self._host, self._read(recurring_id)))
 
     def list(self) -> builtins.list[RecurringJob]:
         """All recurring jobs, by id."""
-        return [
-            recurring_job(row) for row in ask_blocking(self._host, "app.schedules.alist()", list_recurring())
-        ]
+        return [recurring_job(row) for row in run_sync(self._host, "app.schedules.alist()", list_recurring())]
 
     async def alist(self) -> builtins.list[RecurringJob]:
         """Like `list`, for async code."""
-        return [recurring_job(row) for row in await ask(self._host, list_recurring())]
+        return [recurring_job(row) for row in await run_async(self._host, list_recurring())]
 
     def next(self, recurring_id: str, count: int = NEXT_SLOTS) -> builtins.list[datetime]:
         """Its next slots, in the time zone of its cron expression; none while it is paused or
         after its end date."""
         checked_option("count", count, _SLOTS)
-        row = ask_blocking(self._host, "app.schedules.anext(...)", self._read(recurring_id))
+        row = run_sync(self._host, "app.schedules.anext(...)", self._read(recurring_id))
         return coming_slots(row, count, wall_ms())
 
     async def anext(self, recurring_id: str, count: int = NEXT_SLOTS) -> builtins.list[datetime]:
         """Like `next`, for async code."""
         checked_option("count", count, _SLOTS)
-        return coming_slots(await ask(self._host, self._read(recurring_id)), count, wall_ms())
+        return coming_slots(await run_async(self._host, self._read(recurring_id)), count, wall_ms())
 
-    def _change(self, command: Change) -> Plan[Any]:
+    def _change(self, command: Change) -> Operation[Any]:
         return change_recurring(command, self._host.declared)
 
-    def _read(self, recurring_id: str) -> Plan[Row]:
+    def _read(self, recurring_id: str) -> Operation[Row]:
         return read_recurring(checked_id(recurring_id), self._host.declared)
 
 
@@ -208,11 +208,11 @@ def _pause(recurring_id: str, reason: str, author: str | None) -> PauseRecurring
 # ---------------------------------------- requests to the store
 
 
-def _submit(command: RemoveRecurring) -> Plan[Any]:
+def _submit(command: RemoveRecurring) -> Operation[Any]:
     return (yield Submit(command))
 
 
-def store_recurring(command: SetRecurring) -> Plan[bool]:
+def store_recurring(command: SetRecurring) -> Operation[bool]:
     """Store a definition, and return whether it changed. Raises `Rejected`."""
     try:
         return bool((yield Submit(command)))
@@ -226,7 +226,7 @@ def store_recurring(command: SetRecurring) -> Plan[bool]:
     )
 
 
-def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Plan[Any]:
+def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Operation[Any]:
     """The value of the command. Raises `RecurringNotFound`.
 
     A declared recurring job may not be stored yet, because that needs a leader. Then it is stored
@@ -243,7 +243,7 @@ def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Pl
     return (yield Submit(command))
 
 
-def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Plan[Row]:
+def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Operation[Row]:
     """The row of a recurring job. Like `change_recurring`, it first stores a declared one if
     needed."""
     row = yield from find_recurring(recurring_id)
@@ -255,13 +255,13 @@ def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Pl
     return row
 
 
-def find_recurring(recurring_id: str) -> Plan[Row | None]:
+def find_recurring(recurring_id: str) -> Operation[Row | None]:
     """The row, or None if the cluster has no recurring job with this id."""
     row: Row | None = yield from read_anywhere("recurring:get", {"id": recurring_id})
     return row
 
 
-def list_recurring(consistency: Consistency = "local") -> Plan[list[Row]]:
+def list_recurring(consistency: Consistency = "local") -> Operation[list[Row]]:
     """All rows, by id."""
     rows: list[Row] = []
     while True:

@@ -12,15 +12,15 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from quorker.application import App
-from quorker.checks import checked_option
-from quorker.django_support import is_django_task
+from quorker.client.gateway import Gateway
 from quorker.errors import NotConnected
 from quorker.filters import FilterChain
-from quorker.gateway import Gateway
-from quorker.loop_choice import Loop
 from quorker.options import known_options
+from quorker.runtime.django_support import is_django_task
+from quorker.runtime.loop_choice import Loop
 from quorker.task_options import JobOptions, RecurringOptions, TaskOptions
 from quorker.tasks import AsyncTask, PlainTask, RecurringDecorator, Task, TaskDecorator, own_name
+from quorker.values.checks import checked_option
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands import bounds
 

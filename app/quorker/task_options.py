@@ -10,13 +10,13 @@ from datetime import datetime
 from typing import Any, TypedDict
 
 from quorker.batches import BatchHandle
-from quorker.checks import Duration
 from quorker.filters import Filter
 from quorker.jobs import JobHandle
 from quorker.limits import ArgumentKey, Limit, Rate
 from quorker.options import After, Retention, RunsIn, UniqueWhile
 from quorker.recurring import TimingOptions
 from quorker.retry import Retry
+from quorker.values.checks import Duration
 
 
 class JobOptions(TypedDict, total=False):

@@ -20,30 +20,30 @@ from typing import (
     overload,
 )
 
-from quorker.app_origin import require_same_cluster
 from quorker.calls import Call, CallHost
-from quorker.celery_names import no_attribute
-from quorker.checks import checked_option
+from quorker.client.gateway import Submit
+from quorker.client.operations import JobHost, Operation, make_jobs, run_async, run_sync, why_not_made
+from quorker.client.unique_jobs import warn_about_missing_key
 from quorker.errors import BadPayload
 from quorker.filters import Filter, RetryDelays
-from quorker.gateway import Submit
-from quorker.hidden import places_of
 from quorker.hooks import with_job_hooks
 from quorker.jobs import JobHandle
 from quorker.limits import KeyMaker, StartPlan, positional, start_plan
-from quorker.loop_choice import Loop
 from quorker.options import ELSEWHERE, JobSettings, RunsIn, known_options, read_options
-from quorker.payload import decode_call, encode_call
-from quorker.plans import JobHost, Plan, ask, ask_blocking, make_jobs, why_not_made
 from quorker.retry import Retry, require_own
+from quorker.runtime.app_origin import require_same_cluster
+from quorker.runtime.hints import no_attribute
+from quorker.runtime.loop_choice import Loop
 from quorker.task_options import UsingOptions
-from quorker.typed_values import (
+from quorker.values.checks import checked_option
+from quorker.values.hidden import places_of
+from quorker.values.payload import decode_call, encode_call
+from quorker.values.typed_values import (
     plain_arguments,
     require_storable_result,
     takes_objects,
     typed_arguments,
 )
-from quorker.unique_jobs import warn_about_missing_key
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands import bounds
@@ -97,8 +97,8 @@ class Task(Generic[P, R]):
     ) -> None:
         option = replace(options, hide=places_of(options.hide, signature))
         limits = option.concurrency, option.rate, option.expires_ms, option.expires_wt
-        plan = start_plan(name, signature, *limits)
-        start = None if plan is None else plan.fixed
+        operation = start_plan(name, signature, *limits)
+        start = None if operation is None else operation.fixed
         key = None if option.unique_key else option.unique_of
         made: dict[str, Any] = {
             "host": host,
@@ -110,7 +110,7 @@ class Task(Generic[P, R]):
             "filters": filters,
             "_arities": arities(signature),
             "_fields": option.new_job("", b"")._replace(start=start)[2:],
-            "_keyed": plan if start is None else None,
+            "_keyed": operation if start is None else None,
             "_unique": None if key is None else KeyMaker("unique key", name, key, signature),
             "_is_plain": False,
             "_copies": {},
@@ -145,7 +145,7 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
-        return ask_blocking(self.host, f"{self.name}.aenqueue(...)", self._enqueuing(job))
+        return run_sync(self.host, f"{self.name}.aenqueue(...)", self._enqueuing(job))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for async code."""
@@ -155,7 +155,7 @@ class Task(Generic[P, R]):
             collected: JobHandle[R] = batch.collect(job)
             return collected
         if job.unique_key or self.host.filters_for(self.name).is_for_clients:
-            return await ask(self.host, self._enqueuing(job))
+            return await run_async(self.host, self._enqueuing(job))
         command = EnqueueJobs((job,)) if batch is None else self._command(job)
         try:  # the most frequent call: a plan would take three more steps of the event loop
             ids = await self.host.gateway().request(Submit(command, self.options.enqueue_seconds))
@@ -163,7 +163,7 @@ class Task(Generic[P, R]):
             raise why_not_made(refused) from None
         return JobHandle(ids[0], self.host, False)
 
-    def _enqueuing(self, job: NewJob) -> Plan[JobHandle[R]]:
+    def _enqueuing(self, job: NewJob) -> Operation[JobHandle[R]]:
         existed: list[bool | None] = []
         timeout = self.options.enqueue_seconds
         ids = yield from make_jobs(self._command(job), self.host.filters_for, timeout, existed)

@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from quorker_core.wire.disk.filesystem import SECTOR_BYTES, FileSystem
+from quorker_core.disk.filesystem import SECTOR_BYTES, FileSystem
 from quorker_sim.protocol import Host, Service
 from quorker_sim.world.randomness import Stream
 

@@ -18,13 +18,13 @@ from typing import Final
 
 import trio
 
+from quorker.admin.search import JobSearch, search_page
 from quorker.application import App
+from quorker.client.operations import ConnectionHost, run_operation
 from quorker.demo.ledger import read_ledger
 from quorker.demo.story import read_jobs as read_records
 from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord, Kill, Verdict, counted, judge
-from quorker.job_search import JobSearch, search_page
-from quorker.plans import ConnectionHost, carry_out
 from quorker_core.errors import NotApplied, Unknown
 from quorker_jepsen_like.processes import ProcessCluster, Say, exit_code_of, judged_run, parser_of
 from quorker_jepsen_like.recorded_tasks import recorded_app
@@ -178,7 +178,7 @@ class KillRun:
 
 async def read_jobs(connection: Connection) -> dict[str, JobRecord]:
     """Everything that the store knows of all its jobs."""
-    rows, _ = await carry_out(search_page(JobSearch(), EVERYTHING), ConnectionHost(connection))
+    rows, _ = await run_operation(search_page(JobSearch(), EVERYTHING), ConnectionHost(connection))
     records = await read_records(connection, [row["id"] for row in rows])
     return {job_id: record for job_id, record in records.items() if record is not None}
 

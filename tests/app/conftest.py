@@ -12,9 +12,10 @@ from types import ModuleType
 
 import pytest
 
-from quorker import App, OpenConnection, location
+from quorker import App, OpenConnection
 from quorker.connection_context import attach
-from quorker.options import WorkPlan
+from quorker.options import WorkerSettings
+from quorker.runtime import importing
 from quorker.testing import AppUnderTest
 from quorker_transport.member.memory import MemoryStore
 
@@ -25,7 +26,7 @@ Members = Callable[[Mapping[int, App], Mapping[int, str]], AbstractAsyncContextM
 @pytest.fixture(autouse=True)
 def _unchanged_code(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUnusedFunction]
     """Keeps imports of modules written by earlier tests from counting as changed app code."""
-    monkeypatch.setattr(location, "_BEGAN", math.inf)
+    monkeypatch.setattr(importing, "_BEGAN", math.inf)
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def serve(memory: MemoryStore) -> Serve:
         app: App, workers: int = 4, queues: tuple[str, ...] | None = None, grace: float = 15.0
     ) -> AsyncGenerator[OpenConnection]:
         connection = memory.connect()
-        async with attach(app, connection, WorkPlan(workers, queues, grace)) as attached:
+        async with attach(app, connection, WorkerSettings(workers, queues, grace)) as attached:
             yield attached
         await connection.close()
 
@@ -86,5 +87,5 @@ def members(tmp_path: Path) -> Members:
 @pytest.fixture
 def plain(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     """The module `plain_functions`, importable by worker processes too."""
-    monkeypatch.setattr(sys, "path", [str(Path(__file__).parent), *sys.path])
+    monkeypatch.setattr(sys, "path", [str(Path(__file__).with_name("worker")), *sys.path])
     return importlib.import_module("plain_functions")

@@ -25,7 +25,7 @@ from quorker import (
     JobNotFound,
     current_job,
 )
-from quorker.gateway import QueryRequest
+from quorker.client.gateway import QueryRequest
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import CALLBACKS_MAX, JOBS_PER_COMMAND_MAX
 from quorker_core.session_terms import GROUP_BYTES_MAX

@@ -17,8 +17,8 @@ import trio
 
 from quorker import App, BlockingCall, JobPending, NotConnected, OpenConnection
 from quorker.connection_context import ConnectionContext, attach
-from quorker.options import WorkPlan
-from quorker.worker import worker_server
+from quorker.options import WorkerSettings
+from quorker.worker import worker as worker_server
 from quorker_core.errors import ConfigurationError, StorageFailed
 from quorker_transport.member.memory import MemoryStore
 
@@ -29,7 +29,9 @@ def connection(app: App, workers: int = 2, grace: float = 1.0) -> ConnectionCont
     @asynccontextmanager
     async def opening() -> AsyncGenerator[OpenConnection]:
         connection = MemoryStore().connect()
-        async with attach(app, connection, WorkPlan(workers, None, grace), "somewhere:1", 7) as attached:
+        async with attach(
+            app, connection, WorkerSettings(workers, None, grace), "somewhere:1", 7
+        ) as attached:
             yield attached
 
     return ConnectionContext(opening)

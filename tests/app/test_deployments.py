@@ -11,7 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import NO_RETRY, App, JobFailed, JobHandle, JobPending, OpenConnection
-from quorker.worker import worker_server
+from quorker.worker import worker as worker_server
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
 from quorker_transport.member.memory import MemoryStore
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from quorker import InvalidInput, Rate, Retry
-from quorker.checks import milliseconds
 from quorker.cli.enqueueing import EnqueueOptions, new_job
 from quorker.cli.options import ClientOptions, client_program
-from quorker.options import read_options, read_work_plan
+from quorker.options import read_options, read_worker_settings
+from quorker.values.checks import milliseconds
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,9 @@ def test_one_text_is_not_taken_for_a_list_of_waits():
 
 
 def test_shutdown_timeout_becomes_seconds():
-    assert [read_work_plan(1, None, span).shutdown_seconds for span in ("2m", timedelta(minutes=2))] == [
+    assert [
+        read_worker_settings(1, None, span).shutdown_seconds for span in ("2m", timedelta(minutes=2))
+    ] == [
         120,
         120,
     ]

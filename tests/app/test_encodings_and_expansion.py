@@ -7,7 +7,7 @@ import pytest
 
 from quorker import App, BadPayload, InvalidInput, QuorkerError
 from quorker.dashboard.guard import read_token
-from quorker.payload import encode_result
+from quorker.values.payload import encode_result
 from quorker_sim.cases import scenario
 from quorker_transport.network.credential_files import open_secrets
 

@@ -15,10 +15,10 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, App, BlockingCall, JobFailed, LockLost, LockTimeout, OpenConnection
+from quorker.client.gateway import QueryRequest
 from quorker.connection_context import attach
-from quorker.gateway import QueryRequest
 from quorker.members.loopback_addresses import free_addresses
-from quorker.options import WorkPlan
+from quorker.options import WorkerSettings
 from quorker_core.errors import InvalidInput
 from quorker_transport.member.memory import MemoryStore
 
@@ -234,8 +234,8 @@ async def test_holder_learns_of_the_loss_before_the_next_holder(memory: MemorySt
             assert await fence_of_next(other, timeout=0) > held.fence
 
     async with (
-        attach(app, connection, WorkPlan(0, None, 1.0)),
-        attach(other, memory.connect("other"), WorkPlan(0, None, 1.0)),
+        attach(app, connection, WorkerSettings(0, None, 1.0)),
+        attach(other, memory.connect("other"), WorkerSettings(0, None, 1.0)),
     ):
         with pytest.raises(LockLost, match="its session could not be renewed in time"):
             await hold_and_vanish()

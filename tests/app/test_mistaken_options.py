@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from quorker import App, BadPayload, Retry
-from quorker.options import read_work_plan
+from quorker.options import read_worker_settings
 from quorker.testing import AppUnderTest
 from quorker_core.errors import ConfigurationError, InvalidInput
 
@@ -136,7 +136,7 @@ def test_module_with_two_names_is_refused(app: App, tmp_path: Path) -> None:
 def test_text_is_refused_where_a_list_belongs(app: App) -> None:
     text: Any = "mail"
     for give in (
-        lambda: read_work_plan(1, text, 1.0),
+        lambda: read_worker_settings(1, text, 1.0),
         lambda: app.testing(queues=text),
         lambda: App("shop", imports=text),
         lambda: app.task(filters=5),  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]  # wrong on purpose

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from quorker import App, JobNotFound, JobPending, OpenConnection, Retry
-from quorker.gateway import QueryRequest
+from quorker.client.gateway import QueryRequest
 from quorker.jobs import job_result
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import CreateJob, SetJobState

@@ -18,12 +18,12 @@ import trustme
 from quorker import App
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
-from quorker_jepsen_like.calls import count_up, read_counter
-from quorker_jepsen_like.local_cluster import local_cluster
 from quorker_jepsen_like.processes import process_cluster
 from quorker_transport.client.client import open_client
 from quorker_transport.network.sockets import find_unix_socket
 from quorker_transport.network.tls import TlsPaths
+from tests.support.calls import count_up, read_counter
+from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.trio
 

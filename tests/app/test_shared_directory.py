@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from quorker import App
-from quorker.gateway import QueryRequest
+from quorker.client.gateway import QueryRequest
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
 from quorker_jepsen_like.waiting import poll, wait_until

@@ -45,16 +45,16 @@ from quorker import (
     Retry,
     current_job,
 )
+from quorker.admin.records import StateEntry
 from quorker.cli import main
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.flask import init_flask
-from quorker.job_facts import StateEntry
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_OK, EXIT_USAGE
 from quorker_core.jobs.commands.catalogue import Command, CompleteJobs, EnqueueJobs
-from quorker_jepsen_like.local_cluster import written
 from quorker_jepsen_like.waiting import poll, until
 from quorker_transport.member.node import Node
+from tests.support.local_cluster import written
 
 PATIENCE_SECONDS = 60
 NOBODY = "0" * 13
@@ -177,7 +177,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OpenConnection]
     """Member 3. All members run in one event loop, in a thread."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            sys, "path", [str(Path(__file__).parent), *sys.path]
+            sys, "path", [str(Path(__file__).with_name("worker")), *sys.path]
         )  # worker processes import it as well
         plain = importlib.import_module("plain_functions")
         app.task(plain.busy)

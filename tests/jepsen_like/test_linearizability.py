@@ -26,7 +26,7 @@ from quorker_jepsen_like.histories import (
 )
 from quorker_jepsen_like.linearizability import FencedLock, Model, Register, TextMap, Verdict, judge
 from quorker_jepsen_like.random_histories import ORDERS, THINGS, LiveRegister, busy_history, with_old_answer
-from quorker_sim.transcript.vectors import VECTORS_VARIABLE, vectors_root
+from tests.support.transcript.vectors import VECTORS_VARIABLE, vectors_root
 
 GOOD, BAD = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
 HISTORIES: Final = 800  # random ones for each model

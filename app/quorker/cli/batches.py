@@ -6,7 +6,6 @@ from collections.abc import Collection
 from typing import Annotated, Any, Final
 
 from quorker.batches import cancel_batch
-from quorker.checks import checked_option, checked_states
 from quorker.cli.jobs import JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions
 from quorker.cli.output import (
@@ -23,6 +22,7 @@ from quorker.cli.output import (
 from quorker.cli.resources import PAGE_ROWS, Resource, ask, is_confirmed
 from quorker.cli.values import StateOption, option
 from quorker.errors import BatchNotFound
+from quorker.values.checks import checked_option, checked_states
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.tables.lifecycle import UNFINISHED

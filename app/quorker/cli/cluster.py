@@ -7,7 +7,7 @@ from dataclasses import fields
 from functools import partial
 from typing import Annotated, Final
 
-from quorker.checks import checked_option, milliseconds
+from quorker.admin.search import JobSearch, search_page
 from quorker.cli.jobs import EVERYTHING, JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, client_program
 from quorker.cli.output import Row, age_text, count_text, duration_text, instant_text, print_one, print_result
@@ -21,11 +21,11 @@ from quorker.cli.resources import (
     read_back,
 )
 from quorker.cli.values import DurationOption, StateOption, option
+from quorker.client.operations import Operation
 from quorker.errors import ServerNotFound
-from quorker.job_search import JobSearch, search_page
 from quorker.jobs import servers_of, slots_for
-from quorker.plans import Plan
 from quorker.queues import purge_matches, waiting_search
+from quorker.values.checks import checked_option, milliseconds
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import SetLimits, SetQueuePaused, SetRangeInHash, SetServerPaused
@@ -115,7 +115,7 @@ async def purge(
     print_result(client.output, {"name": queue, "deleted": deleted}, text)
 
 
-def _first_and_count(search: JobSearch, shown: int) -> Plan[tuple[list[Row], int]]:
+def _first_and_count(search: JobSearch, shown: int) -> Operation[tuple[list[Row], int]]:
     """The first matches, and how many there are."""
     first: list[Row] = []
     count, after = 0, ""

@@ -11,8 +11,8 @@ import trio
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.serving import keep_connecting, until_stopped
 from quorker.cli.values import option
+from quorker.client.gateway import OpensClients
 from quorker.dashboard import needing_extra
-from quorker.gateway import OpensClients
 from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import parse_endpoint
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from quorker.plans import ConnectionHost, all_rows, carry_out
+from quorker.client.operations import ConnectionHost, all_rows, run_operation
 from quorker_core.errors import OperationError
 from quorker_transport.connection import Connection
 
@@ -31,7 +31,7 @@ async def _is_empty(connection: Connection, queues: Sequence[str]) -> bool:
     """The worker is checked twice, because a job may move from a queue to the worker meanwhile."""
     if not await _is_idle(connection):
         return False
-    rows = await carry_out(all_rows(dict, "queues", first=0), ConnectionHost(connection))
+    rows = await run_operation(all_rows(dict, "queues", first=0), ConnectionHost(connection))
     has_jobs = any(row["name"] in queues and row["length"] and not row["paused"] for row in rows)
     return not has_jobs and await _is_idle(connection)
 

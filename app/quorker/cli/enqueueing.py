@@ -11,7 +11,6 @@ import trio
 from cyclopts import Parameter
 
 from quorker.application import load_app
-from quorker.checks import checked_option
 from quorker.cli.options import AppOption, ClientOptions
 from quorker.cli.output import instant_text, print_note, print_result
 from quorker.cli.resources import all_rows, ask, read_back
@@ -24,12 +23,13 @@ from quorker.cli.values import (
     suggestion,
     waiting_time,
 )
+from quorker.client.operations import ConnectionHost, submit_jobs
 from quorker.jobs import JobHandle, is_served
 from quorker.options import JobSettings, read_options
-from quorker.payload import PAYLOAD_BYTES_MAX, encode_call
-from quorker.plans import ConnectionHost, submit_jobs
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
+from quorker.values.checks import checked_option
+from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import NewJob

@@ -14,7 +14,8 @@ from typing import Annotated, Final, TypeAlias
 import trio
 from cyclopts import Parameter
 
-from quorker.checks import checked_option, checked_states
+from quorker.admin.records import result_value
+from quorker.admin.search import TASK_PATTERN, Condition, JobSearch, condition, search_page
 from quorker.cli.enqueueing import enqueue
 from quorker.cli.options import ChangeOptions, ClientOptions
 from quorker.cli.output import (
@@ -40,13 +41,12 @@ from quorker.cli.resources import (
     show_each,
 )
 from quorker.cli.values import DurationOption, StateOption, argument, option
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import Operation
 from quorker.errors import JobNotFound
-from quorker.gateway import QueryRequest
-from quorker.hidden import shown_values
-from quorker.job_facts import result_value
-from quorker.job_search import TASK_PATTERN, Condition, JobSearch, condition, search_page
 from quorker.jobs import change_job, read_job
-from quorker.plans import Plan
+from quorker.values.checks import checked_option, checked_states
+from quorker.values.hidden import shown_values
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import DeleteJob, RequeueJob
@@ -336,7 +336,7 @@ class JobVerb:
         """For jobs that have to be in these states, () for any."""
         return Verb(self.name, self.done, lambda job_id: self.change(job_id, expected[job_id]))
 
-    def change(self, job_id: str, expected: States) -> Plan[ChangeResult]:
+    def change(self, job_id: str, expected: States) -> Operation[ChangeResult]:
         if (yield from change_job(self.command(job_id, expected))):
             return ChangeResult(job_id, "changed")
         found = yield QueryRequest("state", {"job_id": job_id})

@@ -19,10 +19,10 @@ from cyclopts.config import Env
 from quorker.cli.dashboard import LISTEN, pages_at
 from quorker.cli.options import VARIABLE_PREFIX, ClientOptions
 from quorker.cli.values import LevelOption, option
-from quorker.failure import sole_member
-from quorker.location import require_module
+from quorker.runtime.importing import require_module
+from quorker.values.failure import sole_member
+from quorker_core.disk.storage_open import describe_storage
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput, QuorkerError
-from quorker_core.wire.disk.storage_open import describe_storage
 from quorker_transport.directory.disk import LOCK, lock_directory
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.network.endpoint import parse_endpoint

@@ -22,7 +22,7 @@ from quorker.cli.output import (
 )
 from quorker.cli.resources import Resource, all_rows, read_back
 from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
-from quorker.gateway import OpensClients
+from quorker.client.gateway import OpensClients
 from quorker_core.errors import (
     EXIT_NO_QUORUM,
     EXIT_OK,

@@ -42,11 +42,11 @@ from quorker.cli.values import (
     read_queues,
     read_workers,
 )
-from quorker.closed_output import ignore_closed_output
 from quorker.connection_context import OpenConnection
-from quorker.environment import tls_paths
-from quorker.home import expand_home
-from quorker.task_logging import log_tasks
+from quorker.runtime.closed_output import ignore_closed_output
+from quorker.runtime.environment import tls_paths
+from quorker.runtime.home import expand_home
+from quorker.runtime.task_logging import log_tasks
 from quorker_core.errors import ConfigurationError
 from quorker_transport.member.config import Profile
 from quorker_transport.memory_pauses import tune_gc

@@ -20,7 +20,7 @@ from quorker.cli.config_file import Table
 from quorker.cli.output import Format
 from quorker.cli.values import AS_DURATION, WAIT_SECONDS_MIN, option, waiting_time
 from quorker.connection_context import client_name
-from quorker.environment import tls_paths
+from quorker.runtime.environment import tls_paths
 from quorker_transport.client.client import Client, open_client
 
 PARAMETERS: Final = "Parameters"

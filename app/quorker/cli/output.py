@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypeAlias, cast
 
 from quorker.errors import BadPayload
-from quorker.hidden import hidden_in, without_hidden
-from quorker.payload import readable_call
-from quorker.printable import printable
+from quorker.values.hidden import hidden_in, without_hidden
+from quorker.values.payload import readable_call
+from quorker.values.printable import printable
 from quorker_core.errors import abridged
 from quorker_transport.clock import wall_ms
 

@@ -15,8 +15,8 @@ from cyclopts import CycloptsError, Parameter
 from quorker.cli import sim
 from quorker.cli.celery_words import advice_for
 from quorker.cli.output import print_note
-from quorker.failure import sole_member
-from quorker.task_logging import FORMAT
+from quorker.runtime.task_logging import FORMAT
+from quorker.values.failure import sole_member
 from quorker_core.errors import (
     EXIT_INTERRUPTED,
     EXIT_OK,

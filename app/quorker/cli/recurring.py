@@ -9,7 +9,6 @@ from typing import Annotated, Any, Final
 from cyclopts import Parameter
 
 from quorker.application import load_app
-from quorker.checks import checked_option
 from quorker.cli.options import AppOption, ChangeOptions, ClientOptions
 from quorker.cli.output import (
     Columns,
@@ -36,12 +35,13 @@ from quorker.cli.resources import (
     submit,
 )
 from quorker.cli.values import option
-from quorker.declared_schedules import vanished
+from quorker.client.declared_schedules import vanished
+from quorker.client.operations import Operation
 from quorker.errors import RecurringNotFound
-from quorker.hidden import shown_values
-from quorker.plans import Plan
 from quorker.recurring import coming_slots, managing_app, read_timing, zone_of
 from quorker.schedules import find_recurring, list_recurring
+from quorker.values.checks import checked_option
+from quorker.values.hidden import shown_values
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.recurring import (
@@ -281,7 +281,7 @@ async def _triggered(connection: Connection, name: str) -> str | None:
     return job_id
 
 
-def _removal(recurring_id: str) -> Plan[ChangeResult]:
+def _removal(recurring_id: str) -> Operation[ChangeResult]:
     if not (yield from submit(RECURRING, recurring_id, RemoveRecurring(recurring_id))):
         raise RECURRING.not_found([recurring_id])
     return ChangeResult(recurring_id, "changed")

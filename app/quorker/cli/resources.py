@@ -15,7 +15,6 @@ from typing import Annotated, Any, Final, Literal, Protocol, TypeAlias, TypeVar
 import trio
 from cyclopts import App as Program
 
-from quorker.checks import author_or_default, checked_option
 from quorker.cli.options import ChangeOptions, ClientOptions, client_program
 from quorker.cli.output import (
     Columns,
@@ -28,8 +27,9 @@ from quorker.cli.output import (
     print_table,
 )
 from quorker.cli.values import option
-from quorker.gateway import Submit
-from quorker.plans import ConnectionHost, Plan, carry_out
+from quorker.client.gateway import Submit
+from quorker.client.operations import ConnectionHost, Operation, run_operation
+from quorker.values.checks import author_or_default, checked_option
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command
@@ -111,9 +111,9 @@ class Resource:
         return self.missing(f"no {self.noun} {', '.join(names)} in this cluster: {hint}")
 
 
-async def ask(connection: Connection, plan: Plan[T]) -> T:
+async def ask(connection: Connection, operation: Operation[T]) -> T:
     """Carry out a plan on a bare connection."""
-    return await carry_out(plan, ConnectionHost(connection))
+    return await run_operation(operation, ConnectionHost(connection))
 
 
 async def all_rows(connection: Connection, query: str, **args: Any) -> list[dict[str, Any]]:
@@ -230,7 +230,7 @@ class ChangeResult:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
 
 
-Change: TypeAlias = Callable[[str], Plan[ChangeResult]]
+Change: TypeAlias = Callable[[str], Operation[ChangeResult]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -340,7 +340,7 @@ async def choose(
     return [row[resource.key] for row in rows], known
 
 
-def submit(resource: Resource, name: str, command: Command) -> Plan[Any]:
+def submit(resource: Resource, name: str, command: Command) -> Operation[Any]:
     """The value of a command about one thing. Raises the error of its kind when there is none."""
     try:
         return (yield Submit(command))
@@ -376,7 +376,7 @@ async def _set_paused(
     ids, known = chosen
     no_change = "it was paused already, its reason is replaced" if paused else "it was not paused"
 
-    def change(name: str) -> Plan[ChangeResult]:
+    def change(name: str) -> Operation[ChangeResult]:
         changed: bool = yield from submit(resource, name, command(name, paused, *why))
         remarks = ["" if changed else no_change, "" if name in known else resource.unused]
         former = {"name": name, "paused": paused, "changed": changed, "was_known": name in known}

@@ -20,9 +20,9 @@ from quorker.cli.options import DESERTED_SECONDS
 from quorker.cli.output import count_text
 from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
-from quorker.loop_choice import enter_internal_loop
-from quorker.options import QueueChoice, Workers, WorkPlan
-from quorker.task_logging import app_may_configure_logging
+from quorker.options import QueueChoice, Workers, WorkerSettings
+from quorker.runtime.loop_choice import enter_internal_loop
+from quorker.runtime.task_logging import app_may_configure_logging
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
 from quorker_transport.client.client import Client
 
@@ -143,7 +143,7 @@ def work_text(workers: Workers | None, queues: QueueChoice | Sequence[str]) -> s
     """`8 workers on mail, default`."""
     if isinstance(workers, Mapping):
         return "workers: " + ", ".join(f"{count} on {name}" for name, count in workers.items())
-    slots = WorkPlan.default_slots() if workers is None else workers
+    slots = WorkerSettings.default_slots() if workers is None else workers
     if not slots:
         return "no workers"
     named = [f"{name} ({queues[name]})" for name in queues] if isinstance(queues, Mapping) else queues

@@ -9,12 +9,12 @@ from typing import Annotated, Final
 
 import trio
 
-from quorker.checks import checked_states
+from quorker.admin.events import JobChanges
 from quorker.cli.jobs import JOBS, Filters
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Format, Row, instant_text, print_note, print_result, row_call
 from quorker.cli.values import AS_DURATION, option
-from quorker.job_changes import JobChanges
+from quorker.values.checks import checked_states
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_transport.connection import Connection

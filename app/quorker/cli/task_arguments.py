@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_typ
 
 from quorker.cli.values import exact_json
 from quorker.limits import positional
-from quorker.typed_values import UNIONS, is_convertible, is_object, item_types
+from quorker.values.typed_values import UNIONS, is_convertible, is_object, item_types
 from quorker_core.errors import InvalidInput
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}

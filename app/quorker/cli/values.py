@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, Typ
 
 from cyclopts import Parameter, Token
 
-from quorker.checks import parse_duration
-from quorker.task_logging import LogFormat
+from quorker.runtime.task_logging import LogFormat
+from quorker.values.checks import parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
 

@@ -42,11 +42,11 @@ from quorker.cli.serving import (
     work_text,
 )
 from quorker.cli.values import LevelOption, LogFormatOption, option, read_queues, read_workers
-from quorker.closed_output import ignore_closed_output
 from quorker.connection_context import OpenConnection, open_client_connection
-from quorker.environment import tls_paths
-from quorker.options import ProcessLimits, read_work_plan
-from quorker.task_logging import log_tasks
+from quorker.options import ProcessLimits, read_worker_settings
+from quorker.runtime.closed_output import ignore_closed_output
+from quorker.runtime.environment import tls_paths
+from quorker.runtime.task_logging import log_tasks
 from quorker_core.errors import InvalidInput
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ def worker(app: str, *, options: WorkerOptions = WorkerOptions()) -> None:
 async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnection]) -> None:
     workers, queues = read_workers(options.workers), read_queues(options.queues)
     limits = ProcessLimits(options.max_jobs_per_process, options.max_memory_per_process)
-    plan = replace(read_work_plan(workers, queues, options.shutdown_timeout), process_limits=limits)
+    plan = replace(read_worker_settings(workers, queues, options.shutdown_timeout), process_limits=limits)
     if options.exit_when_empty and not plan.slots:
         raise InvalidInput("--exit-when-empty would wait forever with --workers 0: give at least 1")
     addresses = ",".join(options.address).split(",")

@@ -19,7 +19,7 @@ from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.utils.log import RequireDebugTrue
 from django.utils.module_loading import autodiscover_modules
 
-from quorker.location import import_or_explain
+from quorker.runtime.importing import import_or_explain
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")

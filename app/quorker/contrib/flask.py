@@ -11,7 +11,7 @@ from quorker.application import App
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
-from quorker.flask_support import EXTENSION
+from quorker.runtime.flask_support import EXTENSION
 
 if TYPE_CHECKING:
     from quorker.dashboard.plain import PlainAllow

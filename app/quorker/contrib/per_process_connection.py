@@ -11,8 +11,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from quorker.application import App
+from quorker.client.gateway import async_library
 from quorker.connection_context import ConnectionContext
-from quorker.gateway import async_library
 from quorker_transport.forks import call_in_forked_child
 
 

@@ -19,8 +19,8 @@ from sqlalchemy import Connection, RootTransaction, event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from quorker.calls import Call
+from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import AfterCommits, capture
-from quorker.gateway import refuse_blocking
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
 

@@ -11,9 +11,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.checks import parse_duration
+from quorker.admin.counts import count_jobs
+from quorker.admin.search import search_page
 from quorker.cli.jobs import CANCEL, DELETE, JOBS, REQUEUE, JobVerb
 from quorker.cli.resources import ask
+from quorker.client.operations import ConnectionHost
 from quorker.dashboard.api_cluster import ClusterApi
 from quorker.dashboard.api_description import LIMIT_MAX, WAIT_SECONDS_MAX, description
 from quorker.dashboard.api_enqueueing import BODY_BYTES_MAX, enqueue, read_object, value_of_field
@@ -34,10 +36,8 @@ from quorker.dashboard.paging import time_limit
 from quorker.dashboard.rendering import root_of
 from quorker.dashboard.search_box import current_search
 from quorker.errors import JobCancelled, JobFailed, JobPending
-from quorker.job_counts import count_jobs
-from quorker.job_search import search_page
 from quorker.jobs import JobHandle
-from quorker.plans import ConnectionHost
+from quorker.values.checks import parse_duration
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.queries.search import COUNTED_BY
 

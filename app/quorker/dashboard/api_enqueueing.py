@@ -12,7 +12,7 @@ from quorker.cli.enqueueing import EnqueueOptions, is_known, new_job
 from quorker.cli.resources import read_back
 from quorker.cli.values import exact_json, suggestion
 from quorker.dashboard.forms import read_body
-from quorker.payload import PAYLOAD_BYTES_MAX, call_values
+from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.connection import Connection

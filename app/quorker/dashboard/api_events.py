@@ -10,9 +10,9 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
+from quorker.admin.events import JobChanges
 from quorker.cli.jobs import JOBS, Filters
 from quorker.cli.output import jsonable
-from quorker.job_changes import JobChanges
 from quorker_core.errors import QuorkerError
 from quorker_transport.connection import Connection
 

@@ -7,6 +7,8 @@ from typing import Any, Final
 
 from starlette.requests import Request
 
+from quorker.admin.counts import count_jobs
+from quorker.admin.records import unknown_page
 from quorker.cli.resources import ask
 from quorker.dashboard.api_enqueueing import BODY_BYTES_MAX, read_object, value_of_field
 from quorker.dashboard.api_parameters import check_parameters
@@ -14,8 +16,6 @@ from quorker.dashboard.forms import read_body
 from quorker.dashboard.job_actions import Action
 from quorker.dashboard.matching_jobs import change_matches, changeable, read_moment, record_step
 from quorker.dashboard.search_box import current_moment
-from quorker.job_counts import count_jobs
-from quorker.job_facts import unknown_page
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_transport.connection import Connection
 

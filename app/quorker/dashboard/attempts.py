@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker.cli.output import Row
-from quorker.failure import error_line
+from quorker.values.failure import error_line
 from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 
 ENDINGS: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)

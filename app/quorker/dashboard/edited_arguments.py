@@ -16,8 +16,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias, cast
 
 from quorker.cli.output import Row, jsonable
-from quorker.hidden import SHOWN, hidden_in, without_hidden
-from quorker.payload import readable_call
+from quorker.values.hidden import SHOWN, hidden_in, without_hidden
+from quorker.values.payload import readable_call
 from quorker_core.errors import InvalidInput
 
 Place: TypeAlias = int | str

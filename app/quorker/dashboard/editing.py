@@ -18,8 +18,8 @@ from quorker.dashboard.forms import read_form
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.rendering import address, page, root_of
 from quorker.errors import JobNotFound
-from quorker.hidden import hidden_in
-from quorker.payload import PAYLOAD_BYTES_MAX, call_values, encode_call
+from quorker.values.hidden import hidden_in
+from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values, encode_call
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
 from quorker_core.jobs.tables.lifecycle import WAITING

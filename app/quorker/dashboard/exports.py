@@ -12,12 +12,12 @@ from typing import Any, Final
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
+from quorker.admin.search import search_page
 from quorker.cli.jobs import JOBS
 from quorker.cli.output import Row, instant_text, json_text, jsonable
 from quorker.cli.resources import ask
 from quorker.dashboard.api_parameters import check_parameters
 from quorker.dashboard.search_box import current_search
-from quorker.job_search import search_page
 from quorker_core.jobs.queries.search import ROWS_MAX
 from quorker_transport.connection import Connection
 

@@ -9,6 +9,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
+from quorker.admin.search import reached_wt, search_page
 from quorker.cli.jobs import detail_fields
 from quorker.cli.output import Row
 from quorker.cli.resources import ask
@@ -20,7 +21,6 @@ from quorker.dashboard.paging import time_limit
 from quorker.dashboard.rendering import address, page, root_of
 from quorker.dashboard.search_box import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.tracebacks import parts_of
-from quorker.job_search import reached_wt, search_page
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand

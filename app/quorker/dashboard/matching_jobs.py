@@ -12,6 +12,7 @@ from typing import Final
 
 from starlette.requests import Request
 
+from quorker.admin.search import JobSearch, search_page
 from quorker.cli.jobs import JobVerb, States
 from quorker.cli.resources import ChangeResult, ask, change_all
 from quorker.dashboard.audit import record
@@ -20,7 +21,6 @@ from quorker.dashboard.paging import time_limit, whole_number
 from quorker.dashboard.rendering import address
 from quorker.dashboard.search_box import Moment, read_search
 from quorker.errors import JobNotFound
-from quorker.job_search import JobSearch, search_page
 from quorker_core.errors import InvalidInput
 from quorker_transport.connection import Connection
 

@@ -10,6 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from quorker.admin.counts import count_jobs
 from quorker.cli.jobs import JOBS
 from quorker.cli.resources import ask
 from quorker.dashboard.actions import action_of
@@ -27,7 +28,6 @@ from quorker.dashboard.pages import Pages
 from quorker.dashboard.paging import time_limit, whole_number
 from quorker.dashboard.rendering import page
 from quorker.dashboard.search_box import current_moment, read_search
-from quorker.job_counts import count_jobs
 from quorker_core.errors import InvalidInput
 
 COUNT_SECONDS: Final = 1.0

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import trio
 
-from quorker.gateway import OpensClients
+from quorker.client.gateway import OpensClients
 from quorker_core.errors import QuorkerError
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Status

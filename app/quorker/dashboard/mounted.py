@@ -19,10 +19,10 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocketClose
 
 from quorker.application import App
+from quorker.client.gateway import LoopGateway, RunThere, wait_for
 from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refuse_unless_local, refused
 from quorker.dashboard.site import make_site
 from quorker.errors import NotConnected
-from quorker.gateway import LoopGateway, RunThere, wait_for
 from quorker_core.errors import InvalidInput
 
 Role: TypeAlias = Literal["read", "act", "administer"]

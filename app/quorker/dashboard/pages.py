@@ -12,13 +12,13 @@ from starlette.responses import Response
 from quorker.cli.jobs import JOBS, read_details
 from quorker.cli.members import untaken_tasks
 from quorker.cli.output import Row
+from quorker.client.gateway import OpensClients
 from quorker.dashboard.history import PERIODS, read_bars
 from quorker.dashboard.queue_table import count_late, read_by_lateness
 from quorker.dashboard.quorum import quorum_of
 from quorker.dashboard.rendering import page
 from quorker.dashboard.search_box import with_term
 from quorker.dashboard.side_lists import SideLists
-from quorker.gateway import OpensClients
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_transport.connection import Connection, Status
 

@@ -8,7 +8,6 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from quorker.checks import reason_and_author
 from quorker.cli.output import Row, shortened
 from quorker.cli.resources import Resource, ask, submit
 from quorker.dashboard.audit import record
@@ -16,6 +15,7 @@ from quorker.dashboard.forms import read_form
 from quorker.dashboard.guard import USER
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.rendering import address, page, root_of
+from quorker.values.checks import reason_and_author
 from quorker_core.jobs.commands import bounds
 
 

@@ -15,9 +15,9 @@ import trio
 from starlette.types import Message, Receive, Send
 
 from quorker.application import App
+from quorker.client.gateway import CrossLoopRequest, LoopGateway, RunThere
 from quorker.dashboard.mounted import Allowed, Sites, admit, refuse_strangers, unavailable
 from quorker.errors import NotConnected
-from quorker.gateway import CrossLoopRequest, LoopGateway, RunThere
 
 PlainAllow: TypeAlias = Callable[[Any], Allowed]
 """Gets the request of the framework."""

@@ -23,7 +23,7 @@ from quorker.cli.output import (
     shortened,
 )
 from quorker.dashboard.guard import COOKIE, may_act, may_administer
-from quorker.printable import printable
+from quorker.values.printable import printable
 from quorker_transport.clock import wall_ms
 
 

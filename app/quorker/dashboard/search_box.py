@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from cyclopts import Token
 
+from quorker.admin.search import JobSearch
 from quorker.cli.jobs import SearchFilters
 from quorker.cli.values import duration, suggestion
-from quorker.job_search import JobSearch
 from quorker_core.errors import InvalidInput
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency

@@ -11,9 +11,9 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve as serve_http  # pyright: ignore[reportUnknownVariableType]  # of WSGI
 
+from quorker.client.gateway import OpensClients
 from quorker.dashboard.guard import Access
 from quorker.dashboard.site import make_site
-from quorker.gateway import OpensClients
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import Endpoint

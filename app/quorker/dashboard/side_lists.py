@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
+from quorker.admin.counts import JobCounts, count_jobs
 from quorker.cli.resources import ask
 from quorker.dashboard.search_box import current_search, value_of, with_term
-from quorker.job_counts import JobCounts, count_jobs
 from quorker_transport.connection import Connection
 
 FRESH_SECONDS: Final = 5.0

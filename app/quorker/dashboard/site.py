@@ -12,6 +12,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
+from quorker.client.gateway import OpensClients
 from quorker.dashboard.actions import Actions
 from quorker.dashboard.api import make_api
 from quorker.dashboard.api_errors import KINDS
@@ -34,7 +35,6 @@ from quorker.dashboard.rendering import page, root_of
 from quorker.dashboard.shared_answers import SharedAnswers
 from quorker.dashboard.timeline_page import TimelinePages
 from quorker.dashboard.workers_page import WorkerPages
-from quorker.gateway import OpensClients
 from quorker_core.errors import QuorkerError
 from quorker_transport.connection import Connection
 

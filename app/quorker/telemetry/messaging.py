@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from quorker.telemetry.metrics import Metric, Sample
-from quorker.worker.worker_server import WorkerCounts
+from quorker.worker.worker import WorkerCounts
 from quorker_transport.client.gathering import SendCounts
 
 _COMMON: Final = ("messaging_system", "messaging_operation_name")

@@ -18,7 +18,7 @@ from quorker.telemetry.member_metrics import member_samples
 from quorker.telemetry.metrics import LOOP_DELAY, Registry, Sample
 from quorker.telemetry.prometheus import CONTENT_TYPE, exposition
 from quorker.telemetry.worker_metrics import client_samples, worker_samples
-from quorker.worker.worker_server import WorkerServer
+from quorker.worker.worker import Worker
 from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import ConfigurationError
 from quorker_transport.client.client import Client
@@ -97,7 +97,7 @@ class Monitor:
         self._why_not_ready = partial(why_client_not_ready, client)
         self.registry.sources["connection"] = partial(client_samples, client)
 
-    def watch_worker(self, worker: WorkerServer, slots: int) -> None:
+    def watch_worker(self, worker: Worker, slots: int) -> None:
         self.registry.sources["worker"] = partial(worker_samples, worker, slots)
 
     def _livez(self) -> Page:

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
-from quorker.failure import Failure, RaisedFailure, exception_of
+from quorker.values.failure import Failure, RaisedFailure, exception_of
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, JobGrant
 
 logger = logging.getLogger("quorker.worker")

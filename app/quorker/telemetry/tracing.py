@@ -9,8 +9,8 @@ from opentelemetry import context, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from quorker.failure import qualified_name
 from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
+from quorker.values.failure import qualified_name
 from quorker_core.errors import InvalidInput
 
 logger = logging.getLogger("quorker.filters")

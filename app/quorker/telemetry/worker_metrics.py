@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from quorker.telemetry import metrics as m
 from quorker.telemetry.messaging import consumed_samples, sent_samples
 from quorker.telemetry.metrics import Sample
-from quorker.worker.worker_server import WorkerServer
+from quorker.worker.worker import Worker
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import VERSION
 
@@ -21,7 +21,7 @@ def client_samples(client: Client) -> Iterator[Sample]:
     yield from sent_samples(client.driver.sent)
 
 
-def worker_samples(worker: WorkerServer, slots: int) -> Iterator[Sample]:
+def worker_samples(worker: Worker, slots: int) -> Iterator[Sample]:
     yield Sample(m.SLOTS, slots)
     yield Sample(m.BUSY_SLOTS, len(worker.running))
     for reason in PROCESS_ENDS:

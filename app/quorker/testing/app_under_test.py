@@ -9,16 +9,16 @@ from typing import Any, Final, Self, TypedDict, Unpack
 import trio
 from trio.testing import MockClock
 
-from quorker.checks import Duration, JobState, checked_states, milliseconds
+from quorker.admin.records import facts
+from quorker.client.gateway import async_library, refuse_blocking
 from quorker.connection_context import Attachable
-from quorker.failure import sole_member
-from quorker.gateway import async_library, refuse_blocking
-from quorker.job_facts import facts
 from quorker.options import known_options
-from quorker.payload import decode_call, decode_result
 from quorker.retry import own_headers
 from quorker.testing.draining import Draining, DrainPlan
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.values.checks import Duration, JobState, checked_states, milliseconds
+from quorker.values.failure import sole_member
+from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.recurring import SetRecurring

@@ -20,9 +20,8 @@ from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
 from quorker.connection_context import Attachable
 from quorker.context import JobContext, enter_job
-from quorker.loop_choice import enter_internal_loop
-from quorker.options import WorkPlan
-from quorker.payload import decode_call
+from quorker.options import WorkerSettings
+from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import RegisteredTask
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker.testing.stepped_loop import (
@@ -31,9 +30,10 @@ from quorker.testing.stepped_loop import (
     open_stepped_loop,
     outside_of_loops,
 )
-from quorker.typed_values import packed_result, typed_arguments
+from quorker.values.payload import decode_call
+from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.children import Done
-from quorker.worker.worker_server import WorkerServer, serve_jobs
+from quorker.worker.worker import Worker, serve_jobs
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import JobGrant, Subscribe
 from quorker_transport.member.memory import MemoryStore
@@ -85,7 +85,7 @@ class Draining:
 
     async def _serve(self, app: Attachable) -> int:
         with self._scope:
-            plan = WorkPlan(self._slots, self._plan.queues, 0.0, is_alone=True)
+            plan = WorkerSettings(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)
             async with serving as server:
                 await self._let_time_pass(server)
@@ -103,7 +103,7 @@ class Draining:
     def _subscribe(self, slots: int) -> None:
         self._gateway.connection.submit_now(Subscribe(self._plan.queues, slots))
 
-    async def _let_time_pass(self, server: WorkerServer) -> None:
+    async def _let_time_pass(self, server: Worker) -> None:
         await self._until_idle(server)
         end = self._plan.until_lt
         while end is not None and self._memory.lt < end:
@@ -114,7 +114,7 @@ class Draining:
             self._patient_lt = self._memory.lt + DAY_MS
             await self._until_idle(server)
 
-    async def _until_idle(self, server: WorkerServer) -> None:
+    async def _until_idle(self, server: Worker) -> None:
         while True:
             await wait_all_tasks_blocked()
             if not server.running:
@@ -135,7 +135,7 @@ class Draining:
         self._slots += 1
         return True
 
-    async def _sleep(self, server: WorkerServer) -> None:
+    async def _sleep(self, server: Worker) -> None:
         if self._clock is None:  # an external event or real time wakes them
             await self._memory.wait_applied(self._memory.store.applied_index + 1)
             return

@@ -9,13 +9,11 @@ from typing import Any, Protocol
 
 import trio
 
-from quorker.context import current_job
-from quorker.errors import JobPending, LockTimeout
-from quorker.gateway import (
-    Ask,
-    AskStatus,
+from quorker.client.gateway import (
     HoldLock,
     QueryRequest,
+    Request,
+    StatusRequest,
     Submit,
     SubmitEach,
     TakeLock,
@@ -23,9 +21,11 @@ from quorker.gateway import (
     async_library,
     perform,
 )
-from quorker.lock_requests import NO_SESSION, OVER, Held, LockWish, submit_release
+from quorker.client.lock_requests import NO_SESSION, OVER, Held, LockRequest, submit_release
+from quorker.context import current_job
+from quorker.errors import JobPending, LockTimeout
 from quorker.testing.stepped_loop import SteppedLoop, stepped_loop
-from quorker.worker.child_protocol import ask_from_wire, ask_to_wire
+from quorker.worker.child_protocol import request_from_wire, request_to_wire
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, Command
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
@@ -38,9 +38,9 @@ def enter_worker_process() -> None:
     _is_in_process.set(True)
 
 
-def as_received(ask: Ask) -> Ask:
+def as_received(ask: Request) -> Request:
     """The request as the store gets it. Raises what the pipe of a worker process refuses."""
-    return ask_from_wire(ask_to_wire(ask)) if _is_in_process.get() else ask
+    return request_from_wire(request_to_wire(ask)) if _is_in_process.get() else ask
 
 
 def _is_thread_of_trio() -> bool:
@@ -69,7 +69,7 @@ class MemoryGateway:
         self.connection = connection
         self._drains = drains
 
-    async def request(self, ask: Ask) -> Any:
+    async def request(self, ask: Request) -> Any:
         ask = as_received(ask)
         if async_library() == "trio":
             await trio.lowlevel.checkpoint()
@@ -83,16 +83,16 @@ class MemoryGateway:
             return self._require_finished(ask)
         return self._answer(ask)
 
-    async def request_among_jobs(self, ask: Ask) -> Any:
+    async def request_among_jobs(self, ask: Request) -> Any:
         """Like `request` in a trio task beside others, which may wait for each other."""
         return await self._answer_among_jobs(as_received(ask))
 
-    async def _answer_among_jobs(self, ask: Ask) -> Any:
+    async def _answer_among_jobs(self, ask: Request) -> Any:
         if isinstance(ask, TakeLock):
             return await self._wait_for_lock(ask.wish)
         return await perform(self.connection, ask)
 
-    def request_blocking(self, ask: Ask) -> Any:
+    def request_blocking(self, ask: Request) -> Any:
         ask = as_received(ask)
         if not isinstance(ask, WaitFinished):
             if self._drains.is_draining and _is_thread_of_trio():  # its event loop uses the store too
@@ -112,7 +112,7 @@ class MemoryGateway:
         found = self.connection.query_now("lock", {"resource": resource})
         return "" if found is not None and found["token"] == held.token else OVER
 
-    def _answer(self, ask: Submit | SubmitEach | QueryRequest | AskStatus | TakeLock | HoldLock) -> Any:
+    def _answer(self, ask: Submit | SubmitEach | QueryRequest | StatusRequest | TakeLock | HoldLock) -> Any:
         match ask:
             case Submit(command):
                 return self.connection.submit_now(command)
@@ -120,7 +120,7 @@ class MemoryGateway:
                 return [self._submit_or_none(command) for command in commands]
             case QueryRequest(name, args):
                 return self.connection.query_now(name, args)
-            case AskStatus():
+            case StatusRequest():
                 return self.connection.status_now()
             case TakeLock(wish):
                 return self._take_lock(wish)
@@ -145,7 +145,7 @@ class MemoryGateway:
             f"job {ask.job_id} has not finished, and nothing more runs unless time passes: advance(...) and drain()"
         )
 
-    def _take_lock(self, wish: LockWish) -> Held:
+    def _take_lock(self, wish: LockRequest) -> Held:
         try:
             _, token = self.connection.submit_now(AcquireLock(wish.resource, wish.ttl_ms, wait=False))
         except Rejected as refused:
@@ -154,7 +154,7 @@ class MemoryGateway:
             raise LockTimeout(f"{refused.detail}; in a test nothing else runs that could free it") from None
         return Held(token, NO_SESSION)
 
-    async def _wait_for_lock(self, wish: LockWish) -> Held:
+    async def _wait_for_lock(self, wish: LockRequest) -> Held:
         """Jobs queue for the lock. If the caller stops waiting, it leaves the queue."""
         if wish.timeout == 0:
             return self._take_lock(wish)

@@ -24,7 +24,7 @@ from typing import Any, Final
 import sniffio
 import trio
 
-from quorker.gateway import plain_code
+from quorker.client.gateway import plain_code
 from quorker.worker.loops import AsyncioLoop, Start
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)

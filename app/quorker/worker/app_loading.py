@@ -21,9 +21,9 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol
 
-from quorker.app_origin import AppIdentity, AppOrigin, django_settings_module, find_app
 from quorker.hooks import WorkerHooks, hook_name
-from quorker.location import MAIN, ModuleLocation, OpenedDuringImport, import_located, locate_module
+from quorker.runtime.app_origin import AppIdentity, AppOrigin, django_settings_module, find_app
+from quorker.runtime.importing import MAIN, ModuleLocation, OpenedDuringImport, import_located, locate_module
 from quorker.tasks import Registry
 from quorker.worker.log_forwarding import describe_loggers
 from quorker_core.errors import ConfigurationError

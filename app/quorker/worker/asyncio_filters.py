@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from quorker.filters import FilterChain, Hook
 from quorker.hooks import RunOnAsyncio
-from quorker.loop_choice import Loop
+from quorker.runtime.loop_choice import Loop
 from quorker.worker.loops import outcome_of
 
 _context_of_hooks: Final[ContextVar[Context | None]] = ContextVar("quorker_context_of_hooks", default=None)

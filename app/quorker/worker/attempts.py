@@ -12,9 +12,7 @@ from typing import Any, Final, Protocol, cast
 import trio
 
 from quorker.context import JobContext, TellsStop, enter_job, timeout_seconds
-from quorker.django_support import close_django_connections, django_request_scope
 from quorker.errors import ResultNotStored
-from quorker.failure import Failure, qualified_name
 from quorker.filters import (
     HOOK_ERRORS,
     Applied,
@@ -34,10 +32,12 @@ from quorker.filters import (
     log_error,
 )
 from quorker.hooks import RunOnAsyncio
-from quorker.location import locate_function
-from quorker.payload import NO_RESULT, decode_call
+from quorker.runtime.django_support import close_django_connections, django_request_scope
+from quorker.runtime.importing import locate_function
 from quorker.tasks import RegisteredTask
-from quorker.typed_values import packed_result, typed_arguments
+from quorker.values.failure import Failure, qualified_name
+from quorker.values.payload import NO_RESULT, decode_call
+from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerAsk, Done, ProcessPool
 from quorker.worker.loops import AsyncioLoop, told_when_blocking

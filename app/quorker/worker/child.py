@@ -19,22 +19,22 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorker.app_origin import AppIdentity
-from quorker.closed_output import ignore_closed_output
+from quorker.client.gateway import Request, disinherit_gateway, inherit_gateway
+from quorker.client.lock_requests import Held, why_over
 from quorker.context import JournalWriter, enter_job, job_context
 from quorker.errors import NotConnected
-from quorker.failure import describe, error_line, failure_to_wire, raised_failure, timed_out
-from quorker.gateway import Ask, disinherit_gateway, inherit_gateway
 from quorker.hooks import start_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
-from quorker.late_imports import import_the_rest
-from quorker.location import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
-from quorker.lock_requests import Held, why_over
-from quorker.payload import decode_call
-from quorker.task_logging import LogFormat, app_may_configure_logging, log_tasks
+from quorker.runtime.app_origin import AppIdentity
+from quorker.runtime.closed_output import ignore_closed_output
+from quorker.runtime.importing import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
+from quorker.runtime.late_imports import import_the_rest
+from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
-from quorker.typed_values import packed_result, typed_arguments
+from quorker.values.failure import describe, error_line, failure_to_wire, raised_failure, timed_out
+from quorker.values.payload import decode_call
+from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.app_loading import AppSetup, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
     FIND_CLUSTER,
@@ -42,8 +42,8 @@ from quorker.worker.child_protocol import (
     OF_APP,
     ChildCall,
     FrameReader,
-    ask_to_wire,
     pack_frame,
+    request_to_wire,
     settle_answer,
 )
 from quorker.worker.log_forwarding import follow_loggers
@@ -154,11 +154,11 @@ class PipeGateway:
         self._pipe = pipe
         self._identity = identity
 
-    async def request(self, ask: Ask) -> Any:
+    async def request(self, ask: Request) -> Any:
         return self.request_blocking(ask)
 
-    def request_blocking(self, ask: Ask) -> Any:
-        wire = ask_to_wire(ask)
+    def request_blocking(self, ask: Request) -> Any:
+        wire = request_to_wire(ask)
         return settle_answer(
             self._pipe.ask(wire if self._identity is None else [OF_APP, self._identity, wire])
         )

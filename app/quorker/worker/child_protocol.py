@@ -24,19 +24,19 @@ from typing import Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
-from quorker.errors import JobPending, LockTimeout, NotConnected
-from quorker.gateway import (
-    Ask,
-    AskStatus,
+from quorker.client.gateway import (
     Gateway,
     HoldLock,
     QueryRequest,
+    Request,
+    StatusRequest,
     Submit,
     SubmitEach,
     TakeLock,
     WaitFinished,
 )
-from quorker.lock_requests import LockWish
+from quorker.client.lock_requests import LockRequest
+from quorker.errors import JobPending, LockTimeout, NotConnected
 from quorker_core.errors import Busy, InvalidInput, NotApplied, ProtocolError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import decode, encode
 from quorker_core.wire.records import list_of
@@ -107,7 +107,7 @@ OF_APP: Final = "of_app"
 """`[OF_APP, identity, request]` is a request for the cluster of an App."""
 
 
-def ask_to_wire(ask: Ask) -> list[Any]:
+def request_to_wire(ask: Request) -> list[Any]:
     match ask:
         case Submit(command, timeout):
             return ["submit", encode(command), timeout]
@@ -119,11 +119,11 @@ def ask_to_wire(ask: Ask) -> list[Any]:
             return ["wait", job_id, timeout, slot_of]
         case TakeLock(wish):
             return _lock_to_wire(wish)
-        case AskStatus() | HoldLock():
+        case StatusRequest() | HoldLock():
             raise ProtocolError(f"a worker process cannot ask for {type(ask).__name__}: ask on the node")
 
 
-def _lock_to_wire(wish: LockWish) -> list[Any]:
+def _lock_to_wire(wish: LockRequest) -> list[Any]:
     if not wish.ttl_ms:
         raise InvalidInput(
             f"a worker process may be killed while it holds {wish.resource}: give a ttl, after which the "
@@ -132,8 +132,8 @@ def _lock_to_wire(wish: LockWish) -> list[Any]:
     return ["lock", *wish]
 
 
-def ask_from_wire(wire: Any) -> Ask:
-    """Raises `ProtocolError` or `BadCommand` for anything that `ask_to_wire` does not make."""
+def request_from_wire(wire: Any) -> Request:
+    """Raises `ProtocolError` or `BadCommand` for anything that `request_to_wire` does not make."""
     match wire:
         case ["submit", command, timeout]:
             return Submit(decode(command), timeout)
@@ -144,7 +144,7 @@ def ask_from_wire(wire: Any) -> Ask:
         case ["wait", str(job_id), timeout, str(slot_of)]:
             return WaitFinished(job_id, timeout, slot_of)
         case ["lock", str(resource), int(ttl_ms), timeout] if ttl_ms > 0:
-            return TakeLock(LockWish(resource, ttl_ms, timeout))
+            return TakeLock(LockRequest(resource, ttl_ms, timeout))
         case _:
             raise ProtocolError("a worker process asked for something unknown")
 
@@ -153,7 +153,7 @@ async def answer_ask(gateway: Gateway, wire: Any) -> list[Any]:
     """Carry out a request: `["value", value]` or `["error", kind, arguments]`."""
 
     async def request() -> Any:
-        return await gateway.request(ask_from_wire(wire))
+        return await gateway.request(request_from_wire(wire))
 
     return await answer_of(request())
 

@@ -19,13 +19,13 @@ from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
+from quorker.client.gateway import wait_for
 from quorker.context import Notes
 from quorker.errors import ResultNotStored
-from quorker.failure import Failure, error_line, failure_from_wire, qualified_name, timed_out
-from quorker.gateway import wait_for
-from quorker.location import CodeChanged, PutOff, is_unfinished_change
 from quorker.options import ProcessLimits
-from quorker.task_logging import task_log_options
+from quorker.runtime.importing import CodeChanged, PutOff, is_unfinished_change
+from quorker.runtime.task_logging import task_log_options
+from quorker.values.failure import Failure, error_line, failure_from_wire, qualified_name, timed_out
 from quorker.worker.app_loading import AppSetup
 from quorker.worker.child_protocol import ChildCall, FrameReader, pack_frame
 from quorker.worker.interpreter import python_executable

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 import sniffio
 import trio
 
-from quorker.gateway import async_library
-from quorker.location import PutOff
-from quorker.loop_choice import host_loop
+from quorker.client.gateway import async_library
+from quorker.runtime.importing import PutOff
+from quorker.runtime.loop_choice import host_loop
 from quorker_core.errors import abridged
 from quorker_transport.threads import in_thread
 

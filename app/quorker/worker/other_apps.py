@@ -20,13 +20,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Protocol, cast, runtime_checkable
 
-from quorker.app_origin import AppIdentity, find_app
+from quorker.client.gateway import Gateway, Request, WaitFinished
+from quorker.client.operations import Operation, all_rows, run_operation
 from quorker.errors import NotConnected
-from quorker.gateway import Ask, Gateway, WaitFinished
-from quorker.location import whereabouts
-from quorker.plans import Plan, all_rows, carry_out
+from quorker.runtime.app_origin import AppIdentity, find_app
+from quorker.runtime.importing import whereabouts
 from quorker.worker.app_loading import DescribedApp
-from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_ask, answer_of, ask_from_wire
+from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_ask, answer_of, request_from_wire
 from quorker.worker.reloaders import WorkerGateway
 
 logger = logging.getLogger("quorker.worker")
@@ -85,7 +85,7 @@ class RequestRouter:
         own = {task.name: whereabouts(task.function) for task in self._app.tasks.values()}
         # A task of the worker's App that merely has the same name proves nothing.
         telling = {task for task, function in tasks.items() if own.get(task, function) == function}
-        return bool(telling & own.keys()) or await carry_out(_knows_any(telling), self._gateway)
+        return bool(telling & own.keys()) or await run_operation(_knows_any(telling), self._gateway)
 
     def _stands_in(self, identity: AppIdentity) -> bool:
         """Return whether the App was made in a module that defines tasks of this worker, but not
@@ -95,20 +95,20 @@ class RequestRouter:
         return identity.file != self._app.identity.file and identity.file in map(os.path.realpath, files)
 
     async def _request(self, identity: AppIdentity, wire: Any) -> Any:
-        gateway, ask = self._gateway_of(identity), ask_from_wire(wire)
+        gateway, ask = self._gateway_of(identity), request_from_wire(wire)
         if gateway is None:
             raise NotConnected(f"the connection of app {identity.name!r} was closed in this worker")
         if gateway is not self._gateway and isinstance(ask, WaitFinished) and ask.slot_of:
             return await self._wait_elsewhere(gateway, replace(ask, slot_of=""), ask.slot_of)
         return await gateway.request(ask)
 
-    async def _wait_elsewhere(self, gateway: Gateway, ask: Ask, queue: str) -> Any:
+    async def _wait_elsewhere(self, gateway: Gateway, ask: Request, queue: str) -> Any:
         """The waiting job occupies a slot of this worker, so this worker lends one."""
         with self._gateway.connection.lend_slot(queue):
             return await gateway.request(ask)
 
 
-def _knows_any(tasks: set[str]) -> Plan[bool]:
+def _knows_any(tasks: set[str]) -> Operation[bool]:
     """Return whether a worker of the cluster has one of these tasks, or a stored job does."""
     for announced in (yield from all_rows(lambda row: row["tasks"], "sessions")):
         if not tasks.isdisjoint(announced):

@@ -10,7 +10,7 @@ import sys
 import threading
 from typing import Any, Final, Protocol
 
-from quorker.gateway import Gateway, QueryRequest
+from quorker.client.gateway import Gateway, QueryRequest
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.connection import Connection

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.bounds import INSTANT_MAX, REASON_CHARS_MAX
 from quorker_core.jobs.commands.recurring import SLOTS_MAX, STEPS_MAX, Step
 from quorker_core.jobs.cron import BadSchedule
 from quorker_core.jobs.rules.clocks import NOT_PLANNED, has_fired
-from quorker_core.jobs.rules.recurring import has_room
+from quorker_core.jobs.rules.recurring import has_capacity
 from quorker_core.jobs.rules.room import no_room
 from quorker_core.jobs.tables.records import Recurring, Stretches
 from quorker_core.jobs.tables.tables import Tables
@@ -60,7 +60,7 @@ def next_slot_due(tables: Tables) -> int | None:
             return next_wt
         if is_full:
             return None
-        if has_room(tables, tables.recurring[recurring_id], 1):
+        if has_capacity(tables, tables.recurring[recurring_id], 1):
             return next_wt
     return None
 
@@ -79,7 +79,7 @@ def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
         if next_wt != NOT_PLANNED:
             if room <= 0:
                 break
-            if not has_room(tables, entry, 1):
+            if not has_capacity(tables, entry, 1):
                 continue
         fired = tables.fired_slots.get(recurring_id, ())
         step = _step(entry, wt, min(room, SLOTS_PER_STEP_MAX), clock.of(entry), fired)

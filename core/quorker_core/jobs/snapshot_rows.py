@@ -224,7 +224,7 @@ class Reader:
             session.waits = dict(sorted(session.waits.items()))
         for session in sorted(tables.sessions.values(), key=lambda each: each.turn):
             for name in session.queues if session.turn else ():
-                if session.shares is None or session.shares.has_room(name):
+                if session.shares is None or session.shares.has_capacity(name):
                     tables.queues[name].ready[session.id] = None
         tables.limiters.opened.clear()
         tables.collections = Collections.restore(self._collections)

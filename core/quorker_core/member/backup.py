@@ -22,12 +22,12 @@ from zlib import crc32
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
+from quorker_core.disk.snapshot_files import CHUNK, FOOTER, BlockEncoder, ReadAt, read_blocks
 from quorker_core.errors import ConfigurationError, CorruptionError, InvalidInput, ProtocolError
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.messages import Entry
-from quorker_core.wire.disk.snapshot_files import CHUNK, FOOTER, BlockEncoder, ReadAt, read_blocks
 from quorker_core.wire.records import checked_bytes, checked_int, checked_text, list_of, pack, unpack
 
 _codec: Any = msgpack

@@ -404,8 +404,8 @@ class Replica:
         return True
 
     def _can_maintain(self) -> bool:
-        has_room = not self._maintenance_context and len(self._rounds) < self.config.rounds_in_flight_max
-        return self.is_leader and has_room and self.has_applied_own_term
+        has_capacity = not self._maintenance_context and len(self._rounds) < self.config.rounds_in_flight_max
+        return self.is_leader and has_capacity and self.has_applied_own_term
 
     @property
     def has_applied_own_term(self) -> bool:

@@ -1,6 +1,6 @@
 """A file system that can list every state in which a crash may leave it.
 
-It implements `quorker_core.wire.disk.filesystem`. Every unsynced sector, size and name
+It implements `quorker_core.disk.filesystem`. Every unsynced sector, size and name
 independently keeps any of its versions. Operations can also fail on request, and the disk can be
 full.
 """
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from quorker_core.wire.disk.filesystem import SECTOR_BYTES, DiskFull
+from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 
 Image: TypeAlias = Mapping[str, bytes | None]
 """A directory: path -> contents, None for a directory."""

@@ -13,14 +13,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.disk.identity import Identity
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
+from quorker_core.disk.storage import LogStorage, StorageSettings
+from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, CorruptionError, StorageError, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
-from quorker_core.wire.disk.filesystem import DiskFull
-from quorker_core.wire.disk.identity import Identity
-from quorker_core.wire.disk.snapshot_files import SNAPSHOT_DIRECTORY
-from quorker_core.wire.disk.storage import LogStorage, StorageSettings
-from quorker_core.wire.disk.storage_open import Trust
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog, LogDisk

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
+from quorker_core.disk.storage import LogStorage
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, HardState, SnapshotMeta
-from quorker_core.wire.disk.storage import LogStorage
 
 NO_SNAPSHOT = SnapshotMeta()
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from quorker_core.disk.filesystem import SECTOR_BYTES
+from quorker_core.disk.state_slots import SLOT_NAMES, decode_slot, newest_slot
+from quorker_core.disk.wal import parse_segment_name
 from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
-from quorker_core.wire.disk.filesystem import SECTOR_BYTES
-from quorker_core.wire.disk.state_slots import SLOT_NAMES, decode_slot, newest_slot
-from quorker_core.wire.disk.wal import parse_segment_name
 from quorker_sim.cases.case import Fault
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem
 from quorker_sim.disks.disk import DurableLog

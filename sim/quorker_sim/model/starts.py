@@ -36,7 +36,7 @@ class ModelStarts(ModelBatches):
         held_up: set[str] = set()
         for place in self.queues[queue]:
             rules = self.rules_of(place[2])
-            if not rules.key or (rules.key not in held_up and self.has_room(rules)):
+            if not rules.key or (rules.key not in held_up and self.has_capacity(rules)):
                 return place
             held_up.add(rules.key)
         return None
@@ -45,7 +45,7 @@ class ModelStarts(ModelBatches):
         job = self.jobs.get(job_id)
         return StartRules() if job is None or job.spec.start is None else job.spec.start
 
-    def has_room(self, rules: StartRules) -> bool:
+    def has_capacity(self, rules: StartRules) -> bool:
         return not self.is_full(rules) and not (rules.rate and rules.key in self.shut)
 
     def is_full(self, rules: StartRules) -> bool:

@@ -77,7 +77,7 @@ class ModelStore(ModelRoom):
             return "completed once [J7]"
         if self.is_full(rules):
             return "within its limit [J21]"
-        return "" if self.has_room(rules) else "within its rate [J22]"
+        return "" if self.has_capacity(rules) else "within its rate [J22]"
 
     # ------------------------------------------------------------------ jobs
 

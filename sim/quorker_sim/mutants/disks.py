@@ -10,17 +10,17 @@ from dataclasses import replace
 from typing import Any, Final
 from zlib import crc32
 
+from quorker_core.disk import recovery, storage_open, wal
+from quorker_core.disk.filesystem import GuardedFileSystem
+from quorker_core.disk.recovery import RecoveredLog, Torn
+from quorker_core.disk.segments import SegmentWriter
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY, SnapshotWriter, snapshot_path
+from quorker_core.disk.state_slots import StateSlots
+from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import CorruptionError
 from quorker_core.raft import persistence
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
-from quorker_core.wire.disk import recovery, storage_open, wal
-from quorker_core.wire.disk.filesystem import GuardedFileSystem
-from quorker_core.wire.disk.recovery import RecoveredLog, Torn
-from quorker_core.wire.disk.segments import SegmentWriter
-from quorker_core.wire.disk.snapshot_files import SNAPSHOT_DIRECTORY, SnapshotWriter, snapshot_path
-from quorker_core.wire.disk.state_slots import StateSlots
-from quorker_core.wire.disk.storage import LogStorage
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.mutants import cases, staged
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping

@@ -11,7 +11,7 @@ from copy import deepcopy
 from typing import Any, Final
 from zlib import crc32
 
-from quorker_core.wire.disk.filesystem import FileSystem
+from quorker_core.disk.filesystem import FileSystem
 from quorker_sim.cases.case import Point
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.disk import LogDisk
@@ -40,7 +40,7 @@ class Host(ABC):
 
     Each start creates a new object, so a crash forgets everything but `files`. It can come at any
     change of a file and at any message. `id`: 1 for the first of `Service.hosts`. `files`: a
-    `quorker_core.wire.disk.filesystem.FileSystem`, which says what a power cut may leave.
+    `quorker_core.disk.filesystem.FileSystem`, which says what a power cut may leave.
     """
 
     def __init__(self, machine: Machine) -> None:

@@ -388,7 +388,7 @@ class Client:
             await self._woken.wait()
             self._woken = trio.Event()
             self._flush()
-            while self.route.is_up and not self.route.has_room:
+            while self.route.is_up and not self.route.has_capacity:
                 await self.route.wait_sent()
                 self._flush()
 
@@ -399,7 +399,7 @@ class Client:
     def _flush(self, kind: type[Submit] = Submit) -> None:
         self.driver.end_gathering()
         session = self.driver.session
-        while self.route.has_room and (group := session.take_group()):
+        while self.route.has_capacity and (group := session.take_group()):
             self.route.send(kind(self._next_request, group))
             self._next_request += 1
 

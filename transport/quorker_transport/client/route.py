@@ -105,13 +105,13 @@ class Route:
             self._stream.send_from_thread(self._encoder.encode(record), loop)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether it is connected, and the member keeps up with what is sent."""
         return self._stream is not None and not self._stream.is_behind
 
     async def wait_sent(self) -> None:
         if self._stream is not None:
-            await self._stream.wait_room()
+            await self._stream.wait_capacity()
 
     def give_up(self) -> None:
         """Leave a member that does not answer, if there is another one."""

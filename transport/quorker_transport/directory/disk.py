@@ -1,4 +1,4 @@
-"""Real files for `quorker_core.wire.disk.storage`, in a directory locked by one process.
+"""Real files for `quorker_core.disk.storage`, in a directory locked by one process.
 
 Twin: `quorker_sim.disks.crash_states`.
 """
@@ -22,12 +22,12 @@ from typing import Final, TypeVar
 
 import trio
 
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.disk.identity import DIR_UUID_BYTES, Identity
+from quorker_core.disk.storage import LogStorage, StorageSettings
+from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import SnapshotMeta
-from quorker_core.wire.disk.filesystem import DiskFull
-from quorker_core.wire.disk.identity import DIR_UUID_BYTES, Identity
-from quorker_core.wire.disk.storage import LogStorage, StorageSettings
-from quorker_core.wire.disk.storage_open import Trust
 from quorker_transport.descriptors import SpareDescriptors
 from quorker_transport.directory.errors import NO_SPACE, advising, errors_naming, explained
 from quorker_transport.forks import call_in_forked_child

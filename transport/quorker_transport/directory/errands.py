@@ -13,8 +13,8 @@ from typing import Final, Generic, TypeVar, TypeVarTuple
 
 import trio
 
+from quorker_core.disk.snapshot_files import SnapshotWriter
 from quorker_core.raft.messages import SnapshotMeta
-from quorker_core.wire.disk.snapshot_files import SnapshotWriter
 from quorker_transport.clock import monotonic_ms
 
 PATIENCE_SECONDS: Final = 0.005
@@ -38,7 +38,7 @@ class TimeSlice:
             self._until = monotonic_ms() + SLICE_MS
 
 
-class Errand(Generic[T]):
+class DiskCall(Generic[T]):
     """One call in a thread. Returns when it is over, or late."""
 
     def __init__(self, call: Callable[[], T]) -> None:
@@ -62,7 +62,7 @@ class Errand(Generic[T]):
                 await trio.sleep(POLL_SECONDS)
 
 
-class Errands:
+class DiskThread:
     """Those of one disk, one at a time."""
 
     def __init__(self) -> None:
@@ -86,8 +86,8 @@ class Errands:
         """A piece of the store was sent. Its receiver may write to our disk for a while."""
         self._needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
 
-    def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> Errand[T]:
-        return Errand(partial(self._in_turn, partial(function, *args)))
+    def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> DiskCall[T]:
+        return DiskCall(partial(self._in_turn, partial(function, *args)))
 
     async def run(self, function: Callable[[*Arguments], T], *args: *Arguments) -> T:
         with self.needed():
@@ -112,6 +112,6 @@ class Errands:
 
 async def run_beside(function: Callable[[*Arguments], T], *args: *Arguments) -> T:
     """An errand that does not touch the log, and so needs no turn."""
-    errand = Errand(partial(function, *args))
+    errand = DiskCall(partial(function, *args))
     await errand.wait()
     return errand.result()

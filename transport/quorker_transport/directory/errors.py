@@ -12,6 +12,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from quorker_core.disk.filesystem import NotUnderstood
 from quorker_core.errors import (
     ConfigurationError,
     CorruptionError,
@@ -20,7 +21,6 @@ from quorker_core.errors import (
     StorageError,
     StorageFailed,
 )
-from quorker_core.wire.disk.filesystem import NotUnderstood
 
 NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _DEVICE_FAILED: Final = frozenset(

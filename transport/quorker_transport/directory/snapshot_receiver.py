@@ -8,15 +8,15 @@ from typing import Final
 
 import trio
 
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.disk.snapshot_files import SnapshotWriter
+from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import InvalidInput, ProtocolError
 from quorker_core.jobs.snapshot import level_of
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
-from quorker_core.wire.disk.filesystem import DiskFull
-from quorker_core.wire.disk.snapshot_files import SnapshotWriter
-from quorker_core.wire.disk.storage import LogStorage
 from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
-from quorker_transport.directory.errands import Errands, run_beside
+from quorker_transport.directory.errands import DiskThread, run_beside
 from quorker_transport.directory.snapshot_sender import Channel
 
 WAITING_BYTES_MAX: Final = 16 << 20  # received and not yet written; a leader sends 2 MiB ahead
@@ -55,7 +55,7 @@ class SnapshotReceiver:
         self,
         replica: Replica,
         disk: LogStorage,
-        errands: Errands,
+        errands: DiskThread,
         channel: Channel,
         start: Callable[[Callable[[], Awaitable[None]]], None],
         wake: Callable[[], None],

@@ -10,12 +10,12 @@ from typing import Final, Protocol
 
 import trio
 
+from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import InvalidInput
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot, NodeId
-from quorker_core.wire.disk.storage import LogStorage
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
-from quorker_transport.directory.errands import Errands, TimeSlice, run_beside
+from quorker_transport.directory.errands import DiskThread, TimeSlice, run_beside
 from quorker_transport.news import telling_if_slow
 
 WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
@@ -28,7 +28,7 @@ class Channel(Protocol):
 
     def say(self, to: NodeId, record: PeerMessage) -> bool: ...
 
-    async def wait_room(self, to: NodeId) -> bool: ...
+    async def wait_capacity(self, to: NodeId) -> bool: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -46,7 +46,7 @@ class SnapshotSender:
         self,
         replica: Replica,
         disk: LogStorage,
-        errands: Errands,
+        errands: DiskThread,
         channel: Channel,
         start: Callable[[Callable[[], Awaitable[None]]], None],
         wake: Callable[[], None],
@@ -106,13 +106,13 @@ class SnapshotSender:
         """False if the receiver refused, disconnected or makes no progress."""
         position = record.offset if isinstance(record, SnapshotChunk) else record.size
 
-        def has_room() -> bool:
+        def has_capacity() -> bool:
             return outgoing.result is not None or position - outgoing.confirmed < WINDOW_BYTES
 
-        await self._progress(outgoing, has_room)
-        if outgoing.result is not None or not has_room():
+        await self._progress(outgoing, has_capacity)
+        if outgoing.result is not None or not has_capacity():
             return False
-        return await self._channel.wait_room(outgoing.to) and self._channel.say(outgoing.to, record)
+        return await self._channel.wait_capacity(outgoing.to) and self._channel.say(outgoing.to, record)
 
     async def _progress(self, outgoing: _Outgoing, reached: Callable[[], bool]) -> None:
         while not reached():

@@ -8,16 +8,16 @@ from typing import Final
 import trio
 
 from quorker_core.counts import SLOW, Histogram
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.disk.snapshot_files import SnapshotWriter
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import LoadSnapshot, SaveSnapshot
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot, SnapshotMeta
-from quorker_core.wire.disk.filesystem import DiskFull
-from quorker_core.wire.disk.snapshot_files import SnapshotWriter
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk import Disk
-from quorker_transport.directory.errands import Errands, TimeSlice, run_beside
+from quorker_transport.directory.errands import DiskThread, TimeSlice, run_beside
 from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
 from quorker_transport.directory.snapshot_sender import Channel, SnapshotSender
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
@@ -55,7 +55,7 @@ class SnapshotMover:
         """`on_saved` gets its size in bytes, and the ms that it took. `follows_size`: see
         `space_out`."""
         self.save_seconds = Histogram(SLOW)
-        self.errands = Errands()
+        self.errands = DiskThread()
         self.receiver = SnapshotReceiver(replica, disk, self.errands, channel, start, wake)
         self.sender = SnapshotSender(replica, disk, self.errands, channel, start, wake)
         self._replica = replica

@@ -10,14 +10,14 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, TypeAlias
 
+from quorker_core.disk.identity import IDENT, Identity
+from quorker_core.disk.snapshot_files import SYNC_BYTES
+from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.restore import first_configuration
 from quorker_core.raft.messages import NodeId, SnapshotMeta
-from quorker_core.wire.disk.identity import IDENT, Identity
-from quorker_core.wire.disk.snapshot_files import SYNC_BYTES
-from quorker_core.wire.disk.storage import StorageSettings
 from quorker_core.wire.handshake import cluster_id_of
 from quorker_transport.directory.disk import DIRECTORY_MODE, Disk, fsync_directory
 from quorker_transport.network.address_book import AddressBook

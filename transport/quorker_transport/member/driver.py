@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from quorker_core.counts import FAST, Histogram
+from quorker_core.disk.filesystem import DiskFull
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.divergence import Contradicted, Diverged
@@ -43,10 +44,9 @@ from quorker_core.raft.effects import (
 )
 from quorker_core.raft.log import entries_bytes
 from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
-from quorker_core.wire.disk.filesystem import DiskFull
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
-from quorker_transport.directory.errands import POLL_SECONDS, Errand, Errands
+from quorker_transport.directory.errands import POLL_SECONDS, DiskCall, DiskThread
 from quorker_transport.member.history import SLOW_SECONDS, History
 from quorker_transport.threads import in_thread
 
@@ -97,7 +97,7 @@ class Links(Protocol):
 class Snapshots(Protocol):
     """Moves snapshots in the background."""
 
-    errands: Errands
+    errands: DiskThread
 
     def save(self, effect: SaveSnapshot) -> None: ...
 
@@ -186,7 +186,7 @@ class Driver:
         self._timed_at = 0.0
         self._snapshots = snapshots
         self._errands = snapshots.errands
-        self._late: tuple[Errand[None], list[Persist], float] | None = None  # a write, and its start
+        self._late: tuple[DiskCall[None], list[Persist], float] | None = None  # a write, and its start
         self._woken = False
         self._failure: Exception | None = None
         self._parked: trio.lowlevel.Task | None = None

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
+from quorker_core.disk.identity import Identity
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, decode_numbered
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -20,7 +21,6 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import MEMBERS_KEY
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry, NodeId
-from quorker_core.wire.disk.identity import Identity
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal
 from quorker_core.wire.roster import Roster
 

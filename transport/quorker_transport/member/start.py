@@ -17,6 +17,9 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorker_core.disk.identity import Identity
+from quorker_core.disk.storage import StorageSettings
+from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, MemberRemoved, OperationError, QuorkerError, StorageFailed
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
@@ -26,9 +29,6 @@ from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.restore import is_placeholder, mark_of
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, ConfState, DataLoss, NodeId, SnapshotMeta
-from quorker_core.wire.disk.identity import Identity
-from quorker_core.wire.disk.storage import StorageSettings
-from quorker_core.wire.disk.storage_open import Trust
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal, cluster_id_of
 from quorker_core.wire.roster import Roster
 from quorker_transport.clock import monotonic_ms, wall_ms

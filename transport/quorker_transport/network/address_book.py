@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from quorker_core.disk.filesystem import TEMPORARY
 from quorker_core.member.changes import MemberEntry, MemberTable
 from quorker_core.raft.messages import NodeId
-from quorker_core.wire.disk.filesystem import TEMPORARY
 
 PEERS: Final = "PEERS"
 _HEAD: Final = (

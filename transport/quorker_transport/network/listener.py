@@ -115,7 +115,7 @@ class ClientLink:
 
     async def wait_sent(self) -> None:
         """Wait until the kernel has taken everything sent so far."""
-        await self._stream.wait_room()
+        await self._stream.wait_capacity()
 
     def close(self) -> None:
         self._stream.close()

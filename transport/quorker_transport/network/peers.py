@@ -282,7 +282,7 @@ class PeerLinks:
             if link.stream is not None:
                 link.stream.offer(frame)
 
-    async def wait_room(self, to: NodeId) -> bool:
+    async def wait_capacity(self, to: NodeId) -> bool:
         """Wait until the kernel has taken everything sent to this member; False if not connected.
 
         So snapshots neither fill the queue nor delay heartbeats.
@@ -290,7 +290,7 @@ class PeerLinks:
         link = self._links.get(to)
         if link is None or link.stream is None:
             return False
-        return await link.stream.wait_room()
+        return await link.stream.wait_capacity()
 
     def flush_late(self) -> None:
         """Like `flush`, with the answers that repeat the last one. The next answer usually replaces

@@ -158,7 +158,7 @@ class StreamConfig:
 
 
 class FrameStream:
-    """Frames in both directions. `run` it in a task; only `wait_room` waits too."""
+    """Frames in both directions. `run` it in a task; only `wait_capacity` waits too."""
 
     def __init__(
         self, pipe: Pipe, reader: FrameReader, established: Established, config: StreamConfig
@@ -225,8 +225,8 @@ class FrameStream:
     def offer(self, frame: Outgoing) -> None:
         """Send this unless it would fill more than half of the queue."""
         config, (_, payload) = self._config, frame
-        has_room = 2 * (self._queued_bytes + len(payload)) <= config.queued_bytes_max
-        if has_room and 2 * len(self._queue) < config.queued_messages_max:
+        has_capacity = 2 * (self._queued_bytes + len(payload)) <= config.queued_bytes_max
+        if has_capacity and 2 * len(self._queue) < config.queued_messages_max:
             self.send((frame,))
         else:
             self.dropped += 1
@@ -256,7 +256,7 @@ class FrameStream:
     def is_behind(self) -> bool:
         return self._queued_bytes >= BEHIND_BYTES and not self._closed
 
-    async def wait_room(self) -> bool:
+    async def wait_capacity(self) -> bool:
         """Wait until the kernel has taken all data; False if the connection is closed."""
         while self._blocked and not self._closed:
             await self._room.wait()

@@ -1,1 +1,1 @@
-"""Hangfire's storage API, async, over any connection."""
+"""This is the name that `quorker_transport.hangfire_api` had in 0.2.0."""

@@ -11,11 +11,11 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from quorker.client.gateway import LoopGateway, QueryRequest, RunThere, Submit
+from quorker.client.operations import Operation, run_operation_sync
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, client_name
-from quorker.environment import ClientSettings
-from quorker.gateway import LoopGateway, QueryRequest, RunThere, Submit
-from quorker.plans import Plan, carry_out_blocking
-from quorker.unsupported import refuse_green_threads
+from quorker.runtime.environment import ClientSettings
+from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_transport.client.client import Client, Hear, open_client
@@ -106,8 +106,8 @@ class ClusterClient:
         """See `Client.listen`. `hear` is called in the thread of this client."""
         self._gateway.request_blocking(RunThere(partial(self._client.listen, hear, prefixes)))
 
-    def run(self, plan: Plan[T]) -> T:
-        return carry_out_blocking(plan, self._gateway)
+    def run(self, operation: Operation[T]) -> T:
+        return run_operation_sync(operation, self._gateway)
 
     def close(self) -> None:
         self._thread.stop()

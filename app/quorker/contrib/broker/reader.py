@@ -10,10 +10,10 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorker.client.gateway import LoopGateway
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection
 from quorker.contrib.broker.client import open_session
-from quorker.environment import ClientSettings
-from quorker.gateway import LoopGateway
+from quorker.runtime.environment import ClientSettings
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX
 from quorker_core.jobs.commands.catalogue import (
     STRICT_ORDER,

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qsl
 
-from quorker.environment import ClientSettings, client_settings, tls_paths
+from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker_core.errors import InvalidInput
 from quorker_transport.network.endpoint import parse_addresses
 

@@ -14,6 +14,7 @@ import celery.backends.base  # type: ignore[import-untyped]
 import kombu.exceptions
 from celery.states import READY_STATES  # type: ignore[import-untyped]
 
+from quorker.client.gateway import RunThere
 from quorker.contrib.broker.client import ClusterClient, client_of
 from quorker.contrib.broker.results import Stored, read_results, wake_waiters
 from quorker.contrib.broker.url import read_urls, without_secret
@@ -22,7 +23,6 @@ from quorker.contrib.celery.messages import tags_of
 from quorker.contrib.celery.options import warn_about_backend_settings
 from quorker.contrib.celery.pools import refuse_pools
 from quorker.contrib.celery.results import ResultConsumer
-from quorker.gateway import RunThere
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (

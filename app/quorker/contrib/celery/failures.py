@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import trio
 
+from quorker.client.gateway import RunThere
 from quorker.contrib.celery.messages import tags_of
-from quorker.failure import Failure, describe
-from quorker.gateway import RunThere
+from quorker.values.failure import Failure, describe
 from quorker_core.errors import OperationError
 from quorker_core.jobs.commands.catalogue import (
     ExpireJob,

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import kombu.utils.json
 
-from quorker.payload import decode_call, decode_result
+from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from quorker.unsupported import refuse_green_threads
+from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import ConfigurationError
 
 

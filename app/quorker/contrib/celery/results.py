@@ -16,8 +16,8 @@ from typing import Any
 import celery.backends.asynchronous  # type: ignore[import-untyped]
 from celery.states import READY_STATES  # type: ignore[import-untyped]
 
+from quorker.client.gateway import RunThere
 from quorker.contrib.broker.results import Stored, wait_result
-from quorker.gateway import RunThere
 from quorker_core.errors import QuorkerError
 
 _asynchronous: Any = celery.backends.asynchronous

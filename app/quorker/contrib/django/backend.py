@@ -14,6 +14,7 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 from django.core.checks import CheckMessage, Error
 
 from quorker.application import App
+from quorker.client.operations import run_async, run_operation_sync
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.django.registering import register
 from quorker.contrib.django.results import change, new_result, read_details, result_of
@@ -29,10 +30,9 @@ from quorker.contrib.django.tasks_api import (
     task_enqueued,
 )
 from quorker.contrib.per_process_connection import PerProcessConnection
-from quorker.location import import_attribute
 from quorker.options import read_options
-from quorker.plans import ask, carry_out_blocking
 from quorker.retry import NO_RETRY, Retry
+from quorker.runtime.importing import import_attribute
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
@@ -169,12 +169,12 @@ class QuorkerBackend(BaseTaskBackend):
         """Read a result. Raises `TaskResultDoesNotExist`, also for a job that has expired or does
         not belong to a Django task."""
         self.open_connection()
-        return result_of(carry_out_blocking(read_details(result_id), self.app.gateway()), self.alias)
+        return result_of(run_operation_sync(read_details(result_id), self.app.gateway()), self.alias)
 
     async def aget_result(self, result_id: str) -> AnyResult:
         """Like `get_result`, for async code."""
         await self._aopen_connection()
-        return result_of(await ask(self.app, read_details(result_id)), self.alias)
+        return result_of(await run_async(self.app, read_details(result_id)), self.alias)
 
 
 def _mistake_in(options: Mapping[str, Any]) -> str:

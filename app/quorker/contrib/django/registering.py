@@ -14,7 +14,6 @@ from typing import Any, Final, TypedDict, TypeVar, Unpack
 from django.utils.timezone import is_naive, make_aware
 
 from quorker.application import App
-from quorker.checks import Duration
 from quorker.contrib.django.running import runner_with
 from quorker.contrib.django.tasks_api import AnyTask, Task
 from quorker.filters import Filter
@@ -23,6 +22,7 @@ from quorker.options import Retention, UniqueWhile, known_options, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
+from quorker.values.checks import Duration
 from quorker_core.errors import ConfigurationError
 
 Function = TypeVar("Function", bound=Callable[..., Any])

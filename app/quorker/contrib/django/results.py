@@ -11,6 +11,7 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 from django.utils.timezone import make_naive
 
+from quorker.client.operations import Operation, read_anywhere
 from quorker.context import JobContext
 from quorker.contrib.django.tasks_api import (
     AnyResult,
@@ -21,8 +22,7 @@ from quorker.contrib.django.tasks_api import (
     TaskResultDoesNotExist,
     TaskResultStatus,
 )
-from quorker.payload import decode_call, decode_result
-from quorker.plans import Plan, read_anywhere
+from quorker.values.payload import decode_call, decode_result
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.tables.lifecycle import ENDED, PROCESSING, SUCCEEDED
 
@@ -32,7 +32,7 @@ R = TypeVar("R")
 OTHER_ERRORS: Final = "quorker_core.errors.QuorkerError"
 
 
-def read_details(job_id: str) -> Plan[dict[str, Any]]:
+def read_details(job_id: str) -> Operation[dict[str, Any]]:
     """Read a job from the cluster. Raises `TaskResultDoesNotExist`."""
     try:
         JOB_ID(job_id)

@@ -20,7 +20,7 @@ from quorker.contrib.django.tasks_api import (
     task_finished,
     task_started,
 )
-from quorker.failure import describe
+from quorker.values.failure import describe
 
 
 def runner_with(signature: inspect.Signature) -> Callable[..., Any]:

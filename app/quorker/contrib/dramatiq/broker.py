@@ -13,14 +13,14 @@ from typing import Any, Final
 from dramatiq import Broker, Middleware
 from dramatiq.errors import BrokerError, ConnectionClosed, QueueJoinTimeout
 
+from quorker.admin.search import JobSearch, search_page
 from quorker.contrib.broker.client import ClusterClient, client_of
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.url import read_urls
 from quorker.contrib.dramatiq.inbox import Inbox, QueueConsumer
 from quorker.contrib.dramatiq.messages import AnyMessage, HeldMessage, job_of
-from quorker.job_search import JobSearch, search_page
 from quorker.queues import purge_matches
-from quorker.unsupported import refuse_green_threads
+from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import OperationError, Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, PROCESSING, SCHEDULED

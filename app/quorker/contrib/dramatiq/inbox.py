@@ -12,13 +12,13 @@ from typing import Final
 from dramatiq.broker import Consumer, MessageProxy
 from dramatiq.errors import BrokerError, ConnectionFailed, DecodeError
 
+from quorker.admin.search import Row
 from quorker.contrib.broker.client import client_of
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.reader import QueueReader
 from quorker.contrib.dramatiq.messages import HeldMessage, message_of, retry_options
-from quorker.environment import ClientSettings
 from quorker.errors import BadPayload
-from quorker.job_search import Row
+from quorker.runtime.environment import ClientSettings
 from quorker_core.errors import OperationError, QuorkerError
 from quorker_core.jobs.commands.bounds import QUEUES_PER_COMMAND_MAX, SESSION_SLOTS_MAX
 from quorker_core.jobs.commands.catalogue import Command, FailJob, JobGrant, ReleaseJob

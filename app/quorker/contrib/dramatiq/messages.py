@@ -11,10 +11,10 @@ from typing import Any, Final, TypeAlias
 
 from dramatiq import Message, MessageProxy
 
+from quorker.admin.search import Row
 from quorker.contrib.broker.queue_names import stored_queue
-from quorker.failure import describe
-from quorker.job_search import Row
-from quorker.payload import decode_call, encode_call
+from quorker.values.failure import describe
+from quorker.values.payload import decode_call, encode_call
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command, CompleteJob, FailJob, JobGrant, NewJob, ReleaseJob

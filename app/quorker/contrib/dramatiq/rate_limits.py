@@ -9,11 +9,11 @@ from typing import Final
 
 from dramatiq.rate_limits import RateLimiterBackend
 
+from quorker.client.gateway import RunThere
 from quorker.contrib.broker.client import ClusterClient, client_of
 from quorker.contrib.broker.results import read_results
 from quorker.contrib.broker.url import read_urls
 from quorker.contrib.dramatiq.values import FIELD, store_value, wait_value
-from quorker.gateway import RunThere
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import ExpireHash, HashFieldIs, SetRangeInHash, Transaction
 

@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
+from quorker.client.gateway import RunThere
 from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.results import wait_result, wake_waiters
-from quorker.gateway import RunThere
 from quorker_core.jobs.commands.catalogue import ExpireHash, SetRangeInHash, Transaction
 
 FIELD: Final = "value"

@@ -9,12 +9,12 @@ from typing import Protocol
 import trio
 
 from quorker.context import JobContext, enter_job, timeout_seconds
-from quorker.failure import Failure, timed_out
-from quorker.payload import decode_call
 from quorker.tasks import RegisteredTask
 from quorker.testing.faults.caller import Caller, LostProcess, Process, Strikes
 from quorker.testing.faults.plan import call_text
-from quorker.typed_values import packed_result, typed_arguments
+from quorker.values.failure import Failure, timed_out
+from quorker.values.payload import decode_call
+from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.children import Done
 from quorker_core.jobs.commands.catalogue import JobGrant
 

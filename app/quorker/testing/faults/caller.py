@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 import greenback
 import trio
 
-from quorker.gateway import Ask, plain_code
+from quorker.client.gateway import Request, plain_code
 from quorker.testing.faults.event_loops import (
     NO_LOOP,
     VirtualLoop,
@@ -164,13 +164,13 @@ class Caller:
 
     # ------------------------------------------------------------------ what it waits for
 
-    async def perform(self, ask: Ask) -> Any:
+    async def perform(self, request: Request) -> Any:
         """Carry out a request, once the store can be reached."""
         await self.process.connection.wait_mended()
-        return await self.process.gateway.request_among_jobs(ask)
+        return await self.process.gateway.request_among_jobs(request)
 
-    def perform_blocking(self, ask: Ask) -> Any:
-        return self.wait(partial(self.perform, ask))
+    def perform_blocking(self, request: Request) -> Any:
+        return self.wait(partial(self.perform, request))
 
     def wait(self, step: Callable[[], Awaitable[T]]) -> T:
         """Await `step` in plain code. If the worker stops the job, its process is killed."""

@@ -19,7 +19,7 @@ import greenback
 import sniffio
 import trio
 
-from quorker.gateway import plain_code
+from quorker.client.gateway import plain_code
 
 T = TypeVar("T")
 

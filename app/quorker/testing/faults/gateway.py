@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from quorker.gateway import Ask, Submit, TakeLock, WaitFinished, async_library
-from quorker.lock_requests import Held
-from quorker.payload import decode_call
+from quorker.client.gateway import Request, Submit, TakeLock, WaitFinished, async_library
+from quorker.client.lock_requests import Held
 from quorker.testing.faults.caller import Caller, here
 from quorker.testing.faults.plan import call_text
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.values.payload import decode_call
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock
 
@@ -26,7 +26,7 @@ class WorldGateway:
         self._of_test = of_test
         self._thread = threading.get_ident()
 
-    async def request(self, ask: Ask) -> Any:
+    async def request(self, ask: Request) -> Any:
         caller = self._caller()
         if caller is None:
             return await self._of_test.request(ask)
@@ -35,7 +35,7 @@ class WorldGateway:
         with _observed(caller, ask):
             return await caller.perform(ask)
 
-    def request_blocking(self, ask: Ask) -> Any:
+    def request_blocking(self, ask: Request) -> Any:
         caller = self._caller()
         if caller is None:
             return self._of_test.request_blocking(ask)
@@ -62,7 +62,7 @@ def require_thread(thread: int, what: str) -> None:
         )
 
 
-def _observed(caller: Caller, ask: Ask) -> AbstractContextManager[object]:
+def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
     """Reading is no point for faults: nothing depends on it but the code after it."""
     match ask:
         case Submit(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):

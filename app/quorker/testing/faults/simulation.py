@@ -17,9 +17,8 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from quorker.connection_context import Attachable
-from quorker.failure import sole_member
-from quorker.loop_choice import enter_internal_loop
-from quorker.options import WorkPlan
+from quorker.options import WorkerSettings
+from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.attempts import GreenletExecutor
 from quorker.testing.faults.caller import Caller, Died, Process, here
@@ -27,7 +26,8 @@ from quorker.testing.faults.event_loops import replaced, virtual_time
 from quorker.testing.faults.plan import LEASE_SECONDS, Plan, Point, Subject, When, call_text, place_of
 from quorker.testing.faults.story import Story, is_called_by_user
 from quorker.testing.memory_gateway import MemoryGateway
-from quorker.worker.worker_server import serve_jobs
+from quorker.values.failure import sole_member
+from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.tables.lifecycle import SCHEDULED, TAKEABLE
 from quorker_transport.member.memory import MemoryStore
 
@@ -233,7 +233,7 @@ class Simulation:
         while True:
             process = self._start_process("worker")
             executor = GreenletExecutor(self, process, self._app.payload_bytes_max)
-            plan = WorkPlan(1, self._app.task_queues, 0.0, is_alone=True)
+            plan = WorkerSettings(1, self._app.task_queues, 0.0, is_alone=True)
             with process.scope:
                 async with serve_jobs(process.gateway, self._app, executor, plan):
                     await trio.sleep_forever()

@@ -7,9 +7,8 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar, Unpack
 
-from quorker.checks import Duration, JobState
+from quorker.client.gateway import refuse_blocking
 from quorker.connection_context import Attachable
-from quorker.gateway import refuse_blocking
 from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span_ms
 from quorker.testing.faults.event_loops import replaced
 from quorker.testing.faults.gateway import WorldGateway
@@ -17,6 +16,7 @@ from quorker.testing.faults.plan import Plan
 from quorker.testing.faults.simulation import Request, RunsJobs, Simulation
 from quorker.testing.faults.watched import PerProcess, Watched
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.recurring import SetRecurring
 from quorker_transport.member.memory import MemoryConnection

@@ -59,11 +59,11 @@ def _take_turn(tables: Tables, session: Session) -> None:
     queues, shares = tables.queues, session.shares
     for name in session.queues:
         ready = (queues.get(name) or tables.queue(name)).ready
-        has_room = shares is None or shares.has_room(name)
-        if has_room and len(ready) == 1 and session.id in ready:
+        has_capacity = shares is None or shares.has_capacity(name)
+        if has_capacity and len(ready) == 1 and session.id in ready:
             continue  # alone in this line
         ready.pop(session.id, None)
-        if has_room:
+        if has_capacity:
             ready[session.id] = None
 
 

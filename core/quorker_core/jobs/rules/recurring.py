@@ -141,13 +141,13 @@ def advance_recurring(tables: Tables, command: AdvanceRecurring) -> Reply:
         entry = tables.recurring.get(step.recurring_id)
         if entry is None or not _fits(tables, entry, step) or len(fired) + len(step.slots) > SLOTS_MAX:
             continue
-        if step.slots and not has_room(tables, entry, len(step.slots)):
+        if step.slots and not has_capacity(tables, entry, len(step.slots)):
             continue
         fired += _advance(tables, entry, step)
     return done(tuple(fired))
 
 
-def has_room(tables: Tables, entry: Recurring, jobs: int) -> bool:
+def has_capacity(tables: Tables, entry: Recurring, jobs: int) -> bool:
     """May so many jobs of this entry be made now."""
     return no_room(tables, jobs) is None and no_queue_room(tables, {entry.job.queue: None}) is None
 

@@ -29,7 +29,7 @@ PASSED_OVER_MAX: Final = 1000  # jobs that may not go, at the head of the line
 SURPLUS_MAX: Final = 1000  # jobs that one entry evicts on top of those that it makes
 
 
-def has_room(tables: Tables, jobs: int) -> bool:
+def has_capacity(tables: Tables, jobs: int) -> bool:
     """Without evicting any."""
     limits = tables.limits
     return len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
@@ -38,7 +38,7 @@ def has_room(tables: Tables, jobs: int) -> bool:
 def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
     """A full store refuses new jobs first; work that finishes jobs continues. `needed`: ids of jobs
     that the command names."""
-    if has_room(tables, jobs) or _enough(tables, jobs, needed):
+    if has_capacity(tables, jobs) or _enough(tables, jobs, needed):
         return None
     limits, count, size = tables.limits, len(tables.jobs), tables.state_bytes
     if count + jobs > limits.max_jobs:
@@ -49,7 +49,7 @@ def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | No
 def make_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
     """Evict what `no_room` counts on, right before the jobs are made. False, without effect, if
     that refuses them."""
-    if has_room(tables, jobs):
+    if has_capacity(tables, jobs):
         return True
     found = _enough(tables, jobs, needed)
     for job_id, row in found.items():

@@ -414,7 +414,7 @@ class Shares:
         self.credit = dict.fromkeys(self.weights, 0)
         self.busy: dict[str, int] = {}
 
-    def has_room(self, queue: str) -> bool:
+    def has_capacity(self, queue: str) -> bool:
         return not self.slots or self.busy.get(queue, 0) < self.slots[queue]
 
     def count(self, queue: str, change: int) -> None:

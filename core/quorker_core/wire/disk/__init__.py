@@ -1,1 +1,1 @@
-"""A member's data directory: log, snapshots, state slots and identity, on any `FileSystem`."""
+"""This is the name that `quorker_core.disk` had in 0.2.0."""

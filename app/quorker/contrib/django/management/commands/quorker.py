@@ -17,7 +17,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from quorker.cli import main
 from quorker.contrib.django.backend import QuorkerBackend, configured_backends
-from quorker.environment import ClientSettings
+from quorker.runtime.environment import ClientSettings
 from quorker_core.errors import ConfigurationError
 
 

@@ -1,0 +1,1 @@
+"""Reads and changes jobs, queues and workers on behalf of operators."""

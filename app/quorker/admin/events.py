@@ -1,0 +1,103 @@
+"""Changes of jobs as they happen.
+
+The store numbers every change of state. Its index of each state is read from the last number seen,
+so each read costs only new changes; while the log stands still, only the clock is queried.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
+
+from quorker.client.operations import PAGE_ROWS
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_transport.connection import Connection
+
+Row: TypeAlias = dict[str, Any]
+PAGES_MAX: Final = 20  # of one state, in one read
+_CURSOR: Final = re.compile(rf"\d{{1,19}}(?:-\d{{1,19}}){{{len(STATES) - 1}}}")
+
+
+class JobChanges:
+    """`seen`: the number of the last change into each state that is followed.
+
+    A job that changes several times between two reads appears once, in its last state.
+    """
+
+    def __init__(self, connection: Connection, seen: Mapping[str, int]) -> None:
+        self._connection = connection
+        self._seen = dict(seen)
+        self._index = 0  # of the log, up to which all is read
+
+    @classmethod
+    async def from_now(cls, connection: Connection, states: Sequence[str] = STATES) -> JobChanges:
+        return cls(connection, {state: await _newest(connection, state) for state in states})
+
+    @classmethod
+    def after(cls, connection: Connection, cursor: str) -> JobChanges:
+        """Continue where another one was. Raises `InvalidInput`."""
+        if not _CURSOR.fullmatch(cursor):
+            raise InvalidInput(f"no change has the id {cursor[:100]!r}: begin without one")
+        return cls(connection, dict(zip(STATES, map(int, cursor.split("-")), strict=True)))
+
+    @property
+    def cursor(self) -> str:
+        """Where this one is, if it follows all states."""
+        return "-".join(str(self._seen[state]) for state in STATES)
+
+    async def read(self) -> list[Row] | None:
+        """What changed since the last read, in order; None if the log stands still."""
+        index = (await self._connection.query("clock", {})).applied_index
+        if index == self._index:
+            return None
+        rows: list[Row] = []
+        is_whole = True
+        for state, after in self._seen.items():
+            found, self._seen[state], is_last = await _since(self._connection, state, after)
+            rows += found
+            is_whole &= is_last
+        self._index = index if is_whole else 0
+        return sorted(rows, key=itemgetter("state_wt"))
+
+
+async def _page(connection: Connection, state: str, **given: Any) -> Mapping[str, Any]:
+    """`rows`, and the number of the last one as `next`, which only a full page tells."""
+    asked = {"state": state, "count": PAGE_ROWS, "newest_first": False, **given}
+    page: Mapping[str, Any] = (await connection.query("jobs_by_state", asked)).value
+    return page
+
+
+async def _newest(connection: Connection, state: str) -> int:
+    """The number of the last change into a state; 0 for none."""
+    page = await _page(connection, state, after=None, count=1, newest_first=True)
+    return int(page["next"] or 0)
+
+
+async def _since(connection: Connection, state: str, after: int) -> tuple[list[Row], int, bool]:
+    """The jobs that entered a state after that number, the last one's number, and whether there are
+    no more."""
+    found: list[Row] = []
+    for _ in range(PAGES_MAX):
+        page = await _page(connection, state, after=after)
+        found += page["rows"]
+        if page["next"] is None:
+            shown = {row["id"] for row in page["rows"]}
+            return found, await _last_number(connection, state, after, shown), True
+        after = page["next"]
+    return found, after, False
+
+
+async def _last_number(connection: Connection, state: str, after: int, shown: Collection[str]) -> int:
+    """Of a page that was not full: asks for exactly as many, or fewer when some left."""
+    count = len(shown)
+    while count:
+        page = await _page(connection, state, after=after, count=count)
+        rows = page["rows"]
+        still = next((place for place, row in enumerate(rows) if row["id"] not in shown), len(rows))
+        if page["next"] is not None and still == count:
+            return int(page["next"])
+        count = still
+    return after

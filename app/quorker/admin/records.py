@@ -1,0 +1,408 @@
+"""Records about jobs, queues, workers and tasks, made from rows of the store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime, tzinfo
+from typing import Any, Generic, TypeVar
+
+from quorker.errors import BadPayload
+from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
+from quorker.values.payload import call_values, decode_result
+from quorker_core.errors import InvalidInput
+from quorker_core.frozen import record
+
+T = TypeVar("T")
+
+
+def instant(wall_ms: int | None, zone: tzinfo = UTC) -> datetime | None:
+    """An aware datetime; None for none."""
+    return datetime.fromtimestamp(wall_ms / 1000, zone) if wall_ms else None
+
+
+def facts(kind: type[T], row: Mapping[str, Any], zone: tzinfo = UTC, **given: Any) -> T:
+    """A record with the fields in `given`; the others come from the row, by name.
+
+    In a row, instants are milliseconds with a name that ends in `_wt`, and tuples are lists.
+    """
+    for name, annotation in kind.__annotations__.items():
+        if name in given:
+            continue
+        if annotation.startswith("datetime"):
+            given[name] = instant(row[f"{name}_wt"], zone)
+        else:
+            given[name] = tuple(row[name]) if annotation.startswith("tuple") else row[name]
+    return kind(**given)
+
+
+@record
+class Page(Generic[T]):
+    """One page of a list: its `items`, and `after` for the next page ("" if there is none).
+
+    `len(page)` and iteration use the items of this page.
+    """
+
+    items: tuple[T, ...]
+    after: str
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self.items)
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+
+def unknown_page(after: str) -> InvalidInput:
+    return InvalidInput(f"no page begins after {after!r}: give what the previous page named")
+
+
+# ---------------------------------------- jobs
+
+
+@record
+class StateEntry:
+    """An entry in the history of a job. `data` belongs to the state, such as `error_type` and
+    `message` of a failure.
+
+    `log_index`: the log entry that caused it, the same on every member.
+    """
+
+    state: str
+    reason: str
+    at: datetime | None
+    data: Mapping[str, Any]
+    log_index: int
+
+
+@record
+class JobSummary:
+    """A job in a list. `args` and `kwargs` are None if they are too long for a list, or were not
+    written by quorker.
+
+    `error`: type and message of its last failure, even if it succeeded later. `due`: when a
+    scheduled job is enqueued. `failures`: failed attempts since it was last requeued. `deliveries`:
+    how often a worker got it.
+    """
+
+    id: str
+    task: str
+    queue: str
+    priority: int
+    state: str
+    reason: str
+    created: datetime | None
+    changed: datetime | None
+    due: datetime | None
+    failures: int
+    deliveries: int
+    tags: tuple[str, ...]
+    error: tuple[str, str] | None
+    args: tuple[Any, ...] | None
+    kwargs: Mapping[str, Any] | None
+
+
+def job_summary(row: Mapping[str, Any]) -> JobSummary:
+    args, kwargs = call_values(row)
+    return facts(
+        JobSummary,
+        row,
+        state=row["state"] or "",
+        changed=instant(row["state_wt"]),
+        error=row["error"] and tuple(row["error"]),
+        args=None if args is None else tuple(args),
+        kwargs=kwargs,
+    )
+
+
+@record
+class JobDetails:
+    """Everything about a job. `history`: newest first. `worker`: the process that runs it, or "".
+
+    `parent`: what it waits or waited for: a job, or "batch#" and the id of a batch. `parent_state`:
+    its state now, "" if it is gone. `continuations`: the jobs that wait for this one, at most
+    1,000. `expires`: when the job is forgotten, None for never. `limit_key`: the key that limits
+    it. `parameters`: set through the storage API. `result`: plain data, None if it has not
+    succeeded. `timeout`: seconds for an attempt, None for any time. `retry`: with names instead of
+    exception types, and without the function of its task.
+    """
+
+    summary: JobSummary
+    headers: Mapping[str, str]
+    history: tuple[StateEntry, ...]
+    worker: str
+    token: int
+    parent: str
+    continuations: tuple[str, ...]
+    parent_state: str
+    expires: datetime | None
+    batch: str
+    unique_key: str
+    limit_key: str
+    waits_for_limit: bool
+    parameters: Mapping[str, str | None]
+    result: Any
+    timeout: float | None
+    retry: Retry
+
+
+def job_details(found: Mapping[str, Any]) -> JobDetails:
+    """The record from a reply to `job_details`."""
+    lease, parent = found["lease"], found["parent"]
+    return facts(
+        JobDetails,
+        found,
+        summary=job_summary(found),
+        history=tuple([facts(StateEntry, each, state=each["name"]) for each in found["history"]]),
+        worker=lease["worker"] if lease else "",
+        token=lease["token"] if lease else 0,
+        parent=parent["id"] if parent else "",
+        parent_state=(parent["state"] or "") if parent else "",
+        batch=found["batch"] or "",
+        result=result_value(found["result"]),
+        timeout=found["timeout_ms"] / 1000 if found["timeout_ms"] else None,
+        retry=_retry(found["retry"], found["headers"]),
+    )
+
+
+def result_value(packed: bytes | None) -> Any:
+    """The result of a job; the bytes themselves if another program wrote them."""
+    try:
+        return decode_result(packed or b"")
+    except BadPayload:
+        return packed
+
+
+def _retry(policy: Mapping[str, Any] | None, headers: Mapping[str, str]) -> Retry:
+    if policy is None:
+        return Retry()
+    base_ms, cap_ms = policy["base_ms"], policy["cap_ms"]
+    has_waits = bool(base_ms or policy["delays_ms"])
+    return Retry(
+        max=policy["attempts"],
+        base=base_ms / 1000 if base_ms else None,
+        cap=cap_ms / 1000 if cap_ms else None,
+        delays=tuple(delay / 1000 for delay in policy["delays_ms"]),
+        on=tuple(headers.get(RETRY_ON, "").split()),
+        not_on=tuple(headers.get(RETRY_NOT_ON, "").split()),
+        on_exceed=policy["on_exceed"],
+        jitter=policy["jitter"] if has_waits else None,
+    )
+
+
+@record
+class FetchedJob:
+    """A job that a worker has had since `since`."""
+
+    job: JobSummary
+    worker: str
+    token: int
+    since: datetime | None
+
+
+def fetched_job(row: Mapping[str, Any]) -> FetchedJob:
+    return facts(FetchedJob, row["lease"], job=job_summary(row))
+
+
+@record
+class AwaitingJob:
+    """A job that waits for another job or a batch. `parent_state`: the current state of the parent,
+    "" if it is gone."""
+
+    job: JobSummary
+    parent: str
+    parent_state: str
+
+
+def awaiting_job(row: Mapping[str, Any]) -> AwaitingJob:
+    parent: Mapping[str, Any] = row["parent"] or {"id": "", "state": None}
+    return AwaitingJob(job_summary(row), parent["id"], parent["state"] or "")
+
+
+# ---------------------------------------- progress and log lines
+
+
+@record
+class Progress:
+    """The last `current_job.progress(done, total, message)` of a job."""
+
+    done: float
+    total: float | None
+    message: str
+    attempt: int
+    at: datetime | None
+
+    @property
+    def fraction(self) -> float | None:
+        """From 0 to 1; None if the total is unknown."""
+        return min(1.0, max(0.0, self.done / self.total)) if self.total else None
+
+
+@record
+class LogLine:
+    """A line that a job wrote with `current_job.log(...)`. `number` counts from 1, over all
+    attempts."""
+
+    number: int
+    text: str
+    attempt: int
+    at: datetime | None
+
+
+@record
+class JobLog:
+    """The newest lines of a job, oldest first. `dropped`: how many earlier lines are no longer
+    kept."""
+
+    lines: tuple[LogLine, ...]
+    dropped: int
+
+    def __str__(self) -> str:
+        return "\n".join(line.text for line in self.lines)
+
+
+def job_progress(found: Mapping[str, Any]) -> Progress | None:
+    """The record from a reply to `job_journal`."""
+    told = found["progress"]
+    return None if told is None else facts(Progress, told)
+
+
+def job_log(found: Mapping[str, Any]) -> JobLog:
+    """The record from a reply to `job_journal`."""
+    return facts(JobLog, found, lines=tuple([facts(LogLine, line) for line in found["lines"]]))
+
+
+# ---------------------------------------- queues, locks, workers, tasks
+
+
+@record
+class QueueFacts:
+    """`waiting`: enqueued jobs. `running`: jobs that workers have. `first`: the next jobs.
+    `waiting_since`: since when the job that has waited longest could have started."""
+
+    name: str
+    waiting: int
+    running: int
+    paused: bool
+    paused_since: datetime | None
+    reason: str
+    author: str
+    first: tuple[JobSummary, ...]
+    waiting_since: datetime | None = None
+
+
+def queue_info(row: Mapping[str, Any]) -> QueueFacts:
+    return facts(
+        QueueFacts,
+        row,
+        waiting=row["length"],
+        running=row["fetched"],
+        paused_since=instant(row["paused_wt"]),
+        first=tuple([job_summary(job) for _, job in row["first"] if job is not None]),
+        waiting_since=instant(row.get("waiting_since_wt")),  # members of 0.1.0 do not tell it
+    )
+
+
+@record
+class LockFacts:
+    """A lock that the process `holder` has. `expires`: None if it ends with the connection of the
+    holder. `waiting`: how many wait for it."""
+
+    name: str
+    holder: str
+    token: int
+    since: datetime | None
+    expires: datetime | None
+    waiting: int
+
+
+def lock_info(row: Mapping[str, Any]) -> LockFacts:
+    return facts(
+        LockFacts,
+        row,
+        name=row["resource"],
+        holder=row["worker"] or row["owner"],
+        since=instant(row["granted_wt"]),
+    )
+
+
+@record
+class LimitFacts:
+    """A key that limits jobs. `next_start`: when its rate allows another start, None for now."""
+
+    key: str
+    running: int
+    waiting: int
+    next_start: datetime | None
+
+
+def limit_info(row: Mapping[str, Any]) -> LimitFacts:
+    return facts(LimitFacts, row, running=row["holders"], next_start=instant(row["next_wt"]))
+
+
+@record
+class WorkerFacts:
+    """A connected process. `slots`: how many jobs it runs at a time, 0 if it runs none.
+
+    `tasks`: the names of its tasks; () for a process that runs no jobs, or that has too many tasks
+    to announce (500, or 16 KiB).
+    """
+
+    name: str
+    queues: tuple[str, ...]
+    slots: int
+    running: int
+    locks: int
+    since: datetime | None
+    heard_seconds_ago: float
+    paused: bool = False
+    paused_since: datetime | None = None
+    reason: str = ""
+    author: str = ""
+    tasks: tuple[str, ...] = ()
+
+
+def worker_info(row: Mapping[str, Any]) -> WorkerFacts:
+    pause: Mapping[str, Any] = row["pause"] or {"since_wt": 0, "reason": "", "author": ""}
+    return facts(
+        WorkerFacts,
+        {**row, **pause},
+        running=row["leases"],
+        since=instant(row["opened_wt"]),
+        heard_seconds_ago=max(0, row["ttl_ms"] - row["expires_in_ms"]) / 1000,
+        paused=row["pause"] is not None,
+        paused_since=instant(pause["since_wt"]),
+    )
+
+
+@record
+class Percentiles:
+    """Nearest-rank percentiles in seconds."""
+
+    p50: float
+    p90: float
+    p95: float
+    p99: float
+    max: float
+
+
+@record
+class TaskFigures:
+    """Statistics of the newest `sampled` of the `total` stored jobs of a task: how many are in each
+    state, how long succeeded jobs waited (`latency`) and ran (`duration`). The latter two are None
+    if none succeeded."""
+
+    task: str
+    total: int
+    sampled: int
+    states: Mapping[str, int]
+    latency: Percentiles | None
+    duration: Percentiles | None
+
+
+def task_figures(row: Mapping[str, Any]) -> TaskFigures:
+    latency, duration = _percentiles(row["latency_ms"]), _percentiles(row["duration_ms"])
+    return facts(TaskFigures, row, latency=latency, duration=duration)
+
+
+def _percentiles(found: Mapping[str, int] | None) -> Percentiles | None:
+    return None if found is None else Percentiles(**{name: ms / 1000 for name, ms in found.items()})

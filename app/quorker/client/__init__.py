@@ -1,0 +1,1 @@
+"""Sends the requests of user code to the cluster, from sync, asyncio and trio code."""

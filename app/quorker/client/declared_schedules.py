@@ -1,0 +1,249 @@
+"""Keeps the recurring jobs in the cluster in step with the newest code that is running.
+
+Every member and every worker stores the recurring jobs of its code when it starts. That alone is
+not enough in a rolling deploy: an old process that restarts after a new one would bring the old
+schedule back, and nothing would correct it. So the processes need to know which code is newer, and
+whether that code is still running.
+
+A *version* is a fingerprint of all the declarations of an app. The cluster has two records of it:
+
+* A sorted set lists the versions in the order in which they first started, each with the ids that
+  it declares. A version is newer if it comes later in this set.
+* A lock says that the version is running. One of its processes holds the lock and the others wait
+  for it, so the lock is free only after the session of the last one has ended.
+
+A process stores a recurring job unless a newer version that is running declares the same id. The
+holder of the lock also checks every few seconds whether other code has replaced a definition, and
+applies the same rule again. That completes a rollback when the last newer process has stopped. It
+also repairs what a race or a process of quorker 0.2.0, which knows no versions, has overwritten.
+
+The decision is made for each id, because two services can share the name of an app and declare
+different recurring jobs. For the same reason, nothing is ever removed here.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from hashlib import blake2b
+from typing import Any, Final, Literal
+
+from quorker.client.lock_requests import submit_release
+from quorker.client.operations import ConnectionHost, run_operation
+from quorker.recurring import managing_app
+from quorker.runtime.late_imports import trio
+from quorker.schedules import Row, ScheduleHost, list_recurring, store_recurring
+from quorker_core.errors import QuorkerError, Rejected
+from quorker_core.jobs.commands.catalogue import AcquireLock, AddToSet, RemoveFromSet, encode
+from quorker_transport.connection import Connection, Consistency
+
+logger = logging.getLogger("quorker.recurring")
+
+CHECK_SECONDS: Final = 5.0
+RETRY_SECONDS: Final = 1.0
+VERSIONS_KEPT: Final = 20
+
+
+@asynccontextmanager
+async def declaring(app: ScheduleHost, connection: Connection) -> AsyncGenerator[None]:
+    """Keep the recurring jobs of the app stored while the block runs. The block starts at once,
+    because the cluster may not have a leader yet."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_declare, app, connection)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+def vanished(rows: Iterable[Row], app: ScheduleHost) -> list[str]:
+    """Return the ids of the recurring jobs that the code of this app no longer declares."""
+    return [row["id"] for row in rows if managing_app(row) == app.name and row["id"] not in app.declared]
+
+
+async def _declare(app: ScheduleHost, connection: Connection) -> None:
+    declarer = Declarer(app, connection)
+    try:
+        if app.declared:
+            await _until_answered(declarer.start)
+        logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
+        if app.tasks:  # a member without code cannot know what the code declares
+            await _until_answered(declarer.warn_about_vanished)
+        while app.declared:
+            await trio.sleep(CHECK_SECONDS)
+            await _until_answered(declarer.check)
+    finally:
+        declarer.version.leave()
+
+
+async def _until_answered(step: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Repeat a step until the cluster answers. Every step is safe to repeat."""
+    while True:
+        try:
+            return await step()
+        except QuorkerError as error:
+            logger.debug("retrying a request for recurring jobs: %s", error)
+        await trio.sleep(RETRY_SECONDS)
+
+
+def _fingerprint(value: object) -> str:
+    return blake2b(repr(value).encode(), digest_size=6).hexdigest()
+
+
+class Version:
+    """The version of this process, and its place among the versions that the cluster has seen."""
+
+    def __init__(self, app: ScheduleHost, connection: Connection) -> None:
+        self._connection = connection
+        self._key = f"quorker:schedules:{app.name}"
+        self._ids = sorted(app.declared)
+        self._name = _fingerprint([encode(app.declared[each].command) for each in self._ids])
+        self._entry = " ".join([self._name, *map(_fingerprint, self._ids)])
+        self._ticket = 0  # the token or ticket of the request for the lock
+
+    async def join(self) -> None:
+        """Record that this version is running. A store that is too full for these records must not
+        keep the recurring jobs from being declared."""
+        with suppress(Rejected):
+            if not self._ticket:
+                _, self._ticket = await self._connection.submit(
+                    AcquireLock(self._lock(self._entry), wait=True)
+                )
+            entries = await self._entries()
+            if self._entry not in entries:
+                position = max(entries.values(), default=0.0) + 1
+                await self._connection.submit(AddToSet(self._key, self._entry, position))
+                await self._forget([*entries][:-VERSIONS_KEPT])
+
+    def leave(self) -> None:
+        if self._ticket:
+            with suppress(QuorkerError):  # the connection is closed, which ends its locks too
+                submit_release(self._connection, self._lock(self._entry), self._ticket)
+
+    async def is_waiting(self) -> bool:
+        """Return whether another process of this version holds the lock. If the request for the
+        lock has ended with a session, it is made again."""
+        state = await self._lock_state()
+        if state == "lost":
+            self._ticket = 0
+            await self.join()
+            state = await self._lock_state()
+        return state == "waiting"
+
+    async def _lock_state(self) -> Literal["held", "waiting", "lost"]:
+        if not self._ticket:
+            return "lost"
+        resource = self._lock(self._entry)
+        request = await self._query("lock_ticket", resource=resource, ticket=self._ticket)
+        if request["waiting"]:
+            return "waiting"
+        lock = await self._query("lock", resource=resource)  # a lock that was free has no ticket
+        return "held" if request["token"] or (lock and lock["token"] == self._ticket) else "lost"
+
+    async def superseded_ids(self) -> set[str]:
+        """Return the ids of this version that a newer, running version declares too."""
+        entries = [*await self._entries()]
+        newer = entries[entries.index(self._entry) + 1 :] if self._entry in entries else []
+        theirs = {each for entry in newer if await self._is_running(entry) for each in entry.split()[1:]}
+        return {each for each in self._ids if _fingerprint(each) in theirs}
+
+    async def _entries(self) -> dict[str, float]:
+        """Return the entries of the set with their positions, oldest first."""
+        return dict(await self._query("set_scores", key=self._key, first=0, last=10 * VERSIONS_KEPT))
+
+    async def _forget(self, entries: list[str]) -> None:
+        for entry in entries:
+            if not await self._is_running(entry):
+                await self._connection.submit(RemoveFromSet(self._key, entry))
+
+    async def _is_running(self, entry: str) -> bool:
+        return await self._query("lock", resource=self._lock(entry)) is not None
+
+    def _lock(self, entry: str) -> str:
+        return f"{self._key}:{entry.partition(' ')[0]}"
+
+    async def _query(self, name: str, **args: Any) -> Any:
+        consistency: Consistency = "linearizable"  # a member that lags must not undo a deploy
+        return (await self._connection.query(name, args, consistency=consistency)).value
+
+
+class Declarer:
+    """Stores the recurring jobs of one process."""
+
+    def __init__(self, app: ScheduleHost, connection: Connection) -> None:
+        self.version = Version(app, connection)
+        self._app = app
+        self._connection = connection
+        self._unstored = set(app.declared)
+        self._own_revisions: dict[str, int] = {}  # by id: a revision that is known to match this code
+        self._refused: set[str] = set()
+
+    async def start(self) -> None:
+        await self.version.join()
+        superseded = await self.version.superseded_ids()
+        for recurring_id in sorted(superseded):
+            logger.info(
+                "recurring job %s is left as newer code of app %s declares it, while that code is running",
+                recurring_id,
+                self._app.name,
+            )
+        await self._store_all(self._unstored - superseded, {})
+
+    async def check(self) -> None:
+        """Store what could not be stored before, and what other code has replaced since."""
+        if await self.version.is_waiting():
+            return
+        unknown = await self._unknown_revisions()
+        if doubtful := self._unstored | unknown.keys():
+            await self._store_all(doubtful - await self.version.superseded_ids(), unknown)
+
+    async def warn_about_vanished(self) -> None:
+        rows = await run_operation(list_recurring(), ConnectionHost(self._connection))
+        for recurring_id in vanished(rows, self._app):
+            logger.warning(
+                "recurring job %s is no longer declared by app %s, but still fires: remove it with "
+                "`quorker cron prune` or `quorker cron rm %s`",
+                recurring_id,
+                self._app.name,
+                recurring_id,
+            )
+
+    async def _unknown_revisions(self) -> dict[str, int]:
+        """Return the revisions, by id, that other code of this app may have stored.
+
+        A recurring job that was changed or removed at run time is left alone, and so is one that
+        has stopped with an error. They are stored again when a process starts.
+        """
+        found: dict[str, int] = {}
+        for recurring_id in [*self._app.declared]:
+            row = (await self._connection.query("recurring:get", {"id": recurring_id})).value
+            if row is None or row["error"] or managing_app(row) != self._app.name:
+                continue
+            if row["revision"] != self._own_revisions.get(recurring_id):
+                found[recurring_id] = row["revision"]
+        return found
+
+    async def _store_all(self, ids: set[str], revisions: dict[str, int]) -> None:
+        async with trio.open_nursery() as nursery:  # together, so that they share a log entry
+            for recurring_id in sorted(ids):
+                store = partial(self._store, recurring_id, revisions.get(recurring_id, 0))
+                nursery.start_soon(_until_answered, store)
+
+    async def _store(self, recurring_id: str, revision: int) -> None:
+        """Store one recurring job, whose `revision` was read before; 0 if none was read."""
+        plan = store_recurring(self._app.declared[recurring_id].command)
+        try:
+            has_changed = await run_operation(plan, ConnectionHost(self._connection))
+        except Rejected as refused:
+            if recurring_id not in self._refused:
+                logger.error("recurring job %s is not stored: %s", recurring_id, refused)
+            self._refused.add(recurring_id)
+            return
+        if not has_changed:
+            self._own_revisions[recurring_id] = revision
+        elif revision or recurring_id in self._refused:
+            logger.warning(
+                "recurring job %s was set to the definition in the code of this process", recurring_id
+            )
+        self._unstored.discard(recurring_id)
+        self._refused.discard(recurring_id)

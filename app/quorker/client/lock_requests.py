@@ -1,0 +1,255 @@
+"""Locks in the event loop of their connection: waiting for them, watching and releasing them.
+
+A lock without a time to live belongs to the session and is lost with it. This process notices the
+loss on its own clock before another process can get the lock (guarantee T3). A lock with a time to
+live ends only with that.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import logging
+import math
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from quorker.errors import LockTimeout
+from quorker.runtime.late_imports import trio
+from quorker_core.errors import NotApplied, QuorkerError, Rejected
+from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock
+from quorker_core.session_terms import LEASE_SHARE
+from quorker_transport.clock import monotonic_ms
+from quorker_transport.connection import Connection, Consistency
+
+log = logging.getLogger("quorker.app.lock_line")
+JOIN_SECONDS: Final = 30.0  # for the store's reply, even if the request has a shorter timeout
+POLL_SECONDS: Final = 0.05
+WATCH_SECONDS: Final = 0.2
+GOODBYE_SECONDS: Final = 1.0
+NO_SESSION: Final = 0
+OVER: Final = "its time to live is over"
+OnLost: TypeAlias = Callable[[str], object]
+"""Gets the reason why a lock was lost."""
+
+
+class LockRequest(NamedTuple):
+    """A request for a lock. `ttl_ms`: 0 binds the lock to the session. `timeout` in seconds: 0 does
+    not wait, None waits forever."""
+
+    resource: str
+    ttl_ms: int
+    timeout: float | None
+
+
+class Held(NamedTuple):
+    """`session_id`: the session that the lock ends with, or 0. `until_ms`: after this instant of
+    `monotonic_ms` it may be lost."""
+
+    token: int
+    session_id: int
+    until_ms: int = 0
+
+    @property
+    def is_of_session(self) -> bool:
+        return self.session_id != NO_SESSION
+
+
+class Hold:
+    """A request for a lock, with signals between the code that holds it and the event loop that
+    watches it."""
+
+    def __init__(self, wish: LockRequest, on_lost: OnLost | None) -> None:
+        self.wish = wish
+        self.granted: concurrent.futures.Future[Held] = concurrent.futures.Future()
+        self.release = trio.Event()
+        self._on_lost = on_lost
+        self.is_ended = False
+
+    def on_ended(self, ended: concurrent.futures.Future[str]) -> None:
+        """The event loop no longer watches the lock. Code that still waits for it gets the
+        reason."""
+        self.is_ended = True
+        if self.granted.done() or ended.cancelled():
+            self.granted.cancel()
+        elif (error := ended.exception()) is not None:
+            self.granted.set_exception(error)
+
+    def tell_lost(self, reason: str) -> None:
+        if self._on_lost is not None:
+            tell_lost(self._on_lost, self.wish.resource, reason)
+
+
+def tell_lost(on_lost: OnLost, resource: str, reason: str) -> None:
+    """Logs errors of the user's function: the lock is lost anyway."""
+    try:
+        on_lost(reason)
+    except Exception:
+        log.exception("on_lost of lock %r raised", resource)
+
+
+async def hold_lock(connection: Connection, hold: Hold) -> str:
+    """Take the lock and keep it until `hold.release` is set, or until it is lost: then returns why.
+    Cancelling releases it."""
+    resource = hold.wish.resource
+    held = await take_lock(connection, hold.wish)
+    try:
+        if hold.granted.set_running_or_notify_cancel():
+            hold.granted.set_result(held)
+            reason = await _until_lost(connection, held, hold.release)
+            if reason:
+                hold.tell_lost(reason)
+                return reason
+    except trio.Cancelled:
+        await give_back(connection, resource, held.token, GOODBYE_SECONDS)
+        raise
+    return await give_back(connection, resource, held.token, JOIN_SECONDS)
+
+
+async def take_lock(connection: Connection, wish: LockRequest) -> Held:
+    """Raises `LockTimeout` if it did not become free in time. Then, or when cancelled, nothing
+    stays in the queue."""
+    sent_ms = monotonic_ms()
+    kind, number = await _Joining(connection, wish).answer()
+    try:
+        if kind == "granted":
+            return await _held(connection, wish, number, sent_ms)
+        token, since_ms = await _wait_turn(connection, wish, number)
+        return await _held(connection, wish, token, since_ms)
+    except BaseException:
+        await give_back(connection, wish.resource, number, GOODBYE_SECONDS)
+        raise
+
+
+class _Joining:
+    """A request for a lock. If its caller stops waiting, the lock is released as soon as it is
+    granted."""
+
+    def __init__(self, connection: Connection, wish: LockRequest) -> None:
+        self._connection = connection
+        self._wish = wish
+        self._loop = trio.lowlevel.current_trio_token()
+        self._answered = trio.Event()
+        self._value: Any = None
+        self._error: QuorkerError | None = None
+        self._is_abandoned = False
+
+    async def answer(self) -> tuple[str, int]:
+        """("granted", token) or ("waiting", ticket)."""
+        wish = self._wish
+        command = AcquireLock(wish.resource, wish.ttl_ms, wish.timeout != 0)
+        self._connection.submit_nowait(command, self._resolve)
+        seconds = math.inf if wish.timeout is None else max(wish.timeout, JOIN_SECONDS)
+        try:
+            with trio.move_on_after(seconds):
+                await self._answered.wait()
+        finally:
+            self._is_abandoned = not self._answered.is_set()
+        if self._is_abandoned:
+            raise LockTimeout(
+                f"the cluster did not answer the request for {wish.resource} within {seconds:g} s"
+            )
+        if self._error is None:
+            kind, number = self._value
+            return kind, number
+        if isinstance(self._error, Rejected) and self._error.reason == "lock_held":
+            raise LockTimeout(self._error.detail)
+        raise self._error
+
+    def _resolve(self, value: Any, error: QuorkerError | None) -> None:
+        self._value, self._error = value, error
+        self._answered.set()
+        if self._is_abandoned and error is None:
+            # Not from this callback: the session is still delivering replies.
+            self._loop.run_sync_soon(submit_release, self._connection, self._wish.resource, value[1])
+
+
+async def _wait_turn(connection: Connection, wish: LockRequest, ticket: int) -> tuple[int, int]:
+    """The token, and an instant before which the lock cannot have been granted: that of the last
+    query that found it not granted."""
+    # A local read may be outdated, and the time to live must not count from too late an instant.
+    consistency: Consistency = "linearizable" if wish.ttl_ms else "local"
+    args = {"resource": wish.resource, "ticket": ticket}
+    since_ms = monotonic_ms()
+    with trio.move_on_after(math.inf if wish.timeout is None else wish.timeout):
+        while True:
+            asked_ms = monotonic_ms()
+            found = await _ask(connection, args, consistency)
+            if found["token"]:
+                return found["token"], since_ms
+            if not found["waiting"]:
+                raise NotApplied(f"the session ended while it waited for {wish.resource}: try again")
+            since_ms = asked_ms
+            await trio.sleep(POLL_SECONDS)
+    raise LockTimeout(f"{wish.resource} did not become free within {wish.timeout:g} s")
+
+
+async def _ask(connection: Connection, args: dict[str, Any], consistency: Consistency) -> dict[str, Any]:
+    """Retries without a majority: no lock can be granted then."""
+    while True:
+        try:
+            answer = await connection.query("lock_ticket", args, consistency=consistency)
+        except NotApplied:
+            await trio.sleep(POLL_SECONDS)
+        else:
+            found: dict[str, Any] = answer.value
+            return found
+
+
+async def _held(connection: Connection, wish: LockRequest, token: int, since_ms: int) -> Held:
+    """Reads which session holds the lock, because this client may have a new one by now."""
+    if wish.ttl_ms:
+        return Held(token, NO_SESSION, since_ms + int(wish.ttl_ms * LEASE_SHARE))
+    found = (await connection.query("lock", {"resource": wish.resource})).value
+    if found is None or found["token"] != token:
+        raise NotApplied(f"{wish.resource} was granted, but its session ended: try again")
+    return Held(token, found["session"])
+
+
+def why_lost(connection: Connection, held: Held) -> str:
+    """Why the lock may be lost; "" while it surely is not. It only reads numbers, so any thread may
+    call it."""
+    if not held.is_of_session:
+        return why_over(held)
+    if connection.session_id != held.session_id:
+        return "the session that held it has ended"
+    return "" if connection.lease_seconds > 0 else "its session could not be renewed in time"
+
+
+def why_over(held: Held) -> str:
+    """The same for a lock with a time to live, without the connection."""
+    return OVER if monotonic_ms() >= held.until_ms else ""
+
+
+async def _until_lost(connection: Connection, held: Held, release: trio.Event) -> str:
+    """Why the lock was lost, or "" if it should be released."""
+    while not (reason := why_lost(connection, held)):
+        left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000
+        with trio.move_on_after(max(0.001, min(left, WATCH_SECONDS))):
+            await release.wait()
+            return why_lost(connection, held)
+    return reason
+
+
+async def give_back(connection: Connection, resource: str, number: int, seconds: float) -> str:
+    """Release a lock by its token, or leave the queue by its ticket. Returns why there was nothing
+    to release, or "".
+
+    Waits up to `seconds` for the reply; after that the session retries by itself.
+    """
+    answered = trio.Event()
+    refused: list[str] = []
+
+    def resolve(_: Any, error: QuorkerError | None) -> None:
+        if isinstance(error, Rejected):
+            refused.append(error.detail)
+        answered.set()
+
+    connection.submit_nowait(ReleaseLock(resource, number), resolve)
+    with trio.move_on_after(seconds, shield=True):
+        await answered.wait()
+    return "".join(refused)
+
+
+def submit_release(connection: Connection, resource: str, number: int) -> None:
+    """Ignores the reply: a lost lock needs no release."""
+    connection.submit_nowait(ReleaseLock(resource, number), lambda value, error: None)

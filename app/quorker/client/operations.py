@@ -1,0 +1,242 @@
+"""A plan is a generator: it yields requests to the store and receives their results.
+
+Plain and async code run the same plan, so each call is written once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
+
+from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
+from quorker.client.lock_requests import Held, why_lost
+from quorker.client.unique_jobs import submit_unique
+from quorker.errors import JobNotFound
+from quorker.filters import (
+    NO_FILTERS,
+    CallHooks,
+    Enqueued,
+    Enqueuing,
+    FilterChain,
+    call_hooks,
+    call_hooks_blocking,
+)
+from quorker_core.errors import Rejected
+from quorker_core.frozen import record
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_transport.clock import wall_ms
+from quorker_transport.connection import Connection, Consistency
+
+T = TypeVar("T")
+OperationRequest: TypeAlias = Request | CallHooks | Future[Any]
+Operation: TypeAlias = Generator[OperationRequest, Any, T]
+
+PAGE_ROWS: Final = 500
+
+
+class Host(Protocol):
+    """The parts of an app that its queues, servers and locks need."""
+
+    def gateway(self) -> Gateway: ...
+
+
+class JobHost(Host, Protocol):
+    """The parts of an app that its jobs need."""
+
+    def read_result(self, task: str, value: Any) -> Any: ...
+    def filters_for(self, task: str) -> FilterChain: ...
+
+
+def run_async(host: Host, operation: Operation[T]) -> Coroutine[Any, Any, T]:
+    """Run a plan in async code."""
+    return run_operation(operation, host.gateway())
+
+
+def run_sync(host: Host, instead: str, operation: Operation[T]) -> T:
+    """Run a plan in plain code. `instead`: what to write in async code."""
+    refuse_blocking(f"await {instead}")
+    return run_operation_sync(operation, host.gateway())
+
+
+async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
+    """Carry out the requests of a plan. Errors are raised inside the plan."""
+    step = partial(operation.send, None)
+    try:
+        while True:
+            asked = step()
+            try:
+                step = partial(operation.send, await _answer(asked, gateway))
+            except BaseException as error:  # noqa: BLE001  # raised again inside the plan
+                step = partial(operation.throw, error)
+    except StopIteration as end:
+        value: T = end.value
+        return value
+    finally:
+        del step  # it may hold an error: see `quorker.client.gateway.wait_for`
+
+
+def run_operation_sync(operation: Operation[T], gateway: Gateway) -> T:
+    """Like `run_operation`, in plain code."""
+    step = partial(operation.send, None)
+    try:
+        while True:
+            asked = step()
+            try:
+                step = partial(operation.send, _answer_blocking(asked, gateway))
+            except BaseException as error:  # noqa: BLE001  # raised again inside the plan
+                step = partial(operation.throw, error)
+    except StopIteration as end:
+        value: T = end.value
+        return value
+    finally:
+        del step  # it may hold an error: see `quorker.client.gateway.wait_for`
+
+
+def _answer(asked: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, Any]:
+    match asked:
+        case CallHooks():
+            return call_hooks(asked)
+        case Future():
+            return wait_for(asked)
+        case _:
+            return gateway.request(asked)
+
+
+def _answer_blocking(asked: OperationRequest, gateway: Gateway) -> Any:
+    match asked:
+        case CallHooks():
+            return call_hooks_blocking(asked)
+        case Future():
+            return asked.result()
+        case _:
+            return gateway.request_blocking(asked)
+
+
+def make_jobs(
+    command: EnqueueJobs,
+    filters_for: Callable[[str], FilterChain],
+    timeout: float | None = None,
+    existed: list[bool | None] | None = None,
+) -> Operation[list[str]]:
+    """Enqueue jobs through the filters of their tasks. Returns the ids in order. `timeout`: see
+    `Submit`. `existed`: see `submit_jobs`."""
+    return through_filters(command.jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
+
+
+def submit_jobs(
+    jobs: tuple[NewJob, ...], timeout: float | None = None, existed: list[bool | None] | None = None
+) -> Operation[list[str]]:
+    """Send one command with jobs that have passed their filters. Returns the ids in order, and
+    appends the value of `JobHandle.existed` for each job to `existed`."""
+    answers: list[bool | None] = [False] * len(jobs)
+    try:
+        if any(job.unique_key for job in jobs):
+            ids, answers = yield from submit_unique(jobs, timeout)
+        else:
+            ids = list((yield Submit(EnqueueJobs(jobs), timeout)))
+    except Rejected as refused:
+        raise why_not_made(refused) from None
+    if existed is not None:
+        existed += answers
+    return ids
+
+
+def why_not_made(refused: Rejected) -> Rejected | JobNotFound:
+    """The error that users get when new jobs are refused."""
+    if refused.reason == "not_found":
+        return JobNotFound(f"{refused.detail}; nothing was enqueued")
+    return refused
+
+
+def through_filters(
+    jobs: tuple[NewJob, ...],
+    filters_for: Callable[[str], FilterChain],
+    submit: Callable[[tuple[NewJob, ...]], Operation[list[str]]],
+    stored: Sequence[str] = (),
+) -> Operation[list[str]]:
+    """Submit jobs as the filters of their tasks changed them. Returns their ids.
+
+    If `submit` sends several commands, it adds the ids to `stored` as it goes. Should it fail, the
+    filters of these first jobs still learn that the jobs were enqueued.
+    """
+    chains = [filters_for(job.task) for job in jobs]
+    if not any(chain.is_for_clients for chain in chains):
+        return (yield from submit(jobs))
+    calls = [Enqueuing(job) for job in jobs]
+    try:
+        for call, chain in zip(calls, chains, strict=True):
+            yield CallHooks(chain.enqueuing, call)
+        ids = yield from submit(tuple([call.job for call in calls]))
+    except GeneratorExit:  # the plan was abandoned
+        raise
+    except BaseException as error:
+        yield from _after_enqueuing(calls, chains, stored, error)
+        raise
+    yield from _after_enqueuing(calls, chains, ids, None)
+    return ids
+
+
+def _after_enqueuing(
+    calls: list[Enqueuing], chains: list[FilterChain], ids: Sequence[str], error: BaseException | None
+) -> Operation[None]:
+    for position, (call, chain) in enumerate(zip(calls, chains, strict=True)):
+        outcome = (ids[position], None) if position < len(ids) else ("", error)
+        yield CallHooks(chain.enqueued, Enqueued(call.task, call.headers, *outcome), is_after=True)
+
+
+def read_anywhere(query: str, args: dict[str, Any]) -> Operation[Any]:
+    """A query to any member; None if no member knows the answer. Only a linearizable read can prove
+    that."""
+    consistencies: tuple[Consistency, ...] = ("local", "linearizable")
+    for consistency in consistencies:
+        found = yield QueryRequest(query, args, consistency)
+        if found is not None:
+            return found
+    return None
+
+
+def all_rows(
+    of: Callable[[Mapping[str, Any]], T], query: str, rows: int = PAGE_ROWS, **args: Any
+) -> Operation[list[T]]:
+    """Every row of a query, `rows` at a time. Rows that come or go in the meantime may hide another
+    one."""
+    found: list[T] = []
+    while True:
+        page = yield QueryRequest(query, {**args, "start": len(found), "count": rows})
+        found += map(of, page)
+        if len(page) < rows:
+            return found
+
+
+@record
+class ConnectionHost:
+    """Host and gateway in one, for async code that has a connection but no app."""
+
+    connection: Connection
+
+    @property
+    def cluster(self) -> str:
+        return ""
+
+    def gateway(self) -> ConnectionHost:
+        return self
+
+    def read_result(self, task: str, value: Any) -> Any:
+        return value
+
+    def filters_for(self, task: str) -> FilterChain:
+        return NO_FILTERS
+
+    async def request(self, run_async: Request) -> Any:
+        return await perform(self.connection, run_async)
+
+    def request_blocking(self, run_async: Request) -> Any:
+        raise NotImplementedError("a bare connection is asked in async code only")
+
+    def now_wt(self) -> int:
+        return wall_ms()
+
+    def why_lost(self, resource: str, held: Held) -> str:
+        return why_lost(self.connection, held)

@@ -1,0 +1,108 @@
+"""Reads the results of many jobs, up to 1,000 with one request."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import Operation
+from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
+from quorker.jobs import JobHandle, ReadResult, error_of, known_text, no_such_job, read_job, wait_finished
+from quorker.values.checks import checked_option
+from quorker.values.payload import decode_result
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, SUCCEEDED
+from quorker_transport.connection import Consistency
+
+JobError: TypeAlias = JobFailed | JobCancelled | JobNotFound
+"""What stands for a job without a result when `return_exceptions` is set."""
+Row: TypeAlias = Mapping[str, Any]
+PAGE_JOBS: Final = bounds.JOBS_PER_COMMAND_MAX
+
+
+def ids_of(jobs: Iterable[JobHandle[Any] | str]) -> list[str]:
+    """Return the ids of a list of handles or ids. Raises `InvalidInput`."""
+    if isinstance(jobs, str) or not hasattr(jobs, "__iter__"):
+        raise InvalidInput(f"results takes a list of jobs or of their ids, not {jobs!r}")
+    ids = [job.id if isinstance(job, JobHandle) else job for job in jobs]
+    if any(str(job_id).startswith("#") for job_id in ids):
+        raise InvalidInput("these jobs do not exist yet: their batch enqueues them at the end of its block")
+    return [checked_option("job id", job_id, bounds.JOB_ID) for job_id in ids]
+
+
+def read_results(
+    job_ids: Sequence[str], timeout: float, read: ReadResult, *, return_exceptions: bool
+) -> Operation[list[Any]]:
+    """Wait for the jobs and return their results in order. `timeout` is for all jobs together."""
+    deadline = time.monotonic() + timeout
+    results: list[Any] = []
+    rows: dict[str, Row | None] = {}
+    for position, job_id in enumerate(job_ids):
+        if job_id not in rows:
+            rows = yield from _read_rows(job_ids[position : position + PAGE_JOBS])
+        while _is_unfinished(rows[job_id]):
+            unfinished = [row for row in rows.values() if row is not None and _is_unfinished(row)]
+            yield from _wait(likely_last(unfinished), deadline, f"the {len(job_ids)} jobs", timeout)
+            rows |= yield from _read_rows([row["id"] for row in unfinished])
+        row = rows[job_id]
+        if row is not None and row["state"] == SUCCEEDED:
+            results.append(read(row["task"], decode_result(row["result"] or b"")))
+            continue
+        error = no_such_job(job_id) if row is None else error_of(job_id, row["state"], row)
+        if not return_exceptions:
+            raise error
+        results.append(error)
+    return results
+
+
+def likely_last(unfinished: Sequence[Row]) -> str:
+    """Return the id of the job to wait for, so that few waits are needed for all of them.
+
+    Jobs mostly finish in their order. A job that waits for another one is passed over, because it
+    never starts if the other one fails.
+    """
+    can_start = (row for row in reversed(unfinished) if row["state"] != AWAITING)
+    job_id: str = next(can_start, unfinished[0])["id"]
+    return job_id
+
+
+def _is_unfinished(row: Row | None) -> bool:
+    return row is not None and row["state"] not in ENDED
+
+
+def _wait(job_id: str, deadline: float, what: str, timeout: float) -> Operation[None]:
+    try:
+        yield wait_finished(job_id, max(0.0, deadline - time.monotonic()))
+    except JobPending:
+        found = yield from read_job(job_id, "job_details")
+        if found["state"] not in ENDED:
+            raise JobPending(
+                f"not all of {what} finished within {timeout:g} s; job {job_id} did not: {known_text(found)}"
+            ) from None
+
+
+def _read_rows(job_ids: Sequence[str]) -> Operation[dict[str, Row | None]]:
+    """Return a row for each job, or None for an unknown job. Only a linearizable read proves that a
+    job is unknown."""
+    rows = yield from _ask_rows(job_ids, "local")
+    return rows | (yield from _ask_rows([job_id for job_id in rows if rows[job_id] is None], "linearizable"))
+
+
+def _ask_rows(job_ids: Sequence[str], consistency: Consistency) -> Operation[dict[str, Row | None]]:
+    rows: list[Row | None] = []
+    while len(rows) < len(job_ids):  # an answer ends early if the results are large
+        rest = list(job_ids[len(rows) :])
+        try:
+            rows += yield QueryRequest("job_results", {"job_ids": rest}, consistency)
+        except (InvalidInput, Rejected):  # members before 0.3.0 lack this query
+            for job_id in rest:
+                rows.append((yield from _ask_old_member(job_id, consistency)))  # it yields
+    return dict(zip(job_ids, rows, strict=True))
+
+
+def _ask_old_member(job_id: str, consistency: Consistency) -> Operation[Row | None]:
+    row: Row | None = yield QueryRequest("job_details", {"job_id": job_id}, consistency)
+    return row

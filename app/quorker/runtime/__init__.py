@@ -1,0 +1,1 @@
+"""Adapts quorker to the process that it runs in: its imports, environment and frameworks."""

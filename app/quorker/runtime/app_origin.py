@@ -1,0 +1,140 @@
+"""Records where an App was made, so that a worker process can make the same App again.
+
+A worker process is a new Python interpreter, and only data crosses its pipe. It gets its App by
+importing the modules that built the App in the worker. Each App therefore remembers these modules,
+and an `AppIdentity` by which both processes recognize it among the other Apps of the program.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import weakref
+from collections.abc import Sequence
+from types import FrameType
+from typing import Any, Final, NamedTuple, Protocol
+
+from quorker.runtime.importing import MAIN, MAIN_IN_CHILD
+from quorker_core.errors import InvalidInput
+
+
+class AppIdentity(NamedTuple):
+    """The name of an App, the file whose import made it, and how many Apps of this name that import
+    had made before."""
+
+    name: str
+    file: str
+    number: int
+
+
+class AppOrigin(Protocol):
+    """What a worker needs to know about how its App was built."""
+
+    identity: AppIdentity
+    setup_modules: list[str]
+    is_made_after_django: bool
+    process_hooks: list[Any]
+    job_hooks: list[Any]
+
+    @property
+    def imports(self) -> Sequence[str]: ...
+
+
+_apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()
+"""The Apps of this process, the oldest first."""
+
+
+class TracedApp:
+    """The part of `App` that knows which modules built it."""
+
+    def __init__(self, name: str) -> None:
+        frame = _top_level_frame()
+        self._made_by = code = None if frame is None else frame.f_code
+        file = "" if code is None else os.path.realpath(code.co_filename)
+        namesakes = [app for app in all_apps() if app._made_by is code and app.identity.name == name]
+        self.identity: AppIdentity = AppIdentity(name, file, len(namesakes))
+        self.setup_modules: list[str] = []
+        self.note_setup_module()
+        self.is_made_after_django = _has_django_loaded_before(self.setup_modules)
+        _apps[self] = None
+
+    def note_setup_module(self, name: str | None = None) -> None:
+        """Let worker processes import this module, by default the one that is being imported.
+
+        The main script is left out, because it may start the worker when it is imported.
+        """
+        if name is None:
+            frame = _top_level_frame()
+            name = None if frame is None else frame.f_globals["__name__"]
+        if name is not None and name not in (MAIN, MAIN_IN_CHILD, *self.setup_modules):
+            self.setup_modules.append(name)
+
+    def connected_cluster(self) -> str:
+        """Return the name of the cluster that the App's calls go to, or "" if it is not
+        connected."""
+        raise NotImplementedError
+
+
+def all_apps() -> list[TracedApp]:
+    """Return the Apps of this process, the oldest first."""
+    return list(_apps)
+
+
+def find_app(identity: AppIdentity) -> TracedApp | None:
+    """Return the App of this process that matches an App of another process.
+
+    The file and the number only choose among Apps of the same name, because a deploy may have moved
+    the code between the starts of the two processes.
+    """
+
+    def likeness(app: TracedApp) -> tuple[bool, bool]:
+        return app.identity.file == identity.file, app.identity.number == identity.number
+
+    named = [app for app in reversed(all_apps()) if app.identity.name == identity.name]
+    return max(named, key=likeness, default=None)
+
+
+def require_same_cluster(host: object, other: object, what: str) -> None:
+    """Raise `InvalidInput` if `what`, which belongs to the App `other`, is used in a command of the
+    App `host`, and the two Apps are connected to different clusters."""
+    if host is other or not isinstance(host, TracedApp) or not isinstance(other, TracedApp):
+        return
+    here, there = host.connected_cluster(), other.connected_cluster()
+    if here and there and here != there:
+        raise InvalidInput(
+            f"{what} belongs to app {other.identity.name!r} in cluster {there!r}, but this call goes to "
+            f"cluster {here!r} of app {host.identity.name!r}. A list of calls, a continuation or a batch cannot "
+            f"span clusters: enqueue the job of the other app separately, for example from inside a task"
+        )
+
+
+def _top_level_frame() -> FrameType | None:
+    """Return the frame of the innermost module whose top-level code is running in this thread."""
+    python: Any = sys  # the function is documented, despite its name
+    frame: FrameType | None = python._getframe()
+    while frame is not None and not _is_top_level(frame):
+        frame = frame.f_back
+    return frame
+
+
+def _is_top_level(frame: FrameType) -> bool:
+    """Code that `exec` runs has the same name as top-level code, but it cannot be imported."""
+    module = sys.modules.get(frame.f_globals.get("__name__", ""))
+    return frame.f_code.co_name == "<module>" and getattr(module, "__dict__", None) is frame.f_globals
+
+
+def django_settings_module() -> str:
+    """Return the module from which Django has loaded its settings, or "" if there is none."""
+    settings: Any = getattr(sys.modules.get("django.conf"), "settings", None)
+    return (settings is not None and settings.configured and settings.SETTINGS_MODULE) or ""
+
+
+def _has_django_loaded_before(modules: list[str]) -> bool:
+    """Return whether Django had its settings before the import of the App's module began.
+
+    If so, the module may import models. If not, the module may have to prepare Django first. A
+    module keeps its place in `sys.modules` while it is being imported, so that dict shows the
+    order.
+    """
+    order, settings = list(sys.modules), django_settings_module()
+    return settings in order and all(order.index(settings) < order.index(name) for name in modules)

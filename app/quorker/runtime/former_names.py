@@ -1,0 +1,111 @@
+"""Module names of earlier releases, such as `quorker.app.handles.tasks`, import today's modules.
+
+Type checkers do not run this finder, so what typed programs import also has small modules, in
+`app/` and `core/`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+from typing import Any, Final, cast
+
+MODULES: Final = {
+    "quorker.app": "quorker",
+    "quorker.app.app": "quorker.application",
+    "quorker.app.context": "quorker",
+    "quorker.app.gateway": "quorker",
+    "quorker.app.handles": "quorker",
+    "quorker.app.plans": "quorker",
+    "quorker.app.plans.batch_plans": "quorker.batches",
+    "quorker.celery_names": "quorker.runtime.hints",
+    "quorker.checks": "quorker.values.checks",
+    "quorker.closed_output": "quorker.runtime.closed_output",
+    "quorker.core": "quorker_core",
+    "quorker.core.members": "quorker_core.member.changes",
+    "quorker.core.wire.disk": "quorker_core.disk",
+    "quorker.environment": "quorker.runtime.environment",
+    "quorker.failure": "quorker.values.failure",
+    "quorker.gateway": "quorker.client.gateway",
+    "quorker.hidden": "quorker.values.hidden",
+    "quorker.jepsen_like": "quorker_jepsen_like",
+    "quorker.job_changes": "quorker.admin.events",
+    "quorker.job_counts": "quorker.admin.counts",
+    "quorker.job_facts": "quorker.admin.records",
+    "quorker.job_search": "quorker.admin.search",
+    "quorker.late_imports": "quorker.runtime.late_imports",
+    "quorker.location": "quorker.runtime.importing",
+    "quorker.lock_requests": "quorker.client.lock_requests",
+    "quorker.payload": "quorker.values.payload",
+    "quorker.plans": "quorker.client.operations",
+    "quorker.printable": "quorker.values.printable",
+    "quorker.pytest_plugin": "pytest_quorker",
+    "quorker.sim": "quorker_sim",
+    "quorker.task_logging": "quorker.runtime.task_logging",
+    "quorker.transport": "quorker_transport",
+    "quorker.transport.storage": "quorker_transport.hangfire_api",
+    "quorker.typed_values": "quorker.values.typed_values",
+    "quorker.unsupported": "quorker.runtime.unsupported",
+}
+"""The longest of these that a module's name starts with decides."""
+
+
+def current_name(former: str) -> str | None:
+    """Return today's name of a module that has moved, or None for any other name."""
+    head, rest = former, ""
+    while head not in MODULES:
+        head, dot, tail = head.rpartition(".")
+        if not dot:
+            return None
+        rest = f".{tail}{rest}"
+    name = MODULES[head] + rest
+    return current_name(name) or name  # some modules have moved twice
+
+
+class FormerNames:
+    """Finds and loads today's module for a former name.
+
+    Python asks it before it looks for files: those of a renamed package would be found under their
+    former names too, and loaded a second time.
+    """
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        name = current_name(fullname)
+        if name is None or _is_small_module(fullname, path):
+            return None
+        found = find_spec(name)
+        if found is None:
+            return None
+        is_package = found.submodule_search_locations is not None
+        return ModuleSpec(fullname, cast("Any", self), loader_state=found, is_package=is_package)
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return import_module(spec.loader_state.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        """The module ran under its own name; only the spec of its former name has to go."""
+        module.__spec__ = module.__spec__ and module.__spec__.loader_state
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        """`python -m` with a former name asks for it."""
+        found: Any = find_spec(current_name(fullname) or fullname)
+        code: CodeType | None = found.loader.get_code(found.name)
+        return code
+
+
+def _is_small_module(fullname: str, path: Sequence[str] | None) -> bool:
+    """Whether a file has this name. Files in the folder of a renamed parent package do not
+    count."""
+    parent = fullname.rpartition(".")[0]
+    return sys.modules[parent].__name__ == parent and PathFinder.find_spec(fullname, path) is not None
+
+
+def install() -> None:
+    if not any(isinstance(finder, FormerNames) for finder in sys.meta_path):
+        sys.meta_path.insert(0, FormerNames())

@@ -1,0 +1,68 @@
+"""The modules that `import quorker` leaves out, because declaring tasks does not need them.
+
+Trio alone takes longer to import than all the rest. Modules that `import quorker` loads take it
+from here, which imports it at its first use.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from quorker.runtime.unsupported import is_patcher_imported, refuse_green_threads
+
+__all__ = ["cron_rules", "import_the_rest", "in_trio_run", "platform", "trio"]
+
+_REST: Final = ("trio", "decimal", "pathlib", "platform", "secrets", "uuid", "quorker_core.jobs.cron")
+
+
+class LateModule:
+    """Imports a module at its first use. Then both share their attributes, so later uses do not
+    call `__getattr__`."""
+
+    __slots__ = ("__dict__", "_module_name")
+
+    def __init__(self, module_name: str) -> None:
+        self._module_name = module_name
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # `inspect` and `copy` try such names on everything
+            raise AttributeError(name)
+        module = import_module(self._module_name)
+        self.__dict__ = vars(module)
+        return getattr(module, name)
+
+
+if TYPE_CHECKING:
+    import platform
+
+    import trio
+
+    from quorker_core.jobs import cron as cron_rules
+else:
+    cron_rules, platform, trio = map(LateModule, ("quorker_core.jobs.cron", "platform", "trio"))
+
+
+def import_the_rest() -> None:
+    """Call it before threads start, and before the modules of an app can hide those of Python.
+
+    Raises `ConfigurationError` if eventlet has removed what trio needs.
+    """
+    try:
+        for name in _REST:
+            import_module(name)
+    except AttributeError:
+        refuse_green_threads()
+        raise
+
+
+def in_trio_run() -> bool:
+    """Whether a trio loop runs in this thread. Does not import trio."""
+    # Another thread may be importing trio at this moment. Then no loop runs here.
+    is_running = getattr(sys.modules.get("trio.lowlevel"), "in_trio_run", None)
+    return is_running is not None and is_running()
+
+
+if is_patcher_imported():  # explains the failure before another module imports trio
+    import_the_rest()

@@ -1,0 +1,214 @@
+"""The log of `quorker node` and `quorker worker`, which includes what tasks log.
+
+The commands write to standard error, unless the app configures logging itself. `basicConfig` does
+nothing if the root logger has a handler, so quorker removes its handler while the app is loaded,
+and puts it back only if the app has installed none.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import reprlib
+import sys
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from typing import Any, Final, Literal, TypeAlias
+
+from quorker.context import JobLogHandler, current_job
+from quorker.telemetry import sentry
+from quorker.values.failure import Failure, error_line, exception_of
+from quorker.values.printable import printable_lines
+from quorker_core.jobs.commands.new_job import JobGrant
+
+LogFormat: TypeAlias = Literal["text", "json"]
+
+FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}.*")
+DEFAULT_LEVEL: Final = logging.INFO
+ABOUT: Final = "quorker_job"
+_NOT_EXTRA: Final = frozenset({*vars(logging.makeLogRecord({})), "message", "asctime", ABOUT})
+_level = logging.NOTSET
+_format: LogFormat = "text"
+
+
+class JobFormatter(logging.Formatter):
+    """Names the running job behind the message: `order 7 is paid [job 000000000E001 charge]`.
+
+    Control characters are escaped, and further lines are indented, so no text can forge a line.
+    """
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # its name in the library
+        text, job = super().formatMessage(record), current_job.get()
+        return text if job is None else f"{text} [job {job.id} {job.task}]"
+
+    def format(self, record: logging.LogRecord) -> str:
+        return printable_lines(super().format(record))
+
+
+class JsonFormatter(logging.Formatter):
+    """One JSON object a line. Lines of a job have its `job` and `task`, and the `trace` of the code
+    that enqueued it. The fields of `extra=` follow; one whose name is taken gets the prefix
+    `extra_`."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        line: dict[str, Any] = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "message": record.getMessage(),
+            **(vars(record) | about_current_job()).get(ABOUT, {}),
+        }
+        if record.exc_info:
+            line["exception"] = self.formatException(record.exc_info)
+        elif record.exc_text:  # A worker process has forwarded the record.
+            line["exception"] = record.exc_text
+        if record.stack_info:
+            line["stack"] = record.stack_info
+        for name, value in vars(record).items():
+            if name not in _NOT_EXTRA:
+                line[f"extra_{name}" if name in line else str(name)] = _json_value(value)
+        return json.dumps(line)
+
+
+def _json_value(value: object) -> Any:
+    """Return the value as JSON can hold it. Dates, NaN and other objects become text."""
+    try:
+        return json.loads(json.dumps(value, default=str, allow_nan=False))
+    except Exception:  # noqa: BLE001  # User code runs in `__str__`, and the line must not be lost.
+        return reprlib.repr(value)
+
+
+def log_failure(grant: JobGrant, failure: Failure, level: int, what: str) -> None:
+    """Write the one log record of a failed attempt, with its exception as `exc_info`."""
+    logger = logging.getLogger("quorker.worker")
+    logger.disabled = False  # The app may have configured logging again; see `enable_own_loggers`.
+    with sentry.no_events():  # `sentry.report` has sent the event.
+        logger.log(
+            level,
+            "job %s (%s) failed in attempt %d %s: %s",
+            *(grant.job_id, grant.task, grant.attempt, what, error_line(failure.kind, failure.message)),
+            exc_info=exception_of(failure) if failure.trace else None,
+            extra=about(grant),
+        )
+
+
+def about(grant: JobGrant) -> dict[str, Any]:
+    """`extra` of a log line about a job that is logged outside of it."""
+    return {ABOUT: _about(grant.job_id, grant.task, dict(grant.headers))}
+
+
+def about_current_job() -> dict[str, Any]:
+    """Like `about`, for the running job. It is empty outside of a job."""
+    job = current_job.get()
+    return {} if job is None else {ABOUT: _about(job.id, job.task, job.headers)}
+
+
+def _about(job_id: str, task: str, headers: Mapping[str, str]) -> dict[str, str]:
+    found = TRACEPARENT.fullmatch(headers.get("traceparent", ""))
+    return {"job": job_id, "task": task} | ({"trace": found[1]} if found else {})
+
+
+class DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # It is generic only in the stubs.
+    """Writes to standard error, except for records that a handler of the app has written there."""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        logger = logging.getLogger(record.name)
+        while logger.parent is not None:
+            if any(
+                _is_console(each) and record.levelno >= each.level and each.filter(record)
+                for each in logger.handlers
+            ):
+                return False
+            logger = logger.parent
+        return bool(super().filter(record))
+
+
+def _is_console(handler: logging.Handler) -> bool:
+    return getattr(handler, "stream", False) in (sys.stderr, sys.stdout, sys.__stderr__, sys.__stdout__)
+
+
+def _is_default(handler: logging.Handler) -> bool:
+    """Whether quorker or a bare `basicConfig()` made it. `logging.info(...)` calls that too."""
+    is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
+    is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
+    has_default_format = getattr(handler.formatter, "_fmt", None) in (FORMAT, logging.BASIC_FORMAT)
+    return isinstance(handler, DefaultHandler) or (is_plain and is_stderr and has_default_format)
+
+
+def only_collects(handler: logging.Handler) -> bool:
+    """Whether it is a handler that programs add to their log, and that is not the log itself."""
+    package = type(handler).__module__.partition(".")[0]
+    return isinstance(handler, logging.NullHandler | JobLogHandler) or package in (
+        "sentry_sdk",
+        "opentelemetry",
+    )
+
+
+def _new_handler() -> logging.Handler:
+    handler = DefaultHandler()
+    handler.setFormatter(JsonFormatter() if _format == "json" else JobFormatter(FORMAT))
+    return handler
+
+
+def _remove_default_handlers() -> None:
+    for handler in list(filter(_is_default, logging.root.handlers)):
+        logging.root.removeHandler(handler)
+
+
+def all_loggers() -> list[logging.Logger]:
+    return [
+        each for each in list(logging.root.manager.loggerDict.values()) if isinstance(each, logging.Logger)
+    ]
+
+
+def log_tasks(level: int, log_format: LogFormat = "text") -> None:
+    """Apply `--log-level` and `--log-format`. Their defaults yield to the app's configuration."""
+    global _level, _format
+    _level, _format = level, log_format
+    _remove_default_handlers()
+    if logging.root.level == logging.WARNING and all(map(only_collects, logging.root.handlers)):
+        logging.root.setLevel(level)
+    _complete_configuration()
+
+
+def _complete_configuration() -> None:
+    _remove_default_handlers()
+    if all(map(only_collects, logging.root.handlers)):
+        logging.root.addHandler(_new_handler())
+    if _level != DEFAULT_LEVEL:
+        logging.root.setLevel(_level)
+    for logger in (logging.root, *all_loggers()) if _format == "json" else ():
+        for handler in filter(_is_console, logger.handlers):
+            handler.setFormatter(JsonFormatter())
+
+
+@contextmanager
+def app_may_configure_logging() -> Generator[None]:
+    """Run code of the app that may configure logging, such as its imports or start hooks."""
+    last_resort = logging.lastResort
+    if _level:
+        _remove_default_handlers()
+        logging.lastResort = _new_handler()
+    try:
+        yield
+    finally:
+        if _level:
+            logging.lastResort = last_resort
+            _complete_configuration()
+        enable_own_loggers()
+
+
+def enable_own_loggers() -> None:
+    """By default, `dictConfig` and `fileConfig` disable all loggers that exist, which would hide
+    failed jobs and lost members. An app that wants less from quorker sets a level instead."""
+    for logger in all_loggers():
+        if logger.name.partition(".")[0] == "quorker":
+            logger.disabled = False
+
+
+def task_log_options() -> tuple[int, LogFormat]:
+    """What worker processes pass to `log_tasks`; level 0 for nothing."""
+    return _level, _format

@@ -1,0 +1,57 @@
+"""Refuses systems and patched modules with which quorker cannot work, and names the remedy."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from functools import cache
+from typing import Any, Final
+
+from quorker_core.errors import ConfigurationError
+
+logger = logging.getLogger("quorker.worker")
+
+_PATCHERS: Final = {
+    "gevent": ("gevent.monkey", "is_module_patched"),
+    "eventlet": ("eventlet.patcher", "is_monkey_patched"),
+}
+_NEEDED: Final = ("socket", "select", "thread")
+
+
+def is_patcher_imported() -> bool:
+    """Whether gevent or eventlet may have patched the modules of Python."""
+    return any(module in sys.modules for module, _ in _PATCHERS.values())
+
+
+def refuse_green_threads() -> None:
+    """Raises `ConfigurationError` if gevent or eventlet has patched the modules of Python."""
+    for library, (module, question) in _PATCHERS.items():
+        patcher: Any = sys.modules.get(module)
+        if patcher is not None and any(map(getattr(patcher, question), _NEEDED)):
+            raise ConfigurationError(
+                f"{library} has patched Python's sockets and threads, and quorker needs the real ones: leave out the "
+                f"monkey patching, for example with `gunicorn --worker-class gthread`"
+            )
+
+
+def refuse_system() -> None:
+    """Raises `ConfigurationError` where jobs cannot run, and warns where that is not tested."""
+    import platform  # see `quorker.runtime.late_imports`
+
+    if platform.system() == "Windows":
+        raise ConfigurationError(
+            "members and workers do not run on Windows: run them on Linux, in WSL or in a container, and connect from "
+            "here with app.connect(address)"
+        )
+    if platform.system() == "Darwin":
+        _warn_of_macos()
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        logger.warning(
+            "uWSGI runs without threads, so this member or worker stands still between requests: start uWSGI with "
+            "its option enable-threads"
+        )
+
+
+@cache
+def _warn_of_macos() -> None:
+    logger.warning("quorker is not tested on macOS: use it there for development only")

@@ -1,0 +1,1 @@
+"""Checks, encodes and displays the values that users pass: options, arguments and errors."""

@@ -1,0 +1,152 @@
+"""Checks of option values. Errors are `InvalidInput` with the value and what to write."""
+
+from __future__ import annotations
+
+import getpass
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from itertools import pairwise
+from typing import Any, Final, Literal, TypeAlias, TypeVar
+
+from quorker.runtime.late_imports import platform
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.tables.lifecycle import STATES
+
+T = TypeVar("T")
+Duration: TypeAlias = float | timedelta | str
+"""Seconds, a timedelta, or text such as "250ms", "90s", "10m", "1h30m" or "7d"."""
+
+UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?(ms|s|m|h|d) ?")
+_PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
+
+
+def parse_duration(text: str) -> float | None:
+    """Return the seconds that a text stands for, or None if the text is not a duration.
+
+    Python code, the HTTP API, the command line and quorker.toml all use this parser. A number
+    without a unit counts seconds, and the caller checks its range. Several parts must go from the
+    largest unit to the smallest, so that a slip such as "1m30m" is not taken for 31 minutes.
+    """
+    if not _PARTS.fullmatch(text.strip()):
+        try:
+            return float(text)
+        except ValueError:
+            return None
+    parts = [(float(number), UNIT_MS[unit]) for number, unit in _PART.findall(text)]
+    if any(first <= second for (_, first), (_, second) in pairwise(parts)):
+        return None
+    return sum(number * unit for number, unit in parts) / 1000
+
+
+def milliseconds(value: Duration, what: str) -> int:
+    """Return a duration as whole milliseconds. `what` names the option in the error."""
+    return round(in_seconds(value, what) * 1000)
+
+
+def in_seconds(value: Duration, what: str) -> float:
+    """Return a duration as seconds. `what` names the option in the error."""
+    seconds: Any = value
+    if isinstance(value, timedelta):
+        seconds = value.total_seconds()
+    elif isinstance(value, str):
+        seconds = parse_duration(value)
+    is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
+    if not is_number or not 0 <= seconds * 1000 <= bounds.DURATION_MAX:  # False for NaN
+        given = f"{value:g}" if isinstance(value, float) else repr(value)
+        raise InvalidInput(
+            f'{what} is {given}: give seconds or a duration such as "90s", "10m" or "1h30m" (the units are '
+            f"ms, s, m, h and d), from 0 to {bounds.DURATION_MAX // 1000} s"
+        )
+    return float(seconds)
+
+
+def timeout_in_seconds(timeout: Duration) -> float:
+    """Return how long a call waits for jobs. Every number is allowed here: `math.inf` waits as long
+    as possible, and a deadline that has passed does not wait."""
+    if isinstance(timeout, int | float) and not math.isnan(timeout):
+        return min(max(timeout, 0.0), bounds.DURATION_MAX / 1000)
+    return in_seconds(timeout, "timeout")
+
+
+def instant_ms(value: datetime, what: str) -> int:
+    """Milliseconds since the epoch. The datetime needs a time zone."""
+    given: Any = value
+    if not isinstance(given, datetime):
+        raise InvalidInput(f"{what}={value!r}: write a datetime, as in datetime(2027, 1, 1, tzinfo=UTC)")
+    if value.utcoffset() is None:
+        raise InvalidInput(f"{what}={value!r} has no time zone: write datetime(..., tzinfo=UTC)")
+    if value.timestamp() < 0:
+        raise InvalidInput(f"{what}={value!r}: give one from 1970 on")
+    return round(value.timestamp() * 1000)
+
+
+def start_instant(delay: Duration | None, at: datetime | None) -> tuple[int | None, int]:
+    """`at_wt` and `delay_ms` of a command; one of them is given."""
+    if (delay is None) == (at is None):
+        raise InvalidInput(
+            'give either delay= (a duration, such as 90 or "10m") or at= (a time with its zone)'
+        )
+    if at is not None:
+        return instant_ms(at, "at"), 0
+    assert delay is not None
+    return None, milliseconds(delay, "delay")
+
+
+JobState: TypeAlias = Literal[
+    "Enqueued", "Scheduled", "Awaiting", "Processing", "Succeeded", "Failed", "Deleted", "Quarantined"
+]
+
+
+def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
+    """The names of states, in upper or lower case."""
+    names = (given,) if isinstance(given, str) else tuple(given)
+    unknown = [name for name in names if str(name).capitalize() not in STATES]
+    if unknown:
+        raise InvalidInput(f"{what}: there is no state {unknown[0]!r}: write {', '.join(STATES)}")
+    return tuple([name.capitalize() for name in names])
+
+
+def checked_option(what: str, value: Any, check: bounds.Check[T]) -> T:
+    """`value` if it is within the bounds of a command. `what`: the option, for the error."""
+    try:
+        return check(value)
+    except BadCommand as error:
+        raise InvalidInput(f"{what}={value!r}: {error.reason}") from None
+
+
+def items_of(what: str, given: Any) -> tuple[Any, ...]:
+    """The items of a list. Text is refused, although Python would take its letters for items."""
+    if isinstance(given, Iterable) and not isinstance(given, (str, bytes, type)):
+        return tuple(given)  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]  # of anything
+    shown = given.__name__ if isinstance(given, type) else repr(given)
+    raise InvalidInput(f"{what}={shown}: write a list, [{shown}]")
+
+
+def mapping_of(what: str, given: Any) -> Mapping[Any, Any]:
+    if isinstance(given, Mapping):
+        return given  # pyright: ignore[reportUnknownVariableType]  # of anything
+    raise InvalidInput(f'{what}={given!r}: write a dict, as in {{"name": "value"}}')
+
+
+_AUTHOR: Final = bounds.text("author", 0, bounds.NAME_CHARS_MAX)
+
+
+def reason_and_author(reason: str, author: str | None) -> tuple[str, str]:
+    """Why something is paused, and by whom."""
+    return checked_option("reason", reason, bounds.REASON), author_or_default(author)
+
+
+def author_or_default(author: str | None) -> str:
+    """The given name, or USER@HOST of this process."""
+    if author is not None:
+        return checked_option("author", author, _AUTHOR)
+    try:
+        user = getpass.getuser()
+    except (OSError, KeyError):  # a user without a name, as in some containers
+        user = "somebody"
+    return f"{user}@{platform.node()}"[: bounds.NAME_CHARS_MAX]

@@ -1,0 +1,191 @@
+"""Exceptions as text of bounded length, which the store keeps with a failed attempt."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Sequence
+from types import FrameType, TracebackType
+from typing import Any, Final, NamedTuple
+
+from quorker.values.printable import printable
+from quorker.values.remote_errors import named_class, outline, stand_in
+from quorker_core.errors import QuorkerError
+
+KIND_CHARS_MAX: Final = 200
+MESSAGE_CHARS_MAX: Final = 1_000
+TRACE_BYTES_MAX: Final = 16 * 1024
+TYPES_MAX: Final = 8
+LINE_CHARS_MAX: Final = 300
+_NO_ASYNCIO: Final = (
+    "no running event loop",
+    "There is no current event loop",
+    "'NoneType' object has no attribute 'create_future'",  # of asyncio.Queue and asyncio.Event
+    "trio.run received unrecognized yield message",
+)
+"""Errors of asyncio code outside of its event loop: from asyncio, and from trio."""
+_NO_TRIO: Final = "must be called from async context"
+_BLOCKS_ASYNCIO: Final = (
+    "You cannot call this from an async context",  # Django's ORM
+    "You cannot use AsyncToSync in the same thread as an async event loop",
+    "asyncio.run() cannot be called from a running event loop",
+)
+"""Errors of sync code that refuses to block an asyncio loop."""
+_RUNNERS: Final = frozenset(
+    {
+        "asyncio",
+        "celery",
+        "contextlib",
+        "django",
+        "django_tasks",
+        "dramatiq",
+        "importlib",
+        "outcome",
+        "quorker",
+        "trio",
+    }
+)
+_CUT: Final = "\n... cut ...\n"
+
+
+class Failure(NamedTuple):
+    """An exception as text. `error_types`: its class, then the bases of that, the most specific
+    first."""
+
+    error_types: tuple[str, ...]
+    message: str
+    trace: str
+
+    @property
+    def kind(self) -> str:
+        """The name of its class, as long as the store allows."""
+        return self.error_types[0][:KIND_CHARS_MAX]
+
+
+class RaisedFailure(Failure):
+    """A failure that keeps its exception, for the log and for error trackers. `is_reported` is true
+    if a worker process has sent it to Sentry."""
+
+    error: BaseException | None = None
+    is_reported = False
+
+    def __reduce__(self) -> tuple[type[Failure], tuple[Any, ...]]:
+        return Failure, tuple(self)  # An exception may not allow pickling or copying.
+
+
+def exception_of(failure: Failure) -> BaseException:
+    """Return the exception of the failure. One that was never raised, such as a timeout, gets an
+    exception without a traceback."""
+    if isinstance(failure, RaisedFailure) and failure.error is not None:
+        return failure.error
+    module, _, name = failure.kind.rpartition(".")
+    return named_class(module or "builtins", name)(failure.message)
+
+
+def failure_to_wire(failure: Failure, *, is_reported: bool) -> tuple[Any, ...]:
+    """Return the fields with which a worker process sends a failure to its worker."""
+    return *failure, outline(exception_of(failure)), is_reported
+
+
+def failure_from_wire(
+    error_types: Sequence[str],
+    message: str,
+    trace: str,
+    outlined: Sequence[Any] = (),
+    is_reported: bool = False,
+) -> Failure:
+    failure = RaisedFailure(tuple(error_types), message, trace)
+    failure.error, failure.is_reported = stand_in(outlined) if outlined else None, is_reported
+    return failure
+
+
+def timed_out(task: str, timeout: float | None, but: str = "") -> Failure:
+    """The failure of an attempt whose time was up."""
+    message = f"{task} was stopped after {timeout} s, its timeout{but}"
+    return Failure(("JobTimeout", "TimeoutError"), message, "")
+
+
+def describe(error: BaseException) -> Failure:
+    """The text of an exception. A group with one member counts as that member, as trio's nurseries
+    make them."""
+    error = sole_member(error)
+    return Failure(type_names(type(error)), _message_of(error), _trace_of(error))
+
+
+def raised_failure(error: BaseException) -> Failure:
+    """Like `describe`, but the failure keeps the exception, whose traceback then starts in the
+    user's code. quorker's own frames would only add noise, and hold the arguments of the job."""
+    error = sole_member(error)
+    failure = RaisedFailure(*describe(error))
+    failure.error = error.with_traceback(_user_traceback(error))
+    return failure
+
+
+def error_line(kind: str, message: str) -> str:
+    """`ConnectionError: no route to host`, on one line of limited length."""
+    text = printable(" ".join(f"{kind}: {message}".split()))
+    return text if len(text) <= LINE_CHARS_MAX else f"{text[: LINE_CHARS_MAX - 1]}…"
+
+
+def type_names(kind: type[BaseException]) -> tuple[str, ...]:
+    """The names by which retry rules find an exception type: `ValueError`,
+    `requests.exceptions.Timeout`, then its bases."""
+    bases = [base for base in kind.__mro__ if issubclass(base, BaseException)]
+    return tuple(qualified_name(base) for base in bases[:TYPES_MAX])
+
+
+def qualified_name(kind: type) -> str:
+    if kind.__module__ in ("builtins", "__main__", "__mp_main__"):
+        return kind.__qualname__
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def sole_member(error: BaseException) -> BaseException:
+    """The only exception in a group of one, at any depth; other exceptions as they are."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
+    return sole_member(group.exceptions[0]) if len(group.exceptions) == 1 else group
+
+
+def _message_of(error: BaseException) -> str:
+    try:
+        text = str(error)
+    except Exception as broken:  # noqa: BLE001  # user code runs in __str__
+        text = f"<its message cannot be shown: {type(broken).__name__}>"
+    if isinstance(error, (AttributeError, RuntimeError, TypeError)) and text.startswith(_NO_ASYNCIO):
+        text += ' (asyncio code needs an asyncio task: an async def with @app.task(runs_in="asyncio"))'
+    elif isinstance(error, RuntimeError) and text == _NO_TRIO:
+        text += ' (trio code needs a trio task: an async def with @app.task(runs_in="trio"))'
+    elif text.startswith(_BLOCKS_ASYNCIO):
+        text += ' (this call blocks, and the task runs on asyncio: await its async form, make the task a sync function, or set runs_in="trio")'
+    return _clean(text)[:MESSAGE_CHARS_MAX]
+
+
+def _user_traceback(error: BaseException) -> TracebackType | None:
+    step = error.__traceback__
+    while step is not None and _is_runner(step.tb_frame):
+        step = step.tb_next
+    if step is None and not isinstance(error, QuorkerError):
+        return error.__traceback__  # a bug in a runner
+    return step
+
+
+def _trace_of(error: BaseException) -> str:
+    """It starts in the user's code. If it is too long, most of its end is kept, which says what was
+    raised and where."""
+    text = _clean("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
+    data = text.encode()
+    if len(data) <= TRACE_BYTES_MAX:
+        return text
+    head, tail = TRACE_BYTES_MAX // 4, TRACE_BYTES_MAX - TRACE_BYTES_MAX // 4 - len(_CUT)
+    return data[:head].decode(errors="ignore") + _CUT + data[-tail:].decode(errors="ignore")
+
+
+def _is_runner(frame: FrameType) -> bool:
+    """Whether this code only calls the task, or imports its module."""
+    return str(frame.f_globals.get("__name__")).partition(".")[0] in _RUNNERS
+
+
+def _clean(text: str) -> str:
+    """The store takes no lone surrogates, which come from undecodable file names for example."""
+    return text.encode(errors="backslashreplace").decode()

@@ -1,0 +1,1 @@
+"""A member's data directory: log, snapshots, state slots and identity, on any `FileSystem`."""

@@ -1,0 +1,196 @@
+"""The file system that the disk layer needs, and what it relies on after a crash.
+
+`quorker_transport.directory.disk` implements it with real files, the simulator with files that lose
+unsynced writes. Paths are relative to the data directory and use "/"; "" is the directory itself.
+Handles stay valid until `close`, even if the file is renamed or unlinked. No other process changes
+the directory.
+
+A crash of the process loses nothing. After a crash of the machine:
+
+* Each sector of `SECTOR_BYTES` (aligned to the start of the file) holds what the last `fdatasync`
+  made durable, or what any later `pwrite` or `allocate` left there, independently of all other
+  sectors. A sector is never a mixture. The size of the file is likewise any size since then; bytes
+  that were never written are zero.
+* `fdatasync` makes contents and size durable, but not the file's name.
+* `create`, `rename`, `unlink` and `mkdir` change names. Until an `fsync_dir` of the directory has
+  returned, each change may be lost independently; changes of one name happen in order. The target
+  of a rename is the old file or the new one, never missing; the source may still exist too.
+* A file with a durable name that was never synced has any of its possible contents.
+* After a call has raised, the contents of its file since the last `fdatasync` are in doubt. The
+  disk layer then makes no further call.
+
+Errors: `DiskFull` from `create`, `pwrite`, `allocate` and `mkdir` if the device or quota is full;
+`FileNotFoundError` and `FileExistsError` where stated; any other `OSError` at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NoReturn, Protocol, TypeVar
+
+from quorker_core.errors import CorruptionError, StorageError, StorageFailed
+
+
+class NotUnderstood(CorruptionError):
+    """Intact bytes of a newer version. The directory is left as it is."""
+
+
+class DiskFull(StorageError):
+    """No space. The call had no effect: repeat it when there is space."""
+
+
+SECTOR_BYTES: Final = 512
+TEMPORARY: Final = ".tmp"  # ends the names of unfinished files; the next start removes them
+
+
+class FileSystem(Protocol):
+    """Different threads may use different handles at the same time."""
+
+    def listdir(self, directory: str) -> list[str]:
+        """The sorted names in a directory. Raises FileNotFoundError."""
+        ...
+
+    def mkdir(self, directory: str) -> None:
+        """Raises FileExistsError."""
+        ...
+
+    def open(self, path: str) -> int:
+        """Open an existing file for reading and writing. Raises FileNotFoundError."""
+        ...
+
+    def create(self, path: str) -> int:
+        """Create an empty file and open it for reading and writing. Raises FileExistsError."""
+        ...
+
+    def close(self, handle: int) -> None:
+        """Close the handle, without a sync."""
+        ...
+
+    def size(self, handle: int) -> int:
+        """Bytes in the file."""
+        ...
+
+    def pread(self, handle: int, size: int, offset: int) -> bytes:
+        """`size` bytes from `offset`, fewer only at the end of the file."""
+        ...
+
+    def pwrite(self, handle: int, data: bytes, offset: int) -> None:
+        """Write all of `data` at `offset`; a hole before it reads as zeros."""
+        ...
+
+    def allocate(self, handle: int, size: int) -> None:
+        """Fill the empty file with `size` zeros, so that later writes need no space or metadata."""
+        ...
+
+    def reserve(self, handle: int, size: int) -> None:
+        """Reserve `size` bytes for the empty file, without writing them."""
+        ...
+
+    def fdatasync(self, handle: int) -> None:
+        """Make contents and size durable."""
+        ...
+
+    def rename(self, source: str, target: str) -> None:
+        """Rename a file within its directory, replacing the target."""
+        ...
+
+    def unlink(self, path: str) -> None:
+        """Raises FileNotFoundError."""
+        ...
+
+    def fsync_dir(self, directory: str) -> None:
+        """Make all earlier changes of names in this directory durable."""
+        ...
+
+    def free_bytes(self) -> int:
+        """Free space for an unprivileged process."""
+        ...
+
+
+T = TypeVar("T")
+
+
+class GuardedFileSystem:
+    """A FileSystem that raises StorageFailed for an OSError, and then for every later call.
+
+    A failed call is never retried (guarantee D4). `DiskFull` passes through.
+    """
+
+    def __init__(self, inner: FileSystem) -> None:
+        self._inner = inner
+        self.broken = ""  # why, once a call has failed
+
+    def require_working(self) -> None:
+        if self.broken:
+            raise StorageFailed(f"the storage failed before ({self.broken}): this process must end")
+
+    def fail(self, what: str, error: Exception) -> NoReturn:
+        """Refuse all later calls."""
+        self.broken = self.broken or f"{what}: {error}"
+        raise StorageFailed(f"{what} failed: {error}") from error
+
+    def listdir(self, directory: str) -> list[str]:
+        return self._call(lambda: self._inner.listdir(directory), "listing", directory)
+
+    def mkdir(self, directory: str) -> None:
+        self._call(lambda: self._inner.mkdir(directory), "making directory", directory)
+
+    def open(self, path: str) -> int:
+        return self._call(lambda: self._inner.open(path), "opening", path)
+
+    def create(self, path: str) -> int:
+        return self._call(lambda: self._inner.create(path), "creating", path)
+
+    def close(self, handle: int) -> None:
+        """Works after a failure too."""
+        try:
+            self._inner.close(handle)
+        except OSError as error:
+            self.fail("closing a file", error)
+
+    def size(self, handle: int) -> int:
+        return self._call(lambda: self._inner.size(handle), "asking the size of", "a file")
+
+    def pread(self, handle: int, size: int, offset: int) -> bytes:
+        return self._call(lambda: self._inner.pread(handle, size, offset), "reading", "a file")
+
+    def pwrite(self, handle: int, data: bytes, offset: int) -> None:
+        if self.broken:
+            self.require_working()
+        try:
+            self._inner.pwrite(handle, data, offset)
+        except OSError as error:
+            self.fail("a write", error)
+
+    def allocate(self, handle: int, size: int) -> None:
+        self._call(lambda: self._inner.allocate(handle, size), "allocating", "a file")
+
+    def reserve(self, handle: int, size: int) -> None:
+        self._call(lambda: self._inner.reserve(handle, size), "allocating", "a file")
+
+    def fdatasync(self, handle: int) -> None:
+        if self.broken:
+            self.require_working()
+        try:
+            self._inner.fdatasync(handle)
+        except OSError as error:
+            self.fail("fdatasync", error)
+
+    def rename(self, source: str, target: str) -> None:
+        self._call(lambda: self._inner.rename(source, target), "renaming", source)
+
+    def unlink(self, path: str) -> None:
+        self._call(lambda: self._inner.unlink(path), "removing", path)
+
+    def fsync_dir(self, directory: str) -> None:
+        self._call(lambda: self._inner.fsync_dir(directory), "fsync of directory", directory)
+
+    def free_bytes(self) -> int:
+        return self._call(self._inner.free_bytes, "asking for free space", "")
+
+    def _call(self, call: Callable[[], T], what: str, path: str) -> T:
+        self.require_working()
+        try:
+            return call()
+        except OSError as error:
+            self.fail(f"{what} {path}".rstrip(), error)

@@ -1,0 +1,238 @@
+"""Writes the log's segments, and reserves space for a full disk.
+
+A new segment is filled with zeros under a temporary name. It gets its real name once its header and
+first batch are durable: a named segment without them is damaged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from quorker_core.disk import wal
+from quorker_core.disk.filesystem import TEMPORARY, DiskFull, GuardedFileSystem
+from quorker_core.disk.identity import Identity
+from quorker_core.disk.recovery import LOG_BEGIN, WAL_DIRECTORY
+from quorker_core.disk.wal import Position, Record, SegmentHeader
+from quorker_core.raft.messages import HardState
+
+_PAGE_BYTES: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A durable, zero-filled file that is not part of the log yet."""
+
+    handle: int
+    path: str
+    size: int
+
+
+class SegmentWriter:
+    """Appends batches to the newest segment, after `end`, where `last_batch` ends."""
+
+    def __init__(
+        self,
+        fs: GuardedFileSystem,
+        owner: Identity,
+        segment_bytes: int,
+        make_room: Callable[[], bool],
+        headers: Sequence[SegmentHeader] = (),
+        end: Position = LOG_BEGIN,
+        last_batch: int = 0,
+    ) -> None:
+        self._fs = fs
+        self._owner = owner
+        self._segment_bytes = segment_bytes
+        self._make_room = make_room  # frees reserved space; False if none is left
+        self.headers = list(headers)  # oldest first
+        self.offset, self._chain = end.offset, end.chain
+        self.last_batch = last_batch
+        self._size = headers[-1].size if headers else 0
+        self._seed: int = wal.segment_seed(self.segment, owner.dir_uuid)
+        self._handle = fs.open(_path(headers[-1])) if headers else None
+        self._prepared: Prepared | None = None
+        self._temporary_files = 0
+
+    @property
+    def segment(self) -> int:
+        return self.headers[-1].segment if self.headers else 0
+
+    @property
+    def first_index(self) -> int:
+        """The index of the oldest entry."""
+        return self.headers[0].next_index
+
+    @property
+    def log_bytes(self) -> int:
+        """The used part of all segments."""
+        return sum(header.size for header in self.headers[:-1]) + self.offset
+
+    @property
+    def wants_prepare(self) -> bool:
+        """The next segment is needed soon."""
+        return self._prepared is None and self.offset * 2 > self._size
+
+    def append(self, records: Sequence[Record], last_index: int, hard_state: HardState) -> bool:
+        """One write and one fdatasync. False, without effect, if the batch does not fit."""
+        offset = self.offset
+        data, chain = wal.encode_batch(
+            self._seed, self._chain, offset, self.last_batch + 1, records, last_index, hard_state
+        )
+        end = offset + len(data)
+        if end + wal.SEAL_BYTES > self._size or self._handle is None:
+            return False
+        self._write_through(self._handle, data, offset)
+        self.offset, self._chain = end, chain
+        self.last_batch += 1
+        return True
+
+    def start_segment(
+        self,
+        records: Sequence[Record],
+        next_index: int,
+        last_index: int,
+        hard_state: HardState,
+        cut: bool = False,
+    ) -> None:
+        """Begin a new segment with this batch; `next_index` is the next index before it.
+
+        Raises DiskFull, without effect.
+        """
+        number = self.last_batch + 1
+        needed = len(wal.encode_batch(0, 0, 0, number, records, last_index, hard_state)[0])
+        needed += wal.SEGMENT_HEADER_BYTES + wal.SEAL_BYTES
+        size = self._segment_bytes if needed <= self._segment_bytes else needed + -needed % _PAGE_BYTES
+        fresh = self._take(size)
+        header = SegmentHeader(
+            self.segment + 1, next_index, size, self.last_batch, self.offset, self._chain, cut
+        )
+        head = wal.encode_segment_header(header, self._owner)
+        seed = wal.segment_seed(header.segment, self._owner.dir_uuid)
+        offset = wal.SEGMENT_HEADER_BYTES
+        data, chain = wal.encode_batch(
+            seed, wal.first_chain(head), offset, number, records, last_index, hard_state
+        )
+        self._write_through(fresh.handle, head + data, 0)
+        self._fs.rename(fresh.path, _path(header))
+        self._fs.fsync_dir(WAL_DIRECTORY)
+        if self._handle is not None:
+            self._fs.close(self._handle)
+        self.headers.append(header)
+        self._handle, self._size, self._seed = fresh.handle, size, seed
+        self.offset, self._chain, self.last_batch = offset + len(data), chain, number
+
+    def seal(self, last_index: int) -> None:
+        """Record that the last batch is durable, if there is room in the segment."""
+        if self._handle is None or self.offset + wal.SEAL_BYTES > self._size:
+            return
+        data, chain = wal.encode_seal(self._seed, self._chain, self.offset, self.last_batch, last_index)
+        self._write_through(self._handle, data, self.offset)
+        self.offset, self._chain = self.offset + len(data), chain
+
+    def prepare(self) -> None:
+        """Allocate the next segment. Uses no file that `append` uses. Raises DiskFull."""
+        if self._prepared is None:
+            self._prepared = self._allocate("ahead", self._segment_bytes)
+
+    def drop_before(self, index: int) -> None:
+        """Remove segments that end before `index`, oldest first, so a crash leaves no gap."""
+        while len(self.headers) > 1 and self.headers[1].next_index <= index:
+            self._fs.unlink(_path(self.headers[0]))
+            self._fs.fsync_dir(WAL_DIRECTORY)
+            del self.headers[0]
+
+    def close(self) -> None:
+        if self._handle is not None:
+            self._fs.close(self._handle)
+        if self._prepared is not None:
+            self._discard(self._prepared)
+        self._handle = self._prepared = None
+
+    def _write_through(self, handle: int, data: bytes, offset: int) -> None:
+        try:
+            self._fs.pwrite(handle, data, offset)
+        except DiskFull as error:  # impossible: the space is allocated; the contents are in doubt
+            self._fs.fail("a write into allocated space", error)
+        self._fs.fdatasync(handle)
+
+    def _take(self, size: int) -> Prepared:
+        prepared, self._prepared = self._prepared, None
+        if prepared is not None:
+            if prepared.size == size:
+                return prepared
+            self._discard(prepared)
+        try:
+            return self._allocate("next", size)
+        except DiskFull:
+            if not self._make_room():
+                raise
+        return self._allocate("next", size)
+
+    def _discard(self, prepared: Prepared) -> None:
+        self._fs.close(prepared.handle)
+        if not self._fs.broken:
+            self._fs.unlink(prepared.path)
+
+    def _allocate(self, name: str, size: int) -> Prepared:
+        self._temporary_files += 1
+        path = f"{WAL_DIRECTORY}/{name}-{self._temporary_files}{TEMPORARY}"
+        handle = self._fs.create(path)
+        try:
+            self._fs.allocate(handle, size)
+        except DiskFull:
+            self._fs.close(handle)
+            self._fs.unlink(path)
+            raise
+        self._fs.fdatasync(handle)
+        return Prepared(handle, path, size)
+
+
+def _path(header: SegmentHeader) -> str:
+    return f"{WAL_DIRECTORY}/{wal.segment_name(header.segment, header.next_index)}"
+
+
+RESERVE: Final = "RESERVE"
+
+
+class Reserve:
+    """Space that is freed when the disk is full, for a snapshot that trims the log."""
+
+    def __init__(self, fs: GuardedFileSystem, size: int) -> None:
+        self._fs = fs
+        self._size = size
+        self.is_held = False
+
+    def adopt(self) -> None:
+        """Keep an existing file of the right size, else make a new one if there is room."""
+        if RESERVE in self._fs.listdir(""):
+            handle = self._fs.open(RESERVE)
+            self.is_held = self._size > 0 and self._fs.size(handle) == self._size
+            self._fs.close(handle)
+            if not self.is_held:
+                self._fs.unlink(RESERVE)
+        self.refill()
+
+    def release(self) -> bool:
+        """Free the space. False if it is free already."""
+        if not self.is_held:
+            return False
+        self.is_held = False
+        self._fs.unlink(RESERVE)
+        self._fs.fsync_dir("")
+        return True
+
+    def refill(self) -> None:
+        """Reserve the space again once four times as much is free."""
+        if self.is_held or not self._size or self._fs.free_bytes() < 4 * self._size:
+            return
+        handle = self._fs.create(RESERVE)
+        try:
+            self._fs.reserve(handle, self._size)
+            self._fs.fdatasync(handle)
+            self.is_held = True
+        except DiskFull:
+            self._fs.unlink(RESERVE)
+        finally:
+            self._fs.close(handle)

@@ -1,0 +1,155 @@
+"""The state slots STATE.0 and STATE.1, overwritten in turn: a check on the log.
+
+A slot names a position up to which the log was durable, so a log that lost its end is not taken for
+a shorter one. It also copies term, vote and incarnation. Only the slots, both of them, store that
+the member may have lost data. One slot and the log are enough to start (docs/decisions/0004).
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from dataclasses import dataclass
+from typing import Final
+
+from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull, GuardedFileSystem
+from quorker_core.errors import CorruptionError
+from quorker_core.raft.messages import DataLoss, HardState
+
+SLOT_BYTES: Final = SECTOR_BYTES  # one sector: a slot is never mixed from two versions
+SLOT_NAMES: Final = ("STATE.0", "STATE.1")
+
+_FORMAT: Final = 1
+_MAGIC: Final = b"QKSTATE\n"
+_BODY: Final = struct.Struct("<8sHHI16sQQQQQQQQQ")
+_VERSION: Final = struct.Struct("<16s")
+_PADDING: Final = bytes(SLOT_BYTES - _BODY.size - _VERSION.size - 4)
+_CRC: Final = struct.Struct("<I")
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    """`sealed_*`: the last batch that was durable when this slot was written, and its end.
+
+    `state_machine`: the level that log and snapshots here need, 0 for none. `version`: the first
+    version of quorker that supports it. 0.1.0 neither writes nor reads it.
+    """
+
+    seq: int
+    incarnation: int
+    hard_state: HardState
+    sealed_batch: int
+    sealed_index: int
+    sealed_segment: int
+    sealed_end: int
+    state_machine: int = 0
+    version: str = ""
+
+
+def encode_slot(slot: Slot, dir_uuid: bytes) -> bytes:
+    state = slot.hard_state
+    body = _BODY.pack(
+        _MAGIC,
+        _FORMAT,
+        state.forgotten,
+        slot.state_machine,
+        dir_uuid,
+        slot.seq,
+        slot.incarnation,
+        state.term,
+        state.voted_for,
+        state.commit_index,
+        slot.sealed_batch,
+        slot.sealed_index,
+        slot.sealed_segment,
+        slot.sealed_end,
+    )
+    body += _VERSION.pack(slot.version.encode()) + _PADDING
+    return body + _CRC.pack(zlib.crc32(body))
+
+
+def decode_slot(data: bytes, dir_uuid: bytes | None) -> Slot | None:
+    """None unless these are the bytes of a slot of this directory (None: of any)."""
+    if len(data) != SLOT_BYTES or _CRC.pack(zlib.crc32(data[:-4])) != data[-4:]:
+        return None
+    magic, written_format, forgotten, state_machine, owner, *numbers = _BODY.unpack_from(data)
+    if forgotten not in tuple(DataLoss):
+        return None
+    if magic != _MAGIC or written_format != _FORMAT or owner != (dir_uuid or owner):
+        return None
+    seq, incarnation, term, voted_for, commit_index, batch, index, segment, end = numbers
+    hard_state = HardState(term, voted_for, commit_index, DataLoss(forgotten))
+    (version,) = _VERSION.unpack_from(data, _BODY.size)
+    known_as = version.rstrip(b"\0").decode(errors="replace")
+    return Slot(seq, incarnation, hard_state, batch, index, segment, end, state_machine, known_as)
+
+
+def newest_slot(slots: tuple[Slot | None, Slot | None]) -> Slot:
+    """The slot that was written last. Raises CorruptionError if neither can be read."""
+    first, second = slots
+    if first is None or second is None:
+        found = first or second
+        if found is None:
+            raise CorruptionError(SLOT_NAMES[0], 0, f"neither it nor {SLOT_NAMES[1]} can be read")
+        return found
+    return first if first.seq > second.seq else second
+
+
+class StateSlots:
+    """The two slot files. `newest` was written last; the next write goes to the other file."""
+
+    def __init__(self, fs: GuardedFileSystem, dir_uuid: bytes) -> None:
+        self._fs = fs
+        self._dir_uuid = dir_uuid
+        first, second = (decode_slot(read_slot(fs, name), dir_uuid) for name in SLOT_NAMES)
+        self.newest = newest_slot((first, second))
+        self.damaged = tuple(name for name, slot in zip(SLOT_NAMES, (first, second), strict=True) if not slot)
+        self._next = 1 if first is self.newest else 0
+        self._handles: tuple[int, ...] = ()
+
+    def open(self) -> None:
+        """Open for writing. Replaces a damaged file by an empty one."""
+        for name in self.damaged:
+            replace_file(self._fs, name, bytes(SLOT_BYTES))
+        if self.damaged:
+            self._fs.fsync_dir("")
+        self._handles = tuple(self._fs.open(name) for name in SLOT_NAMES)
+
+    def write(self, slot: Slot) -> None:
+        handle = self._handles[self._next]
+        try:
+            self._fs.pwrite(handle, encode_slot(slot, self._dir_uuid), 0)
+        except DiskFull as error:  # impossible: the file has its full size
+            self._fs.fail("overwriting a state slot", error)
+        self._fs.fdatasync(handle)
+        self._next = 1 - self._next
+        self.newest = slot
+
+    def close(self) -> None:
+        for handle in self._handles:
+            self._fs.close(handle)
+
+
+def read_slot(fs: GuardedFileSystem, name: str) -> bytes:
+    """The bytes of a slot file, one more than a slot if it is too long, none if it is missing."""
+    return read_file(fs, name, SLOT_BYTES + 1) if name in fs.listdir("") else b""
+
+
+def read_file(fs: GuardedFileSystem, path: str, size_max: int) -> bytes:
+    handle = fs.open(path)
+    try:
+        return fs.pread(handle, size_max, 0)
+    finally:
+        fs.close(handle)
+
+
+def replace_file(fs: GuardedFileSystem, path: str, data: bytes) -> None:
+    """Write a new file. Its contents are durable afterwards, its name after an fsync_dir."""
+    if path in fs.listdir(""):
+        fs.unlink(path)
+    handle = fs.create(path)
+    try:
+        fs.pwrite(handle, data, 0)
+        fs.fdatasync(handle)
+    finally:
+        fs.close(handle)

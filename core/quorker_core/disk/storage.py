@@ -1,0 +1,415 @@
+"""A member's storage: log, hard state and snapshots in one directory, on any `FileSystem`.
+
+Any number of `Persist` effects become one write and one fdatasync. Call from one thread at a time,
+except for `prepare` and `SnapshotWriter.add`. After the first failure all calls raise
+StorageFailed, and the process must end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from quorker_core.disk import storage_open
+from quorker_core.disk.filesystem import DiskFull, FileSystem, GuardedFileSystem
+from quorker_core.disk.identity import Identity
+from quorker_core.disk.recovery import LogShape
+from quorker_core.disk.segments import Reserve, SegmentWriter
+from quorker_core.disk.snapshot_files import SnapshotRecord, SnapshotStore, SnapshotWriter
+from quorker_core.disk.state_slots import SLOT_NAMES, Slot
+from quorker_core.disk.storage_open import Trust
+from quorker_core.disk.wal import Record, Truncate
+from quorker_core.errors import ConfigurationError, InvalidInput, StorageError
+from quorker_core.jobs.levels import RULES
+from quorker_core.raft.config import DurableState
+from quorker_core.raft.effects import Persist
+from quorker_core.raft.messages import HardState, SnapshotMeta
+
+SEGMENT_BYTES_MIN: Final = 1 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class StorageSettings:
+    """`reserve_bytes`: space kept for a full disk, 0 for none.
+
+    `low_bytes`: with less free space, the disk is nearly full. `level`: what a new directory needs.
+    `supports`: the highest level that the running version can apply; a directory that needs a
+    higher one is refused.
+    """
+
+    segment_bytes: int = 16 << 20
+    reserve_bytes: int = 32 << 20
+    low_bytes: int = 128 << 20
+    level: int = 0
+    supports: int = 0
+
+    def validate(self) -> None:
+        if self.segment_bytes < SEGMENT_BYTES_MIN or self.segment_bytes % 512:
+            raise ConfigurationError(
+                f"segment_bytes {self.segment_bytes}: at least {SEGMENT_BYTES_MIN}, in multiples of 512"
+            )
+        if self.reserve_bytes < 0:
+            raise ConfigurationError(f"reserve_bytes {self.reserve_bytes}: 0 or more")
+        if self.low_bytes < 0:
+            raise ConfigurationError(f"low_bytes {self.low_bytes}: 0 or more")
+
+
+class LogStorage:
+    """Opens or creates a directory. Whatever `write` has returned from survives any crash.
+
+    `identity`: the expected owner; a new directory takes its dir_uuid and restore_epoch. `fresh`:
+    see `Found.is_fresh`. `notes`: what the operator should know about the recovery. `torn_path`:
+    the file with the bytes of a torn tail.
+
+    Raises IdentityMismatch, ConfigurationError, CorruptionError, DiskFull, StorageFailed.
+    """
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        identity: Identity,
+        settings: StorageSettings | None = None,
+        *,
+        create: bool = True,
+        trust: Trust | None = None,
+    ) -> None:
+        settings = settings or StorageSettings()
+        settings.validate()
+        self._fs = GuardedFileSystem(fs)
+        storage_open.require_known_level(self._fs, settings.supports)
+        found = storage_open.open_directory(
+            self._fs, identity, settings.segment_bytes, create, trust or Trust()
+        )
+        self.identity = found.identity
+        self.fresh = found.is_fresh
+        self.notes = tuple(found.notes)
+        self.torn_path: str | None = None
+        self._durable: DurableState | None = found.durable
+        self._shape = found.log.shape
+        self._hard_state = found.log.hard_state
+        self._received: dict[tuple[int, int], SnapshotRecord] = {}
+        self._reserve = Reserve(self._fs, settings.reserve_bytes)
+        self._store = SnapshotStore(self._fs, identity.cluster_id, self._reserve.release)
+        self._low_bytes = settings.low_bytes
+        self._slots = found.slots
+        self._claimed = found.slots.newest.state_machine
+        self._level = max(settings.level, self._claimed)
+        self._segments = SegmentWriter(
+            self._fs,
+            self.identity,
+            settings.segment_bytes,
+            self._reserve.release,
+            found.log.headers,
+            found.log.end,
+            found.log.last_batch,
+        )
+        self._sealed = True
+        self._begin(found)
+
+    def _begin(self, found: storage_open.Found) -> None:
+        """Prepare for writing: rewrite what is not proven durable, count the incarnation."""
+        log = found.log
+        storage_open.remove_leftovers(self._fs)
+        self._reserve.adopt()
+        if log.torn is not None:
+            self.torn_path = storage_open.keep_torn_bytes(self._fs, log.torn)
+        self._shape.snapshots = storage_open.kept_snapshots(self._shape.snapshots, found.snapshot)
+        if log.dirty:
+            self._rewrite_tail(found)
+        self._slots.open()
+        self._write_slots()  # the incarnation must survive the loss of one
+
+    def _rewrite_tail(self, found: storage_open.Found) -> None:
+        """Begin a new segment with the unproven batch, if any."""
+        log, before = found.log, found.log.shape_before_tail
+        tail: tuple[Record, ...] = ()
+        if log.tail is None:
+            before = self._shape
+        else:
+            tail = log.tail.records
+        kept = storage_open.kept_snapshots(before.snapshots, found.snapshot)
+        self._segments.start_segment(
+            (*_mentions(kept), *tail),
+            before.last_index + 1,
+            self._shape.last_index,
+            self._hard_state,
+            cut=True,
+        )
+
+    @property
+    def durable(self) -> DurableState:
+        """The recovered state. Only available before the first `write`, which frees its entries."""
+        if self._durable is None:
+            raise StorageError("the recovered state was given up when the first batch was written")
+        return self._durable
+
+    @property
+    def hard_state(self) -> HardState:
+        """The durable term and vote, and the newest commit index, which may not be durable."""
+        return self._hard_state
+
+    @property
+    def first_index(self) -> int:
+        """The oldest entry on disk, last_index + 1 if there is none."""
+        return self._shape.first_index
+
+    @property
+    def last_index(self) -> int:
+        return self._shape.last_index
+
+    @property
+    def snapshots(self) -> tuple[SnapshotRecord, ...]:
+        """The durable snapshots, oldest first; at most two after `compact`."""
+        return self._shape.snapshots
+
+    @property
+    def log_bytes(self) -> int:
+        """The used part of the log's files."""
+        return self._segments.log_bytes
+
+    @property
+    def segment(self) -> int:
+        """The number of the newest file of the log."""
+        return self._segments.segment
+
+    @property
+    def segment_starts(self) -> list[int]:
+        """The first index of each file of the log, oldest first."""
+        return [header.next_index for header in self._segments.headers]
+
+    @property
+    def free_bytes(self) -> int:
+        return self._fs.free_bytes()
+
+    @property
+    def is_low(self) -> bool:
+        """Nearly full: the rest is for snapshots and for commands that end or keep jobs."""
+        return self.free_bytes < self._low_bytes
+
+    @property
+    def failure(self) -> str:
+        """The first failure, "" if there was none."""
+        return self._fs.broken
+
+    # The log
+
+    def write(self, batch: Sequence[Persist]) -> None:
+        """Make these durable in order, with one write and one fdatasync if anything changed.
+
+        Raises StorageFailed, or DiskFull, without effect, if there is no room for a new segment.
+        """
+        if len(batch) == 1 and self._append(batch[0]):
+            return
+        self._fs.require_working()
+        shape, records, hard_state = self._shape.copy(), list[Record](), self._hard_state
+        for persist in batch:
+            self._plan(persist, shape, records)
+            hard_state = persist.hard_state or hard_state
+        promised = self._hard_state
+        if records or hard_state.term != promised.term or hard_state.voted_for != promised.voted_for:
+            self._write_records(records, shape, hard_state)
+        self._hard_state = hard_state
+        if hard_state.forgotten is not promised.forgotten:
+            self._write_slots()  # only the slots store it
+
+    def _append(self, persist: Persist) -> bool:
+        """The usual write, without a copy of the shape: the next entries, with nothing else, in the
+        segment that was written last. False, without effect, for any other."""
+        entries, shape, promised = persist.entries, self._shape, self._hard_state
+        hard_state = persist.hard_state or promised
+        if (
+            self._sealed
+            or self._claimed != self._level
+            or persist.truncate_from is not None
+            or persist.snapshot is not None
+            or hard_state.forgotten is not promised.forgotten
+            or not shape.goes_on_with(entries)
+            or not self._segments.append(entries, entries[-1].index, hard_state)
+        ):
+            return False
+        shape.last_index, self._hard_state = entries[-1].index, hard_state
+        return True
+
+    def _plan(self, persist: Persist, shape: LogShape, records: list[Record]) -> None:
+        """Add the records of one Persist in order: truncation, snapshot, entries."""
+        if persist.truncate_from is not None and persist.truncate_from <= shape.last_index:
+            self._truncate(persist.truncate_from, shape, records)
+        if persist.snapshot is not None and persist.snapshot.index > _newest_index(shape.snapshots):
+            record = self._received_record(persist.snapshot)
+            shape.note_snapshot(record)
+            records.append(record)
+        entries = persist.entries
+        if not entries:
+            return
+        if entries[0].index <= shape.last_index:
+            self._truncate(entries[0].index, shape, records)
+        for entry in entries:
+            shape.append(entry)
+        records += entries
+
+    def _truncate(self, index: int, shape: LogShape, records: list[Record]) -> None:
+        shape.truncate(index)
+        records.append(Truncate(index))
+
+    def _received_record(self, meta: SnapshotMeta) -> SnapshotRecord:
+        record = self._received.get((meta.index, meta.term))
+        if record is None or record.meta != meta:
+            raise StorageError(f"snapshot {meta.index} of term {meta.term} was never received")
+        return record
+
+    def _write_records(self, records: list[Record], shape: LogShape, hard_state: HardState) -> None:
+        if records and self._claimed != self._level:
+            self.need_level(self._level)
+        in_place = self._segments.append(records, shape.last_index, hard_state)
+        if not in_place:
+            first = (*_mentions(self._shape.snapshots), *records)
+            self._segments.start_segment(first, self._shape.last_index + 1, shape.last_index, hard_state)
+        self._shape, self._hard_state, self._durable = shape, hard_state, None
+        if self._received:
+            self._forget_received(_newest_index(shape.snapshots))
+        self._sealed = not in_place  # the name of a segment proves its first batch
+        if self._sealed:
+            self._write_slot()
+
+    @property
+    def level(self) -> int:
+        """Versions that do not support it cannot open this directory."""
+        return self._level
+
+    def need_level(self, level: int) -> None:
+        """Call it before the first record that needs this level. Never lowers it."""
+        if level > self._claimed:
+            self._level = self._claimed = level
+            self._write_slots()
+
+    def _forget_received(self, index: int) -> None:
+        """The log names those up to `index` now, or a newer one."""
+        self._received = {name: record for name, record in self._received.items() if name[0] > index}
+
+    @property
+    def needs_seal(self) -> bool:
+        """There was a write since the last `seal`."""
+        return not self._sealed
+
+    def seal(self) -> None:
+        """Record that the last write is durable, so damage to it is not taken for a torn write."""
+        self._fs.require_working()
+        if self._sealed:
+            return
+        self._segments.seal(self._shape.last_index)
+        self._write_slot()
+        self._sealed = True
+
+    @property
+    def wants_prepare(self) -> bool:
+        """Whether to call `prepare` now."""
+        return self._segments.wants_prepare
+
+    def prepare(self) -> None:
+        """Allocate the next segment, so that `write` need not. Raises DiskFull, without effect."""
+        self._fs.require_working()
+        self._segments.prepare()
+        self._reserve.refill()
+
+    def _write_slots(self) -> None:
+        for _ in SLOT_NAMES:
+            self._write_slot()
+
+    def _write_slot(self) -> None:
+        segments, seq = self._segments, self._slots.newest.seq + 1
+        position = (segments.last_batch, self._shape.last_index, segments.segment, segments.offset)
+        known = RULES.get(self._claimed)
+        level = self._claimed, known.since if known else ""
+        self._slots.write(Slot(seq, self.identity.incarnation, self._hard_state, *position, *level))
+
+    # Snapshots
+
+    def bootstrap(self, meta: SnapshotMeta, chunks: Iterable[bytes] = ()) -> None:
+        """Write the snapshot with which all first members begin: empty, or a backup."""
+        if not self.fresh or self._shape.snapshots:
+            raise ConfigurationError("this directory was in use already: a cluster begins only once")
+        writer = self.receive_snapshot(meta)
+        for chunk in chunks:
+            writer.add(chunk)
+        writer.finish()
+        self.write([Persist(0, HardState(meta.term, 0, meta.index), snapshot=meta)])
+        self.seal()
+        self._durable = DurableState(self._hard_state, meta)
+
+    def save_snapshot(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> bool:
+        """Save a snapshot of the state machine. False if a newer one was installed meanwhile."""
+        writer = self.snapshot_writer(meta)
+        for chunk in chunks:
+            writer.add(chunk)
+        return writer.finish()
+
+    def snapshot_writer(self, meta: SnapshotMeta) -> SnapshotWriter:
+        """The same, chunk by chunk."""
+        return self._store.writer(meta, self._adopt_own)
+
+    def receive_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
+        """Receive the leader's snapshot. It counts once a written Persist names it."""
+        return self._store.writer(meta, self._adopt_received)
+
+    def open_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
+        """The verified chunks of a snapshot. Raises CorruptionError, also between chunks."""
+        received = self._received.get((meta.index, meta.term))
+        for record in (*self._shape.snapshots, *([received] if received else ())):
+            if record.meta == meta:
+                return self._store.chunks(record)
+        raise InvalidInput(f"snapshot {meta.index} of term {meta.term} is not here")
+
+    def compact(self, keep_from: int) -> None:
+        """Remove segments that end before `keep_from`, and all but the last two snapshots.
+
+        The log after the older snapshot stays, in case the newest one is damaged.
+        """
+        self._fs.require_working()
+        shape = self._shape
+        usable = [known.meta.index + 1 for known in shape.snapshots[-2:]]
+        keep_from = min([keep_from, *(index for index in usable if index >= shape.first_index)])
+        if usable:
+            self._segments.drop_before(keep_from)
+            shape.compact(self._segments.first_index)
+        shape.snapshots = shape.snapshots[-2:]
+        self._store.drop_older(shape.snapshots)
+
+    def _adopt_own(self, record: SnapshotRecord, publish: Callable[[], None]) -> bool:
+        if record.meta.index <= _newest_index(self._shape.snapshots):
+            return False
+        publish()
+        shape = self._shape.copy()
+        shape.note_snapshot(record)
+        try:
+            self._write_records([record], shape, self._hard_state)
+        except DiskFull:
+            if (record.meta.index, record.meta.term) not in self._received:
+                self._store.remove(record.meta)  # nothing names it, and space is short
+            raise
+        return True
+
+    def _adopt_received(self, record: SnapshotRecord, publish: Callable[[], None]) -> bool:
+        if record.meta.index <= _newest_index(self._shape.snapshots):
+            return False
+        publish()
+        self._received[record.meta.index, record.meta.term] = replace(record, installed=True)
+        return True
+
+    def close(self) -> None:
+        """Seal and close the files. After a failure, only close them."""
+        try:
+            if not self._fs.broken:
+                self.seal()
+        finally:
+            self._segments.close()
+            self._slots.close()
+
+
+def _newest_index(snapshots: Sequence[SnapshotRecord]) -> int:
+    return snapshots[-1].meta.index if snapshots else 0
+
+
+def _mentions(snapshots: Sequence[SnapshotRecord]) -> Iterator[SnapshotRecord]:
+    """Records that name these snapshots, for a segment that must not depend on older ones."""
+    return (replace(record, installed=False) for record in snapshots)

@@ -1,1 +1,0 @@
-"""Members and stores that tests drive by hand, without a simulated world."""

@@ -1,0 +1,62 @@
+"""Counts of the jobs that match a search."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorker.admin.counts import count_jobs
+from quorker.admin.search import JobSearch, condition
+from quorker.values.payload import encode_call
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, encode
+from quorker_core.jobs.store import JobStore
+
+
+@pytest.fixture
+def store():
+    """700 jobs, half of them of each task."""
+    jobs = [
+        NewJob("send" if number % 2 else "count", encode_call((number % 7,), {}, bytes_max=99), tags=("eu",))
+        for number in range(700)
+    ]
+    store = JobStore()
+    store.apply(1, encode_entry(0, 5, [encode_group(0, 0, [(1, encode(EnqueueJobs(tuple(jobs))))])]))
+    return store
+
+
+def counted(store, plan, is_old=False):
+    """What the plan returns. Members of 0.1.0 cannot count."""
+    asked = next(plan)
+    try:
+        while True:
+            if is_old and "count_by" in asked.args:
+                asked = plan.throw(Rejected("query", "arguments: 'count_by' is not known here"))
+            else:
+                asked = plan.send(store.query(asked.name, asked.args))
+    except StopIteration as end:
+        return end.value
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_matches_are_counted_by_state_and_more(store, is_old):
+    found = counted(store, count_jobs(JobSearch(), lambda: False, "task", "tag", "error"), is_old)
+    assert (found.total, found.is_complete) == (700, True)
+    assert found.by == {
+        "state": {"Enqueued": 700},
+        "task": {"send": 350, "count": 350},
+        "tag": {"eu": 700},
+        "error": {},
+    }
+
+
+def test_arguments_are_compared_as_values(store):
+    search = JobSearch(task="send", where=(condition("args[0]", 3),))
+    assert counted(store, count_jobs(search, lambda: False)).total == 50
+
+
+def test_count_says_when_its_time_was_over(store):
+    found = counted(store, count_jobs(JobSearch(where=(condition("args[0]", 9),)), lambda: True))
+    assert (found.total, found.is_complete) == (0, True)
+    found = counted(store, count_jobs(JobSearch(), lambda: True), is_old=True)
+    assert (found.total, found.is_complete) == (500, False)

@@ -1,0 +1,169 @@
+"""Recurring jobs follow the newest code that is running."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import asynccontextmanager
+from datetime import date
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from quorker import App
+from quorker.client.declared_schedules import CHECK_SECONDS, VERSIONS_KEPT, declaring
+from quorker_core.jobs.commands.catalogue import (
+    NewJob,
+    ReleaseLock,
+    RemoveRecurring,
+    SetRecurring,
+)
+
+OLD, NEW = "0 3 * * *", "0 5 * * *"
+pytestmark = pytest.mark.trio
+
+
+def code(**schedules):
+    """Return an app that declares a cron expression for each id."""
+    app = App("shop")
+
+    @app.task
+    async def report(): ...
+
+    for name, cron in schedules.items():
+        app.recurring(cron, id=name)(report)
+    return app
+
+
+@asynccontextmanager
+async def process(memory, app):
+    connection = memory.connect()
+    async with declaring(app, connection):
+        await wait_all_tasks_blocked()
+        yield connection
+
+
+async def start_and_stop(memory, app):
+    async with process(memory, app):
+        pass
+
+
+async def next_checks():
+    await trio.sleep(2.5 * CHECK_SECONDS)
+
+
+def stored(memory, field="cron"):
+    return {row["id"]: row[field] for row in memory.store.query("recurring:list", {})}
+
+
+async def test_old_process_that_restarts_leaves_the_new_schedule_alone(memory, autojump_clock):
+    await start_and_stop(memory, code(report=OLD))
+    async with process(memory, code(report=NEW)):
+        revisions = stored(memory, "revision")
+        async with process(memory, code(report=OLD)):
+            await next_checks()
+        await next_checks()
+        assert stored(memory) == {"report": NEW}
+        assert stored(memory, "revision") == revisions, "the old schedule was never stored"
+
+
+async def test_rollback_takes_effect_when_the_last_new_process_has_stopped(memory, autojump_clock):
+    async with process(memory, code(report=OLD)):
+        async with process(memory, code(report=NEW)):
+            await start_and_stop(memory, code(report=NEW))
+            await next_checks()
+            assert stored(memory) == {"report": NEW}
+        await next_checks()
+        assert stored(memory) == {"report": OLD}
+
+
+async def test_rollback_takes_effect_at_once_if_no_new_process_runs(memory, autojump_clock):
+    for cron in (OLD, NEW, OLD):
+        await start_and_stop(memory, code(report=cron))
+        assert stored(memory) == {"report": cron}
+
+
+async def test_new_code_counts_as_running_after_its_first_process_has_stopped(memory, autojump_clock):
+    async with process(memory, code(report=OLD)), trio.open_nursery() as nursery:
+        may_stop = trio.Event()
+
+        async def first():
+            async with process(memory, code(report=NEW)):
+                await may_stop.wait()
+
+        nursery.start_soon(first)
+        await trio.sleep(1)
+        async with process(memory, code(report=NEW)):
+            may_stop.set()
+            await next_checks()
+            assert stored(memory) == {"report": NEW}
+
+
+async def test_process_that_lost_its_lock_takes_it_again(memory, autojump_clock):
+    await start_and_stop(memory, code(report=OLD))
+    async with process(memory, code(report=NEW)) as connection:
+        (lock,) = memory.store.locks.values()
+        await connection.submit(ReleaseLock(lock.resource, lock.token))
+        await next_checks()
+        await start_and_stop(memory, code(report=OLD))
+        assert stored(memory) == {"report": NEW}
+    assert not memory.store.locks
+
+
+async def test_declaration_of_a_process_that_knows_no_versions_is_corrected(memory, autojump_clock, caplog):
+    async with process(memory, code(report=NEW)) as connection:
+        await next_checks()
+        await connection.submit(code(report=OLD).declared["report"].command)
+        await next_checks()
+    assert stored(memory) == {"report": NEW}
+    assert caplog.messages == ["recurring job report was set to the definition in the code of this process"]
+
+
+async def test_changes_at_run_time_stay_while_the_process_runs(memory, autojump_clock):
+    async with process(memory, code(edited=NEW, removed=NEW)) as connection:
+        await connection.submit(SetRecurring("edited", NewJob("report"), "@hourly"))
+        await connection.submit(RemoveRecurring("removed"))
+        await next_checks()
+        assert stored(memory) == {"edited": "@hourly"}
+
+
+async def test_two_services_with_one_app_name_keep_their_own_schedules(memory, autojump_clock):
+    await start_and_stop(memory, code(billing=OLD))
+    async with process(memory, code(mail=NEW)) as connection:
+        await connection.submit(RemoveRecurring("billing"))
+        await start_and_stop(memory, code(billing=OLD))
+        assert stored(memory) == {"billing": OLD, "mail": NEW}
+
+
+async def test_checks_write_nothing_while_nothing_changes(memory, autojump_clock):
+    async with process(memory, code(report=OLD)), process(memory, code(report=NEW)):
+        await next_checks()
+        index = memory.store.applied_index
+        await next_checks()
+        assert memory.store.applied_index == index
+
+
+async def test_cluster_forgets_old_versions_unless_they_are_running(memory, autojump_clock):
+    async with process(memory, code(report=OLD)):
+        for minute in range(2 * VERSIONS_KEPT):
+            await start_and_stop(memory, code(report=f"{minute} 9 * * *"))
+        assert memory.store.query("set_count", {"key": "quorker:schedules:shop"}) == VERSIONS_KEPT + 2
+        async with process(memory, code(report=NEW)):
+            await next_checks()
+            assert stored(memory) == {"report": NEW}
+
+
+async def test_schedule_with_dates_is_stored_when_the_cluster_has_reached_level_5(
+    memory, autojump_clock, caplog
+):
+    app = code()
+    app.recurring(NEW, end_date=date(2026, 6, 30))(app.tasks["report"])
+    memory.store.obey(4)
+    async with process(memory, app):
+        await next_checks()
+        assert stored(memory) == {}
+        (error,) = [record.message for record in caplog.records if record.levelno == logging.ERROR]
+        assert "start_date= and end_date= need a cluster at level 5" in error
+        memory.store.obey(5)
+        await next_checks()
+        assert stored(memory) == {"report": NEW}

@@ -1,0 +1,85 @@
+"""What `enqueue` tells about unique keys, and the warnings about mistakes with them."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorker.client.unique_jobs import warn_about_missing_key
+
+
+@pytest.fixture
+def refresh(app):
+    @app.task(unique="refresh:{account}")
+    async def refresh(account): ...
+
+    return refresh
+
+
+def test_handle_tells_whether_the_job_existed(app, quorker, refresh):
+    first, again = refresh.enqueue(1), refresh.enqueue(1)
+    assert (first.existed, again.existed) == (False, True)
+    assert len({first, again, app.job(first.id)}) == 1
+    assert app.job(first.id).existed is None
+    assert refresh.using(unique=None).enqueue(1).existed is False
+    quorker.run()
+    assert refresh.enqueue(1).existed is False
+
+
+@pytest.mark.parametrize("count", [2, pytest.param(1001, marks=pytest.mark.slow)])
+def test_enqueue_many_tells_it_for_each_call(app, quorker, refresh, count):
+    refresh.enqueue(0)
+    jobs = app.enqueue_many(refresh.call(account) for account in [*range(count), 1])
+    assert [job.existed for job in jobs] == [True, *[False] * (count - 1), True]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(("level", "answers"), [(5, [False, True]), (4, [None, None])])
+async def test_older_cluster_enqueues_the_job_but_cannot_tell(app, memory, serve, refresh, level, answers):
+    memory.store.obey(level)
+    async with serve(app, workers=0):
+        jobs = [await refresh.aenqueue(1), await refresh.aenqueue(1)]
+        assert [job.existed for job in jobs] == answers
+        assert [*memory.store.jobs] == [jobs[0].id] == [jobs[1].id]
+        assert (await refresh.using(unique=None).aenqueue(1)).existed is False
+
+
+@pytest.mark.parametrize(("unique_while", "runs", "warnings"), [("incomplete", 1, 1), ("queued", 3, 0)])
+def test_job_that_enqueues_its_own_key_gets_a_warning(app, quorker, caplog, unique_while, runs, warnings):
+    numbers = []
+
+    @app.task(unique="poll", unique_while=unique_while)
+    async def poll(number):
+        numbers.append(number)
+        if number < 3:
+            await poll.aenqueue(number + 1)
+
+    poll.enqueue(1)
+    quorker.run()
+    assert len(numbers) == runs
+    assert sum('give the task unique_while="queued"' in each for each in caplog.messages) == warnings
+
+
+def test_job_that_holds_its_key_for_a_week_can_be_read_that_long(app, quorker):
+    @app.task(unique="digest", unique_for=7 * 86400)
+    async def digest():
+        return "sent"
+
+    digest.enqueue()
+    quorker.run()
+    quorker.advance(days=2)
+    again = digest.enqueue()
+    assert (again.existed, again.result()) == (True, "sent")
+
+
+def test_window_without_a_key_causes_one_warning(app, quorker, caplog):
+    warn_about_missing_key.cache_clear()
+
+    @app.task(unique_for=60)
+    async def digest(): ...
+
+    digest.using(unique="digest").enqueue()
+    digest.using(unique=None).enqueue()
+    assert caplog.messages == []
+    assert digest.enqueue() != digest.enqueue()
+    (warning,) = caplog.messages
+    assert "task digest has unique_for= or unique_while=, but a job was enqueued without a key" in warning

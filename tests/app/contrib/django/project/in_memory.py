@@ -1,0 +1,401 @@
+"""Tests that need Django in their own process. `test_in_project.py` runs them."""
+
+# Django must be set up before models are imported
+
+import asyncio
+import gc
+import os
+import threading
+from contextlib import suppress
+
+import django
+import pytest
+
+django.setup()
+
+from asgiref.sync import sync_to_async
+from django.apps import apps
+from django.core import checks
+from django.core.management import CommandError, call_command
+from django.db import connections, transaction
+from django.test import TestCase, override_settings
+from store.jobs import app
+from store.tasks import app_echo, async_echo, call_api, echo, price, report, send_receipt, task
+
+from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected, TaskGroup
+from quorker.contrib.django import as_app_task, enqueue_on_commit, enqueue_on_commit_of, task_options
+from quorker.contrib.django.apps import QuorkerConfig
+from quorker.contrib.django.management.commands.quorker import Command
+from quorker.contrib.django.tasks_api import InvalidTask, InvalidTaskBackend, task_backends
+from quorker.contrib.per_process_connection import PerProcessConnection
+from quorker.members.loopback_addresses import free_addresses
+from quorker_core.errors import ConfigurationError
+
+both_kinds = pytest.mark.parametrize("either", [echo, app_echo], ids=["django", "app"])
+IMMEDIATE = {
+    "default": {"BACKEND": f"{task.__module__.removesuffix('.base')}.backends.immediate.ImmediateBackend"}
+}
+
+
+@pytest.fixture
+def quorker_app():
+    return app
+
+
+def backend_with(**options):
+    return override_settings(
+        TASKS={"default": {"BACKEND": "quorker.contrib.django.QuorkerBackend", "OPTIONS": options}}
+    )
+
+
+def arguments(quorker):
+    return [job.args[0] for job in quorker.jobs()]
+
+
+def plain_function(number):
+    return number
+
+
+# ---------------------------------------- options
+
+
+def test_django_task_has_its_own_retries(quorker):
+    result = send_receipt.enqueue(7)
+    quorker.run(minutes=5)
+    result.refresh()
+    assert (result.return_value, result.attempts, len(result.errors)) == (7, 3, 2)
+
+
+def test_unique_key_is_made_of_the_arguments_without_the_context(quorker):
+    first, same, other = send_receipt.enqueue(7), send_receipt.enqueue(order_id=7), send_receipt.enqueue(8)
+    assert first.id == same.id != other.id
+
+
+def test_rate_limit_holds_back_only_the_same_customer(quorker):
+    for customer in ("ann", "ann", "bob"):
+        call_api.enqueue(customer)
+    quorker.drain()
+    assert sorted(job.args[0] for job in quorker.jobs(state="succeeded")) == ["ann", "bob"]
+    quorker.run(minutes=2)
+    assert len(quorker.jobs(state="succeeded")) == 3
+
+
+def test_copy_of_a_task_keeps_its_options(quorker):
+    job = app.monitoring.job(send_receipt.using(priority=3).enqueue(7).id)
+    assert (job.summary.priority, job.summary.queue, job.retry.max, job.timeout) == (3, "mail", 2, 30)
+
+
+def test_registered_task_has_the_options_that_a_view_would_give(quorker):
+    """The command line and the dashboard enqueue through the registered task."""
+    job = app.monitoring.job(app.tasks["store.tasks.echo"].enqueue(1).id)
+    assert (job.summary.priority, job.retry.max, job.timeout) == (7, 0, 120)
+
+
+def test_scheduled_task_stays_a_django_task_and_keeps_its_options(quorker):
+    quorker.run(days=1)
+    (job,) = quorker.jobs(task="store.tasks.report")
+    assert report.get_result(job.id).return_value == ["nightly", True]
+    assert app.monitoring.job(job.id).retry.max == 4
+
+
+def test_django_task_joins_a_batch_as_an_app_task(quorker):
+    with app.batch("both", then=as_app_task(echo).call("last")) as batch:
+        as_app_task(echo).using(batch=batch).enqueue("first")
+    quorker.drain()
+    assert sorted(echo.get_result(job.id).return_value for job in quorker.jobs()) == ["first", "last"]
+
+
+def test_async_django_task_runs_in_a_test(quorker):
+    result = async_echo.enqueue(5)
+    quorker.drain()
+    assert async_echo.get_result(result.id).return_value == 5
+
+
+def test_decorator_may_supply_arguments(quorker):
+    result = price.enqueue(5)
+    quorker.drain()
+    result.refresh()
+    assert result.return_value == "5 EUR"
+
+
+@pytest.mark.parametrize(
+    ("args", "error"), [((b"\x89PNG",), ValueError), ((object(),), BadPayload), ((), BadPayload)]
+)
+def test_refused_call_stores_no_job(quorker, args, error):
+    with pytest.raises(error):
+        echo.enqueue(*args)
+    with pytest.raises(error):
+        asyncio.run(echo.aenqueue(*args))
+    with transaction.atomic(), pytest.raises(error):
+        enqueue_on_commit(echo, *args)
+    assert quorker.jobs() == []
+
+
+def test_mistakes_with_options_are_explained():
+    with pytest.raises(TypeError, match=r"write @task\(queue_name=...\)"):
+        task_options(queue="mail")
+    with pytest.raises(TypeError, match=r"write retry=Retry\(max=3\)"):
+        task_options(max_retries=3)
+    with pytest.raises(InvalidInput, match="rate='often'"):
+        task_options(rate="often")
+    with pytest.raises(ConfigurationError, match="put it below @task"):
+        task_options(mutex=True)(echo)
+    with pytest.raises(ConfigurationError, match=r"give the options of app_echo to @app\.task"):
+        task_options(mutex=True)(app_echo)
+    with pytest.raises(InvalidTask, match="nomber"):
+        task(task_options(unique="n:{nomber}")(plain_function))
+    with pytest.raises(ConfigurationError, match=r"belongs to the App at store\.jobs:app"):
+        App("other").recurring(every=60, args=[1])(echo)
+    with pytest.raises(ConfigurationError, match="needs a function with Django's @task"):
+        as_app_task(app_echo)
+
+
+def test_tasks_with_options_and_schedules_work_with_another_backend():
+    with override_settings(TASKS=IMMEDIATE):
+        other = App("other")
+        assert other.recurring(every=60, args=["ann"])(call_api) is call_api
+        assert list(other.declared) == ["store.tasks.call_api"]
+        assert call_api.enqueue("ann").return_value == "ann"
+        with pytest.raises(ConfigurationError, match="has the backend ImmediateBackend"):
+            as_app_task(echo)
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ({"app": "store.jobs:nothing"}, "has no 'nothing'"),
+        ({"app": "store.jobs:app", "retry": 3}, "Retry(max=3)"),
+    ],
+)
+def test_system_check_reports_wrong_options(options, said):
+    assert checks.run_checks() == []
+    with backend_with(**options):
+        (error,) = checks.run_checks()
+    assert said in error.msg
+
+
+# ---------------------------------------- the connection
+
+
+def test_missing_and_wrong_open_are_explained():
+    with backend_with(app="store.jobs:app"), pytest.raises(NotConnected, match='the option "open"'):
+        app_echo.enqueue(1)
+    with (
+        backend_with(app="store.jobs:app", open="127.0.0.1:7701"),
+        pytest.raises(InvalidTaskBackend, match="lambda"),
+    ):
+        task_backends["default"]
+    with (
+        backend_with(app="store.jobs:app", open=print),
+        pytest.raises(ConfigurationError, match="returned None"),
+    ):
+        app_echo.enqueue(1)
+
+
+def open_connections():
+    return [thread for thread in threading.enumerate() if thread.name == "quorker"]
+
+
+def per_process_connections():
+    gc.collect()
+    return [each for each in gc.get_objects() if type(each) is PerProcessConnection]
+
+
+def in_threads(*functions):
+    together = threading.Barrier(len(functions))
+    threads = [threading.Thread(target=lambda f=f: (together.wait(), f(1))) for f in functions]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+async def take_lock():
+    async with app.lock("printer") as held:
+        return held.fence
+
+
+def test_first_use_of_any_kind_opens_the_one_connection_of_the_process(tmp_path):
+    first_uses = [
+        lambda: in_threads(*[echo.enqueue, app_echo.enqueue] * 4),
+        lambda: app_echo.enqueue(1),
+        lambda: enqueue_on_commit(app_echo, 1),
+        lambda: asyncio.run(app_echo.aenqueue(1)),
+        lambda: asyncio.run(echo.aenqueue(1)),
+        lambda: asyncio.run(take_lock()),
+    ]
+    member = App("store")
+    with (
+        member.node(tmp_path, workers=0, profile="fast") as node,
+        backend_with(app="store.jobs:app", open=lambda app: app.connect(node.address)),
+    ):
+        for use in first_uses:
+            assert not app.is_connected
+            use()
+            assert len(open_connections()) == 2  # the member and the client
+            opened = per_process_connections()
+            in_threads(*[echo.enqueue] * 3)  # each thread has its own backend object
+            assert per_process_connections() == opened
+            for connection in opened:
+                connection.close()
+        assert len(member.monitoring.jobs()) == 8 + 4 + 3 * len(first_uses)
+
+
+def query_and_lose_the_connection():
+    with connections["default"].cursor() as cursor:
+        cursor.execute("select 1")
+    connections["default"].connection.close()  # as a restart of the database would
+    return "queried"
+
+
+def test_jobs_in_threads_and_on_asyncio_get_working_database_connections(tmp_path):
+    other = App("other")
+    in_thread = other.task(runs_in="thread")(query_and_lose_the_connection)
+
+    @other.task(runs_in="asyncio")
+    async def on_asyncio():
+        return await sync_to_async(query_and_lose_the_connection)()
+
+    with other.node(tmp_path, workers=1, profile="fast"):
+        for each in (in_thread, on_asyncio):
+            assert [each.using(retry=NO_RETRY).enqueue().result(120) for _ in range(3)] == ["queried"] * 3
+
+
+# ---------------------------------------- the management command
+
+
+def test_installed_app_has_the_label_quorker():
+    assert isinstance(apps.get_app_config("quorker"), QuorkerConfig)
+
+
+def test_command_uses_the_addresses_cluster_and_secret_of_the_settings(tmp_path, capsys):
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text("0123456789abcdef" * 4)
+    member = App("store")
+    with member.node(tmp_path / "data", cluster="eu", secret=secret, workers=0, profile="fast") as node:
+
+        def connect(secret):
+            return lambda app: app.connect(*free_addresses(1), node.address, cluster="eu", secret=secret)
+
+        with backend_with(app="store.jobs:app", open=connect(secret)):
+            call_command(Command(), "job", "enqueue", "store.tasks.send_receipt", "7")
+        (job,) = member.monitoring.jobs()
+        assert member.monitoring.job(job.id).unique_key == "receipt:7"
+        with backend_with(app="store.jobs:app", open=connect(secret.read_text())), pytest.raises(SystemExit):
+            call_command(Command(), "job", "ls", "--timeout", "1")
+    assert "give --secret-file" in capsys.readouterr().err
+    assert "QUORKER_APP" not in os.environ
+
+
+def test_command_needs_a_backend_of_quorker():
+    with override_settings(TASKS=IMMEDIATE), pytest.raises(CommandError, match="has no backend of quorker"):
+        call_command("quorker", "worker")
+
+
+# ---------------------------------------- transactions
+
+
+@both_kinds
+def test_job_gets_the_arguments_of_the_call(quorker, either):
+    chunk = [1, 2]
+    with transaction.atomic():
+        enqueue_on_commit(either, chunk)
+        enqueue_on_commit(either, value={"ids": chunk})
+        chunk.clear()
+    assert [(job.args, job.kwargs) for job in quorker.jobs()] == [
+        (([1, 2],), {}),
+        ((), {"value": {"ids": [1, 2]}}),
+    ]
+
+
+@both_kinds
+def test_job_follows_the_database_that_has_a_transaction(quorker, either):
+    with suppress(KeyError), transaction.atomic(using="orders"):
+        enqueue_on_commit(either, "rolled back")
+        raise KeyError
+    with transaction.atomic(using="orders"):
+        enqueue_on_commit(either, "committed")
+        assert arguments(quorker) == []
+    assert arguments(quorker) == ["committed"]
+
+
+@pytest.mark.parametrize(
+    ("outer", "inner"), [("default", "orders"), ("orders", "default"), ("orders", "orders")]
+)
+def test_job_waits_for_all_open_transactions(quorker, outer, inner):
+    with suppress(KeyError), transaction.atomic(using=outer):
+        with transaction.atomic(using=inner):
+            enqueue_on_commit(echo, "the outer one rolled back")
+        raise KeyError
+    with transaction.atomic(using=outer):
+        with suppress(KeyError), transaction.atomic(using=inner):
+            enqueue_on_commit(echo, "the inner one rolled back")
+            raise KeyError
+        with transaction.atomic(using=inner):
+            enqueue_on_commit(echo, "both committed")
+        assert arguments(quorker) == []
+    assert arguments(quorker) == ["both committed"]
+
+
+def test_job_can_follow_one_named_database(quorker):
+    with suppress(KeyError), transaction.atomic():
+        with transaction.atomic(using="orders"):
+            enqueue_on_commit_of("orders", app_echo, 1)
+            assert arguments(quorker) == []
+        raise KeyError
+    assert arguments(quorker) == [1]
+    with pytest.raises(InvalidInput, match="no database 'order': DATABASES has default, orders"):
+        enqueue_on_commit_of("order", app_echo, 1)
+
+
+def test_wrong_uses_of_on_commit_are_explained(quorker):
+    async def in_async_view():
+        enqueue_on_commit(echo, 1)
+
+    with pytest.raises(InvalidInput, match="is not a task"):
+        enqueue_on_commit(plain_function, 1)
+    with pytest.raises(BlockingCall, match="aenqueue"):
+        asyncio.run(in_async_view())
+
+
+class TestInsideDjangosTestCase(TestCase):
+    databases = frozenset(connections)
+
+    def test_job_leaves_the_transaction_of_the_test_open(self):
+        with app.testing() as quorker:
+            echo.enqueue(1)
+            quorker.drain()
+        with connections["default"].cursor() as cursor:
+            assert cursor.execute("select 1").fetchone() == (1,)
+
+    def test_callbacks_of_the_default_database_enqueue_the_job(self):
+        with app.testing() as quorker:
+            with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
+                enqueue_on_commit(echo, 1)
+            assert arguments(quorker) == [1]
+
+
+# ---------------------------------------- chains and task groups
+
+
+def test_chain_is_enqueued_when_the_transaction_commits(quorker):
+    with transaction.atomic():
+        enqueue_on_commit(as_app_task(echo).call(1).then(app_echo.call(2)))
+        enqueue_on_commit_of("default", app_echo.call(3))
+        assert quorker.jobs() == []
+    assert [job.state for job in quorker.jobs()] == ["Enqueued", "Awaiting", "Enqueued"]
+
+
+@pytest.mark.parametrize("is_included_first", [False, True])
+def test_task_group_schedules_a_django_task(monkeypatch, is_included_first):
+    monkeypatch.setattr(app, "_declared", {})
+    group = TaskGroup("billing")
+    if is_included_first:
+        app.include(group)
+    assert group.recurring(every="1h", id="hourly", args=[5])(echo) is echo
+    app.include(group)
+    with app.testing() as quorker:
+        assert quorker.run(hours=2) == 2
+        assert app.schedules.get("billing.hourly") is not None
+        assert [echo.get_result(job.id).return_value for job in quorker.jobs()] == [5, 5]

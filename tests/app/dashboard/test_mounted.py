@@ -1,0 +1,156 @@
+"""The dashboard inside a web app."""
+
+from __future__ import annotations
+
+import re
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from starlette.applications import Starlette
+from starlette.authentication import AuthCredentials, AuthenticationBackend, SimpleUser
+from starlette.middleware.authentication import AuthenticationMiddleware
+from starlette.testclient import TestClient
+
+from quorker.dashboard import asgi
+from quorker_core.errors import InvalidInput
+
+GUIDE = Path(__file__).resolve().parents[3] / "docs/dashboard.md"
+HERE = ("127.0.0.1", 50000)
+OWN = {"Sec-Fetch-Site": "same-origin"}
+
+
+def browse(web, backend="asyncio", host="127.0.0.1:8000", client=HERE):
+    return TestClient(web, backend=backend, base_url=f"http://{host}", client=client, follow_redirects=False)
+
+
+@pytest.fixture
+def mount(shop, tmp_path):
+    """A web app with the dashboard at /jobs-of-shop, and with a cluster of one while it runs."""
+
+    def mounting(**options):
+        opening = shop.node(tmp_path / "data", listen="127.0.0.1:0", profile="fast", workers=0)
+        web = Starlette(lifespan=shop.lifespan(opening))
+        web.mount("/jobs-of-shop", asgi(shop, **options))
+        return web
+
+    return mounting
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_pages_use_the_connection_of_the_app(shop, mount, see, backend):
+    with browse(mount(), backend) as browser:
+        job = browser.portal.call(shop.tasks["welcome"].aenqueue, 42)
+        overview = browser.get("/jobs-of-shop/")
+        for tag, attrs in see(overview.text).tags:
+            address = attrs.get("src") or attrs.get("href")
+            if tag in ("a", "link", "script") and not address.startswith("#"):
+                assert address.startswith("/jobs-of-shop/")
+                assert browser.get(address).status_code == 200
+        shown = see(browser.get(f"/jobs-of-shop/jobs/{job.id}").text)
+        assert "welcome(42)" in shown.text
+        answer = browser.post(f"/jobs-of-shop/jobs/{job.id}/cancel", headers=OWN)
+        assert answer.headers["location"] == f"/jobs-of-shop/jobs/{job.id}?done=cancel"
+        assert browser.portal.call(job.astate) == "Deleted"
+        assert "Survives no loss" in see(browser.get("/jobs-of-shop/cluster").text).text
+
+
+def test_app_decides_who_may_read_and_act(shop, mount, see):
+    async def allow(request):
+        return request.headers.get("x-role")
+
+    with browse(mount(allow=allow), host="shop.example", client=("192.0.2.7", 50000)) as browser:
+        job = browser.portal.call(shop.tasks["welcome"].aenqueue, 42)
+        path = f"/jobs-of-shop/jobs/{job.id}"
+        assert browser.get(path).status_code == 403
+        reader = {"x-role": "read", **OWN}
+        assert "Cancel" not in see(browser.get(path, headers=reader).text).text
+        refused = browser.post(f"{path}/cancel", headers=reader)
+        assert (refused.status_code, refused.text) == (
+            403,
+            "You may look at the jobs, but not change them.\n",
+        )
+        actor = {"x-role": "act", **OWN}
+        assert "Cancel" in see(browser.get(path, headers=actor).text).text
+        assert browser.post(f"{path}/cancel", headers={"x-role": "act"}).status_code == 403
+        assert browser.post(f"{path}/cancel", headers=actor).status_code == 303
+        assert browser.portal.call(job.astate) == "Deleted"
+
+
+def test_only_administrators_change_the_members(mount, see):
+    def allow(request):
+        return request.headers["x-role"], "ada"
+
+    with browse(mount(allow=allow), host="shop.example") as browser:
+        for role, status, text in (
+            ("act", 403, "You may change jobs and queues, but not the members."),
+            ("administer", 409, "node 1 is the only voter"),
+        ):
+            headers = {"x-role": role, **OWN}
+            shown = see(browser.get("/jobs-of-shop/cluster", headers=headers).text).links()
+            assert any("/cluster/add" in link for link in shown) is (role == "administer")
+            removed = browser.post("/jobs-of-shop/cluster/remove", data={"member": "1"}, headers=headers)
+            assert (removed.status_code, text in see(removed.text).text) == (status, True)
+            removed = browser.delete("/jobs-of-shop/api/v1/cluster/members/1", headers=headers)
+            assert (removed.status_code, text in removed.json()["error"]["message"]) == (status, True)
+        audit = see(browser.get("/jobs-of-shop/audit", headers=headers).text).text
+        assert audit.count("ada") == audit.count("Remove member 1") == 2
+
+
+@pytest.mark.parametrize(
+    ("client", "headers"),
+    [
+        (("192.0.2.7", 50000), {}),
+        (HERE, {"Host": "shop.example"}),
+        (HERE, {"X-Forwarded-For": "192.0.2.7"}),
+    ],
+)
+def test_without_allow_only_this_machine_may_use_it(mount, client, headers):
+    with browse(mount(), client=client) as browser:
+        assert browser.get("/jobs-of-shop/", headers=headers).status_code == 403
+
+
+def test_wrong_role_is_explained(mount):
+    explained = pytest.raises(InvalidInput, match="returned True: return 'read', 'act', 'administer' or")
+    with browse(mount(allow=lambda request: True)) as browser, explained:
+        browser.get("/jobs-of-shop/")
+
+
+def test_without_connection_it_says_so(shop):
+    answer = browse(asgi(shop)).get("/")
+    assert answer.status_code == 503
+    assert "app 'shop' is not connected" in answer.text
+
+
+class Users(AuthenticationBackend):
+    """The user and the scopes are named by a header."""
+
+    async def authenticate(self, conn):
+        if user := conn.headers.get("x-user"):
+            return AuthCredentials([user]), SimpleUser(user)
+        return None
+
+
+def test_example_of_the_guide(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    code = re.findall(r"^```python\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)[0]
+    Path("web.py").write_text(code)
+    guide = runpy.run_path("web.py")
+    guide["web"].add_middleware(AuthenticationMiddleware, backend=Users())
+    with browse(guide["web"]) as browser:
+        for user, read, changed in (("", 403, 403), ("clerk", 200, 403), ("admin", 200, 303)):
+            headers = {"x-user": user, **OWN}
+            assert browser.get("/quorker/", headers=headers).status_code == read
+            answer = browser.post("/quorker/queues/pause", data={"name": "mail"}, headers=headers)
+            assert answer.status_code == changed
+
+
+def test_import_of_quorker_loads_no_web_framework():
+    script = (
+        "import sys, quorker, quorker.dashboard; print({'starlette', 'jinja2', 'anyio'} & set(sys.modules))"
+    )
+    ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert ran.stdout == "set()\n"

@@ -1,0 +1,32 @@
+"""Programs continue when the reader of their output has ended."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+SCRIPT = """
+import sys
+from quorker.runtime.closed_output import ignore_closed_output
+
+ignore_closed_output()
+sys.stdin.readline()
+print("to nobody", flush=True)
+sys.stderr.write("to nobody" * 10_000)
+sys.stdout.buffer.write(b"bytes")
+sys.stdout.flush()
+open(sys.argv[1], "w").write("continues")
+"""
+
+
+@pytest.mark.parametrize("options", [[], ["-u"]], ids=["buffered", "unbuffered"])
+def test_output_without_a_reader_is_dropped(tmp_path, options):
+    reader, writer = os.pipe()
+    command = [sys.executable, *options, "-c", SCRIPT, str(tmp_path / "said")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=writer, stderr=writer) as program:
+        os.close(writer)
+        os.close(reader)
+        program.communicate(b"go\n", timeout=60)
+    assert program.returncode == 0
+    assert (tmp_path / "said").read_text() == "continues"

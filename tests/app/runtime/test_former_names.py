@@ -1,0 +1,39 @@
+"""Module names of 0.1.0 still work."""
+
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+from quorker.runtime.former_names import MODULES
+
+FORMER = (
+    *(name for name in MODULES if name not in ("quorker.app", "quorker.core")),  # those have a file
+    "quorker.app.gateway.locks",
+    "quorker.app.plans.job_facts",
+    "quorker.core.jobs.commands.bounds",
+    "quorker.transport.network.tls",
+)
+
+
+@pytest.mark.parametrize("former", FORMER)
+def test_former_name_gives_the_module_itself(former):
+    module = import_module(former)
+    assert module is sys.modules[module.__name__]
+    assert module.__spec__.name == module.__name__ != former
+
+
+def test_names_that_type_checkers_read_give_the_same_objects():
+    from quorker import App, errors
+    from quorker.app import App as FormerApp
+    from quorker.app.errors import JobFailed
+
+    assert FormerApp is App
+    assert JobFailed is errors.JobFailed
+
+
+@pytest.mark.slow
+def test_python_runs_modules_by_their_former_names():
+    command = [sys.executable, "-m", "quorker.jepsen_like.kill_single", "--help"]
+    assert "--kills" in subprocess.run(command, capture_output=True, text=True, check=True).stdout

@@ -1,0 +1,215 @@
+"""Retry delays from functions and filters, and jitter."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from quorker import NO_RETRY, App, Election, Enqueuing, Filter, Retry
+from quorker.testing import AppUnderTest
+from quorker.values.failure import Failure
+from quorker_core.errors import InvalidInput
+
+
+def waits(quorker: AppUnderTest, app: App, retry: Retry, filters: list[Filter] | None = None) -> list[float]:
+    """Seconds before each retry of a job that always fails."""
+
+    @app.task(name="fails", retry=retry, filters=filters or [])
+    def fails() -> None:
+        raise ConnectionError("try later")
+
+    fails.enqueue()
+    found: list[float] = []
+    quorker.drain()
+    while rows := quorker.jobs(state="Scheduled"):
+        assert rows[0].due is not None
+        found.append((rows[0].due - quorker.now).total_seconds())
+        quorker.advance(seconds=found[-1])
+        quorker.drain()
+    assert quorker.jobs()[0].state == "Failed"
+    return found
+
+
+def test_function_sets_the_wait_of_each_retry(app: App, quorker: AppUnderTest) -> None:
+    asked: list[int] = []
+
+    def delays(retry: int) -> float:
+        asked.append(retry)
+        return 100 * retry
+
+    assert waits(quorker, app, Retry(max=3, delays=delays)) == [100, 200, 300]
+    assert asked == [1, 2, 3]
+
+
+def test_function_with_two_parameters_gets_the_failure(app: App, quorker: AppUnderTest) -> None:
+    told: list[Failure] = []
+
+    def delays(retry: int, failure: Failure) -> timedelta:
+        told.append(failure)
+        return timedelta(minutes=retry)
+
+    assert waits(quorker, app, Retry(max=1, delays=delays)) == [60]
+    assert (told[0].kind, told[0].message) == ("ConnectionError", "try later")
+
+
+def test_optional_parameter_gets_no_failure(app: App, quorker: AppUnderTest) -> None:
+    def delays(retry: int, step: int = 5) -> float:
+        return retry * step
+
+    assert waits(quorker, app, Retry(max=2, delays=delays)) == [5, 10]
+
+
+def errors(caplog: pytest.LogCaptureFixture) -> list[logging.LogRecord]:
+    """Logged errors, without the failures of jobs."""
+    return [
+        record
+        for record in caplog.records
+        if record.levelno >= logging.ERROR and " failed in attempt " not in record.getMessage()
+    ]
+
+
+@pytest.mark.parametrize("answer", ["soon", -1, float("nan"), 10**300, True, [1]])
+def test_bad_answer_of_the_function_is_logged(
+    app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture, answer: Any
+) -> None:
+    assert waits(quorker, app, Retry(max=1, delays=lambda _: answer, base=7, jitter=False)) == [7]
+    (record,) = errors(caplog)
+    assert "gave no delay for retry 1" in record.getMessage()
+
+
+def test_raising_function_loses_no_attempt(
+    app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
+) -> None:
+    found = waits(quorker, app, Retry(max=2, delays=lambda retry: 5 // (retry - 1)))
+    assert 15 <= found[0] <= 44
+    assert found[1:] == [5]
+    assert "ZeroDivisionError" in caplog.text
+
+
+def test_function_can_return_none(app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture) -> None:
+    retry = Retry(max=3, delays=lambda retry: 1 if retry == 2 else None, base=10, jitter=False)
+    assert waits(quorker, app, retry) == [10, 1, 40]
+    assert not errors(caplog)
+
+
+def test_single_job_cannot_bring_its_own_function(app: App, quorker: AppUnderTest) -> None:
+    def delays(retry: int) -> float:
+        return 100
+
+    @app.task(retry=Retry(delays=delays))
+    def fails() -> None:
+        raise ConnectionError
+
+    fails.using(retry=Retry(delays=[7])).enqueue()
+    fails.using(retry=Retry(max=1, delays=delays)).enqueue()
+    quorker.drain()
+    dues = [row.due and (row.due - quorker.now).total_seconds() for row in quorker.jobs()]
+    assert sorted(dues, key=str) == [100, 7]
+    with pytest.raises(InvalidInput, match="belongs to a task"):
+        fails.using(retry=Retry(delays=lambda retry: retry))
+
+
+def test_recurring_job_can_have_a_function(app: App, quorker: AppUnderTest) -> None:
+    @app.recurring(every=3600, retry=Retry(delays=lambda retry: 7 * retry))
+    def fails() -> None:
+        raise ConnectionError
+
+    with pytest.raises(InvalidInput, match="belongs to a task"):
+        app.recurring(every=60, retry=Retry(delays=lambda retry: retry))(fails)
+    quorker.run(hours=1)
+    (row,) = quorker.jobs(state="Scheduled")
+    assert row.due is not None
+    assert (row.due - quorker.now).total_seconds() == 7
+
+
+class Shorten(Filter):
+    def enqueuing(self, call: Enqueuing) -> None:
+        call.change(retry=Retry(delays=lambda retry: retry))
+
+
+def test_filter_cannot_set_a_function(app: App, quorker: AppUnderTest) -> None:
+    @app.task(filters=[Shorten()])
+    def work() -> None: ...
+
+    with pytest.raises(InvalidInput, match="belongs to a task"):
+        work.enqueue()
+
+
+async def nobody_waits(retry: int) -> float:
+    return retry
+
+
+def too_few() -> float:
+    return 5
+
+
+def too_many(retry: int, failure: Failure, more: int) -> float:
+    return 5
+
+
+@pytest.mark.parametrize("delays", [nobody_waits, too_few, too_many, 5])
+def test_bad_delays_are_refused(app: App, delays: Any) -> None:
+    with pytest.raises(InvalidInput, match="delays"):
+        app.task(retry=Retry(delays=delays))
+
+
+# ------------------------------------------------------------------ filters
+
+
+class Decide(Filter):
+    def __init__(self, decide: Callable[[Election], None], order: int = 0) -> None:
+        self.decide = decide
+        self.order = order
+
+    def electing(self, election: Election) -> None:
+        self.decide(election)
+
+
+@pytest.mark.parametrize("order", [0, 21])
+def test_filter_sets_the_wait_of_a_retry(app: App, quorker: AppUnderTest, order: int) -> None:
+    decide = Decide(lambda election: election.fail(retry_in=timedelta(hours=1)), order)
+    assert waits(quorker, app, Retry(max=2, delays=lambda _: 1), [decide]) == [3600, 3600]
+
+
+def test_filter_cannot_delay_without_a_retry(
+    app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
+) -> None:
+    decide = Decide(lambda election: election.fail(retry=False, retry_in=5))
+    assert waits(quorker, app, Retry(max=1, delays=[9]), [decide]) == [9]
+    assert "retry_in has no meaning" in caplog.text
+
+
+# ------------------------------------------------------------------ jitter
+
+
+def test_jitter_spreads_retries(app: App, quorker: AppUnderTest) -> None:
+    @app.task(retry=Retry(max=8, base=60, cap=3600, jitter=True))
+    def fails() -> None:
+        raise ConnectionError
+
+    app.enqueue_many([fails.call() for _ in range(20)])
+    quorker.drain()
+    found = {(row.due - quorker.now).total_seconds() for row in quorker.jobs() if row.due}
+    assert len(found) > 10
+    assert 30 <= min(found) < max(found) <= 60
+
+
+def test_retention_differs_by_end(app: App, quorker: AppUnderTest) -> None:
+    @app.task(retention={"Succeeded": 60, "Failed": timedelta(days=30)}, retry=NO_RETRY)
+    def work(well: bool) -> None:
+        assert well
+
+    work.enqueue(True)
+    failed = work.enqueue(False)
+    work.using(retention={"Failed": 0}).enqueue(False)
+    quorker.drain()
+    quorker.advance(minutes=1)
+    assert [row.id for row in quorker.jobs()] == [failed.id]
+    quorker.advance(days=29)
+    assert quorker.jobs()
+    quorker.advance(days=1)
+    assert not quorker.jobs()

@@ -1,0 +1,200 @@
+"""`is_cancelled` and `is_shutting_down` in threads, event loops and worker processes."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from quorker import NO_RETRY, App, JobFailed, JobHandle, OpenConnection, current_job
+from quorker.testing import AppUnderTest
+
+pytestmark = pytest.mark.trio
+Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
+PATIENCE_SECONDS = 60
+
+
+class Stubborn:
+    """A job in a thread that runs until it sees its cancellation."""
+
+    def __init__(self) -> None:
+        self.started = threading.Event()
+        self.ended = threading.Event()
+
+    def work(self) -> None:
+        assert not current_job.is_cancelled
+        self.started.set()
+        while not current_job.is_cancelled:
+            time.sleep(0.01)
+        self.ended.set()
+
+
+async def happens(event: threading.Event) -> bool:
+    return await trio.to_thread.run_sync(event.wait, PATIENCE_SECONDS)
+
+
+async def until(holds: Callable[[], object]) -> None:
+    with trio.fail_after(PATIENCE_SECONDS):
+        while True:
+            if holds():
+                return
+            await trio.sleep(0.01)
+
+
+@pytest.fixture
+def stubborn(app: App) -> Stubborn:
+    made = Stubborn()
+
+    @app.task(runs_in="thread")
+    def work() -> None:
+        made.work()
+
+    return made
+
+
+async def start(app: App, stubborn: Stubborn, **options: Any) -> JobHandle[Any]:
+    job = await app.tasks["work"].using(**options).aenqueue()
+    assert await happens(stubborn.started)
+    return job
+
+
+async def test_thread_sees_that_its_job_was_deleted(app: App, serve: Serve, stubborn: Stubborn) -> None:
+    async with serve(app):
+        job = await start(app, stubborn)
+        await job.acancel()
+        assert await happens(stubborn.ended)
+
+
+async def test_thread_sees_its_timeout(app: App, serve: Serve, stubborn: Stubborn) -> None:
+    async with serve(app):
+        job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
+        with pytest.raises(JobFailed, match="a thread cannot be killed"):
+            await job.aresult()
+        assert await happens(stubborn.ended)
+
+
+async def test_thread_that_stops_at_its_timeout_has_not_succeeded(
+    app: App, serve: Serve, stubborn: Stubborn, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also if it returns before the event loop notices the timeout."""
+    monkeypatch.setattr("quorker.worker.worker.timeout_seconds", lambda grant: PATIENCE_SECONDS)
+    async with serve(app):
+        job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
+        with pytest.raises(JobFailed, match="a thread cannot be killed"):
+            await job.aresult()
+
+
+async def test_error_of_a_job_whose_time_is_up_is_kept(app: App, serve: Serve) -> None:
+    @app.task(timeout=0.2, retry=NO_RETRY)
+    async def work() -> None:
+        time.sleep(0.3)  # noqa: ASYNC251  # the event loop cannot cancel it
+        assert current_job.is_cancelled
+        raise LookupError("why")
+
+    async with serve(app):
+        with pytest.raises(JobFailed, match="why"):
+            await (await work.aenqueue()).aresult()
+
+
+async def test_process_that_stops_at_its_timeout_has_not_succeeded(
+    app: App, serve: Serve, plain: Any
+) -> None:
+    """Also if it returns before it is killed."""
+    async with serve(app):
+        job = await app.task(retry=NO_RETRY, timeout=0.5)(plain.work_until_its_time_is_up).aenqueue()
+        with pytest.raises(JobFailed, match="its timeout"):
+            await job.aresult()
+
+
+async def test_thread_sees_the_end_of_its_worker(app: App, serve: Serve, stubborn: Stubborn) -> None:
+    async with serve(app, grace=0.0):
+        await start(app, stubborn)
+    assert await happens(stubborn.ended)
+
+
+async def test_thread_sees_the_cancellation_of_its_worker(app: App, serve: Serve, stubborn: Stubborn) -> None:
+    with trio.CancelScope() as scope:
+        async with serve(app):
+            await start(app, stubborn)
+            scope.cancel()
+            await trio.sleep_forever()
+    assert await happens(stubborn.ended)
+
+
+async def test_every_kind_of_job_sees_the_shutdown(
+    app: App, serve: Serve, plain: Any, tmp_path: Path
+) -> None:
+    started = [threading.Event() for _ in range(3)]
+
+    @app.task
+    async def on_trio() -> str:
+        started[0].set()
+        while True:
+            if current_job.is_shutting_down:
+                return f"cancelled: {current_job.is_cancelled}"
+            await trio.sleep(0.01)
+
+    @app.task(runs_in="asyncio")
+    async def on_asyncio() -> str:
+        started[1].set()
+        while True:
+            if current_job.is_shutting_down:
+                return f"cancelled: {current_job.is_cancelled}"
+            await asyncio.sleep(0.01)
+
+    @app.task(runs_in="thread")
+    def in_a_thread() -> str:
+        started[2].set()
+        while not current_job.is_shutting_down:
+            time.sleep(0.01)
+        return f"cancelled: {current_job.is_cancelled}"
+
+    register: Any = app.task
+    in_a_process = register(plain.wait_for_shutdown)
+    marker = tmp_path / "started"
+    async with serve(app, grace=PATIENCE_SECONDS):
+        jobs: list[JobHandle[Any]] = [
+            await on_trio.aenqueue(),
+            await on_asyncio.aenqueue(),
+            await in_a_thread.aenqueue(),
+            await in_a_process.aenqueue(str(marker)),
+        ]
+        assert all([await happens(each) for each in started])
+        await until(marker.exists)
+    async with serve(app, workers=0):
+        assert [await job.aresult() for job in jobs] == ["cancelled: False"] * 4
+
+
+async def test_job_can_give_itself_back_at_shutdown(app: App, serve: Serve) -> None:
+    started = threading.Event()
+
+    @app.task(runs_in="thread", retry=NO_RETRY)
+    def count() -> None:
+        started.set()
+        while not current_job.is_shutting_down:
+            time.sleep(0.01)
+        assert app.job(current_job.id).requeue()
+
+    async with serve(app):
+        job = await count.aenqueue()
+        assert await happens(started)
+    async with serve(app, workers=0) as attached:
+        details = (await attached.connection.query("job_details", {"job_id": job.id})).value
+    assert (details["state"], details["failures"]) == ("Enqueued", 0)
+
+
+async def test_app_testing_never_stops_jobs(app: App, quorker: AppUnderTest) -> None:
+    @app.task
+    def ask() -> list[bool]:
+        return [current_job.is_cancelled, current_job.is_shutting_down]
+
+    job = await ask.aenqueue()
+    await quorker.adrain()
+    assert await job.aresult() == [False, False]

@@ -1,0 +1,174 @@
+"""Members at the same level must do the same, so `level_N.txt` describes level N.
+
+The files of released levels never change: each change of behaviour gets a new level
+(docs/contributing.md). The newest level may change until its release; then
+
+    QUORKER_REWRITE=1 .venv/bin/python -m pytest -q tests/core/jobs/test_levels.py
+
+rewrites its file. `recorded_log.bin` is a log that every later version must read.
+"""
+
+from __future__ import annotations
+
+import ast
+import difflib
+import os
+import re
+import zlib
+from collections.abc import Iterator
+from dataclasses import MISSING, fields, is_dataclass
+from pathlib import Path
+from typing import Any, get_args, get_type_hints
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+import pytest
+
+from quorker_core.jobs import levels, snapshot_rows
+from quorker_core.jobs.commands import bounds, compound, journal, new_job, recurring
+from quorker_core.jobs.commands import catalogue as commands
+from quorker_core.jobs.commands.batch import encode_entry
+from quorker_core.jobs.levels import NEWEST, RULES, Rules
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables import records
+from quorker_core.jobs.tables.limits import Limits
+
+HERE = Path(__file__).parent
+LOG = HERE / "recorded_log.bin"
+ENTRIES = 150
+codec: Any = msgpack
+
+
+def described(rules: Rules) -> str:
+    lines = [*command_lines(rules), *bound_lines(rules), *row_lines(rules), *log_lines(rules.level)]
+    return "\n".join([f"level {rules.level}", *lines, ""])
+
+
+def command_lines(rules: Rules) -> Iterator[str]:
+    for number, command in sorted(rules.commands.items()):
+        yield f"command {number} {shape_of(command)}"
+    for condition in get_args(commands.Precondition):
+        yield f"precondition {condition.KIND} {shape_of(condition)}"
+
+
+def bound_lines(rules: Rules) -> Iterator[str]:
+    is_narrow = rules.decode is commands.decode_narrow
+    for module in (bounds, compound, recurring, journal):
+        for name, value in sorted(vars(module).items()):
+            if type(value) is int and not (is_narrow and name.startswith("WIDE_")):
+                yield f"bound {name} {value}"
+
+
+def row_lines(rules: Rules) -> Iterator[str]:
+    """The contents of a snapshot: kinds of rows, and the fields of their records."""
+    yield f"snapshot mark {rules.mark}"
+    later = RULES[NEWEST].rows - rules.rows
+    for name, value in sorted(vars(snapshot_rows).items()):
+        if type(value) is int and name not in later:
+            yield f"row {name} {value}"
+    named = {**vars(journal), **vars(new_job), **vars(records), "Limits": Limits}
+    for _, value in sorted(named.items()):
+        if value is records.Recurring and commands.SetDatedRecurring.OP not in rules.commands:
+            yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
+        elif is_record(value):
+            yield f"record {shape_of(value)}"
+        elif value is Limits:
+            known = len(JobStore(level=rules.level).limits.values())
+            yield f"record {shape_of(value, known)}"
+
+
+def is_record(value: Any) -> bool:
+    return isinstance(value, type) and bool(getattr(value, "_fields", ()))
+
+
+def shape_of(record: Any, count: int | None = None) -> str:
+    """Its name, and its first `count` fields with types and defaults."""
+    types = get_type_hints(record)
+    if is_dataclass(record):
+        defaults = {each.name: each.default for each in fields(record)}
+    else:
+        defaults = {name: record._field_defaults.get(name, MISSING) for name in record._fields}
+    return f"{record.__name__}({', '.join(field_text(name, types[name], defaults[name]) for name in list(defaults)[:count])})"
+
+
+def field_text(name: str, kind: Any, default: Any) -> str:
+    shown = (
+        kind.__name__ if isinstance(kind, type) and not get_args(kind) else re.sub(r"\w+\.", "", str(kind))
+    )
+    text = f"{name}: {shown}"
+    return text if default is MISSING else f"{text} = {default!r}"
+
+
+def log_lines(level: int) -> Iterator[str]:
+    """The chain digest of the recorded log: any other reply, grant or state size changes it."""
+    store = JobStore(level=level)
+    for index, entry in enumerate(recorded_log(), start=1):
+        assert store.apply(index, entry).faults == []
+    yield f"recorded log: chain {store.chain.hex()}"
+    yield f"recorded log: snapshot {store.digest().hex()}"
+
+
+def recorded_log() -> list[bytes]:
+    entries: list[bytes] = codec.unpackb(zlib.decompress(LOG.read_bytes()))
+    return entries
+
+
+def list_of(level: int) -> Path:
+    return HERE / f"level_{level}.txt"
+
+
+@pytest.mark.parametrize("level", RULES)
+def test_each_level_matches_its_description(level: int) -> None:
+    found = described(RULES[level])
+    if level == NEWEST and os.environ.get("QUORKER_REWRITE"):
+        list_of(level).write_text(found)
+    expected = list_of(level).read_text()
+    lines = expected.splitlines(), found.splitlines()
+    difference = "\n".join(difflib.unified_diff(*lines, list_of(level).name, "today", n=0, lineterm=""))
+    assert not difference, (
+        f"level {level} does something else than it did, so members with and without this change would differ. "
+        f"Give the change a new level: docs/contributing.md says how.\n\n{difference}"
+    )
+
+
+def test_levels_are_compared_only_in_their_table() -> None:
+    """So one commit can delete an old level."""
+    table = Path(levels.__file__)
+    compared = [
+        f"{path}:{node.lineno}"
+        for path in table.parent.rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Compare) and path != table
+        for side in (node.left, *node.comparators)
+        if isinstance(side, ast.Attribute) and side.attr == "level"
+    ]
+    assert compared == []
+
+
+def test_raised_level_is_part_of_the_state() -> None:
+    raised, other = JobStore(), JobStore()
+    for store in (raised, other):
+        store.apply(1, recorded_log()[0])
+    raised.raise_level(2, 4)
+    assert raised.chain != other.chain
+    again = JobStore.restore(raised.snapshot().chunks())
+    assert (again.level, again.rules, again.digest()) == (4, RULES[4], raised.digest())
+    again.raise_level(3, 3)
+    assert again.level == 4, "no level is ever lowered"
+
+
+def test_wall_time_follows_the_leader_from_level_4() -> None:
+    """At level 3, a clock that was ahead once delays schedules until real time catches up."""
+    for level, after in ((3, 9_000), (4, 5_000)):
+        store = JobStore(level=level)
+        store.apply(1, encode_entry(0, 9_000, []))
+        store.apply(2, encode_entry(1, 5_000, []))
+        assert store.wt == after
+
+
+def test_recorded_log_covers_most_commands() -> None:
+    """It contains most commands, and most succeeded."""
+    store, accepted = JobStore(), 0
+    for index, entry in enumerate(recorded_log(), start=1):
+        accepted += sum(reply[0] == 0 for _, _, reply in store.apply(index, entry).replies)
+    assert accepted > 2 * ENTRIES
+    assert len(store.jobs) > 10

@@ -1,0 +1,290 @@
+"""How a member serves its clients and waiting callers, without a driver."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from quorker_core.jobs.commands.catalogue import (
+    CloseSession,
+    DeleteJob,
+    EnqueueJobs,
+    IncrementCounter,
+    NewJob,
+    Subscribe,
+)
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.member.goodbye import STOP_MS, Goodbye
+from quorker_core.member.member import Tell
+from quorker_core.member.reads import UNKNOWN, Wait
+from quorker_core.raft.effects import Persist
+from tests.core.member.conftest import ELECTION_MS
+
+
+class Caller(Wait):
+    """A wait that records its end."""
+
+    is_over = False
+
+    def __init__(self, cluster: Any, node: int, **options: Any) -> None:
+        super().__init__(**options, done=self.end)
+        if cluster.members[node].waits.begin(self):
+            self.end()
+        cluster.settle()
+
+    def end(self) -> None:
+        assert not self.is_over
+        self.is_over = True
+
+
+def test_read_at_an_entry_without_commands_completes(cluster: Any) -> None:
+    """A new leader's first entry has none, and an idle cluster writes nothing after it."""
+    cluster.cut = {3}
+    cluster.replicas[1].transfer(2)
+    cluster.settle()
+    cluster.cut = set()
+    assert cluster.replicas[2].is_leader
+    caller = Caller(cluster, 3, index=cluster.replicas[2].raft.commit_index)
+    assert not caller.is_over
+    cluster.advance(200)
+    assert caller.is_over
+
+
+def test_linearizable_read_waits_for_a_leader(cluster: Any) -> None:
+    cluster.cut = {2}
+    caller = Caller(cluster, 2, is_linearizable=True)
+    cluster.advance(5_000)
+    assert not caller.is_over
+    assert caller.refused == "no leader"
+    value = cluster.submit(1, IncrementCounter("c", 1))
+    assert value.known
+    cluster.cut = set()
+    cluster.advance(2_000)
+    assert caller.is_over
+    assert cluster.members[2].query("counter", {"key": "c"}, cluster.now_ms)[0] == 1
+
+
+def test_wait_for_a_job_ends_when_it_finishes_or_is_unknown(cluster: Any) -> None:
+    (job_id,) = cluster.submit(1, EnqueueJobs((NewJob("t"),))).value
+    waiting, unknown = (Caller(cluster, 3, job_id=name) for name in (job_id, "nobody"))
+    assert (waiting.is_over, unknown.is_over) == (False, True)
+    cluster.submit(1, DeleteJob(job_id))
+    assert waiting.is_over
+
+
+def test_wait_for_a_job_ends_after_a_snapshot_with_its_end(cluster: Any) -> None:
+    (job_id,) = cluster.submit(1, EnqueueJobs((NewJob("t"),))).value
+    caller = Caller(cluster, 3, job_id=job_id)
+    cluster.cut = {3}
+    cluster.submit(1, DeleteJob(job_id))
+    cluster.members[3].replica.store = cluster.replicas[1].store
+    cluster.members[3].on_state_replaced()
+    cluster.settle()
+    assert caller.is_over
+
+
+@pytest.mark.parametrize("options", [{"is_linearizable": True}, {"index": 1 << 60}, {"job_id": "running"}])
+def test_cancelled_wait_is_removed(cluster: Any, options: dict[str, Any]) -> None:
+    if "job_id" in options:
+        options["job_id"] = cluster.submit(1, EnqueueJobs((NewJob("t"),))).value[0]
+    cluster.cut = {2}
+    caller = Caller(cluster, 2, **options)
+    waits = cluster.members[2].waits
+    assert not caller.is_over
+    waits.cancel(caller)
+    assert not any([waits._unasked, waits.behind, waits._by_job, *waits._asked.values()])
+
+
+def test_local_read_has_an_age_after_a_confirmed_read(cluster: Any) -> None:
+    member = cluster.members[2]
+    assert member.query("clock", {}, cluster.now_ms)[2] == UNKNOWN
+    cluster.settle()
+    cluster.advance(50)
+    assert member.query("clock", {}, cluster.now_ms)[2] == 50
+
+
+def test_client_retries_when_the_connection_to_the_leader_ends(cluster: Any) -> None:
+    """Forwarded commands may be lost although the leader stays the same."""
+    cluster.cut = {1}
+    result = cluster.submit(2, IncrementCounter("c", 1))
+    cluster.cut = set()
+    cluster.settle()
+    assert not result.known
+    cluster.members[2].peer_unreachable(1)
+    cluster.settle()
+    assert result.known
+
+
+def test_leadership_goes_to_the_connected_voter_with_the_longest_log(cluster: Any) -> None:
+    cluster.cut = {3}
+    cluster.submit(1, IncrementCounter("c", 1))
+    leader = cluster.members[1]
+    assert leader.lacks[3] > leader.lacks[2]
+    assert not leader.hand_over([])
+    assert leader.hand_over([2, 3])
+    cluster.settle()
+    assert cluster.replicas[2].is_leader
+
+
+class Owner:
+    """Has the session of its member's process."""
+
+    def __init__(self, cluster: Any, node: int) -> None:
+        self.session = cluster.sessions[node]
+        self._cluster = cluster
+
+    def close(self) -> None:
+        self.session.close(self._cluster.now_ms)
+
+
+def _asked_until_over(cluster: Any, node: int, connected: list[int]) -> int:
+    """How often a driver had to ask whether the process may end."""
+    goodbye = Goodbye(cluster.members[node], [Owner(cluster, node)], cluster.now_ms)
+    for asked in range(1, 1_000):
+        if goodbye.is_over(connected, cluster.now_ms):
+            return asked
+        cluster.advance(10)
+    return 0
+
+
+def test_stopping_leader_closes_its_session_and_hands_over(cluster: Any) -> None:
+    session, term = cluster.sessions[1].session_id, cluster.replicas[1].raft.term
+    assert _asked_until_over(cluster, 1, [2, 3]) == 3
+    assert session not in cluster.replicas[2].store.sessions
+    assert not cluster.replicas[1].is_leader
+    assert cluster.replicas[2].raft.term == term + 1
+
+
+def test_stopping_member_waits_for_no_lost_majority(cluster: Any) -> None:
+    assert _asked_until_over(cluster, 1, []) == 1
+
+
+def test_stopping_leader_does_not_wait_for_long_for_a_successor(cluster: Any) -> None:
+    cluster.cut = {2, 3}
+    assert 2 <= _asked_until_over(cluster, 1, [2, 3]) <= STOP_MS // 10 + 1
+
+
+def test_replies_of_one_drain_share_one_message(lone: Any) -> None:
+    """A client's connection sends one frame for them."""
+    member, session = lone.members[1], lone.sessions[1]
+    for _ in range(2):
+        for _ in range(3):
+            session.submit(IncrementCounter("c", 1), lone.now_ms, 10**9, None)
+        member.submit(0, session.take_group())
+    effects = [effect for _ in range(5) for effect in _performed(member)]
+    (told,) = [effect.said for effect in effects if isinstance(effect, Tell)]
+    assert len(told.replies) == 6
+
+
+def _performed(member: Any) -> list[Any]:
+    """The next effects; writes are durable at once."""
+    effects: list[Any] = member.drain()
+    for effect in effects:
+        if isinstance(effect, Persist):
+            member.replica.persisted(effect.seq)
+    return effects
+
+
+def test_returning_client_hears_that_its_session_was_closed(cluster: Any) -> None:
+    session = cluster.sessions[1].session_id
+    cluster.submit(1, CloseSession())
+    cluster.members[2].attach(0, session)
+    (told,) = cluster.members[2].drain()
+    assert [notice[:2] for notice in told.said.notices] == [(session, "session_closed")]
+
+
+def test_leader_with_a_full_disk_hands_over_to_a_member_with_room(cluster: Any) -> None:
+    cluster.replicas[1].disk_space(low=True)
+    cluster.replicas[2].disk_space(low=True)
+    enqueued = cluster.submit(1, EnqueueJobs((NewJob("t"),)))
+    cluster.advance(3000)
+    assert cluster.replicas[3].is_leader
+    assert enqueued.error is None
+    assert enqueued.known
+
+
+def test_leader_stays_while_all_disks_are_full(cluster: Any) -> None:
+    for replica in cluster.replicas.values():
+        replica.disk_space(low=True)
+    term = cluster.replicas[1].raft.term
+    cluster.advance(5000)
+    assert cluster.replicas[1].is_leader
+    assert cluster.replicas[1].raft.term == term
+
+
+@pytest.fixture
+def workers(cluster: Any) -> Any:
+    """The cluster at the newest level; its members take jobs, and each runs one."""
+    assert cluster.replicas[1].raise_level(NEWEST)
+    for node in cluster.members:
+        cluster.submit(node, Subscribe(("default",), 100))
+    assert sorted(takers(cluster, 1, 3)) == [1, 2, 3]
+    return cluster
+
+
+def takers(cluster: Any, node: int, count: int) -> list[int]:
+    """The members that get new jobs, which `node` enqueues."""
+    ids = cluster.submit(node, EnqueueJobs((NewJob("t"),) * count)).value
+    store, owners = cluster.replicas[node].store, {each.session_id: n for n, each in cluster.sessions.items()}
+    return [owners[store.leases[store.jobs[job_id].token].session] for job_id in ids]
+
+
+def test_dead_member_gets_no_new_job_and_keeps_what_it_has(workers: Any) -> None:
+    workers.cut = {3}
+    workers.members[1].peer_unreachable(3)
+    assert set(takers(workers, 2, 10)) == {1, 2}
+    assert len(workers.replicas[1].store.sessions[workers.sessions[3].session_id].leases) == 1
+    workers.cut = set()
+    workers.submit(3, IncrementCounter("c", 1))
+    assert set(takers(workers, 2, 10)) == {1, 2, 3}
+
+
+def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers: Any) -> None:
+    workers.members[3].detach(0)
+    workers.settle()
+    assert set(takers(workers, 1, 10)) == {1, 2}
+    workers.sessions[3].on_route_changed()  # it has connected again
+    workers.settle()
+    assert set(takers(workers, 1, 10)) == {1, 2, 3}
+
+
+def test_leader_does_not_take_its_own_worker_for_gone(cluster: Any) -> None:
+    leader, session_id = cluster.replicas[1], cluster.sessions[1].session_id
+    assert leader.raise_level(NEWEST)
+    leader.heard_through.clear()  # as at the begin of a term
+    cluster.submit(1, Subscribe(("default",), 1))
+    cluster.members[1].absences.look()
+    cluster.settle()
+    assert not leader.store.sessions[session_id].suspended
+
+
+def test_dead_leader_gets_no_new_job_from_the_next_one(workers: Any) -> None:
+    workers.cut = {1}
+    while not (workers.replicas[2].is_leader or workers.replicas[3].is_leader):
+        workers.advance(10)
+    assert workers.sessions[1].session_id in workers.replicas[3].store.sessions
+    assert set(takers(workers, 3, 10)) == {2, 3}
+
+
+def test_first_level_cannot_stop_grants(cluster: Any) -> None:
+    cluster.submit(3, Subscribe(("default",), 100))
+    last = cluster.replicas[1].raft.last_index
+    cluster.members[1].peer_unreachable(3)
+    cluster.settle()
+    assert cluster.replicas[1].raft.last_index == last
+
+
+def test_grants_to_a_lost_member_stop_even_if_the_log_was_full(cluster: Any) -> None:
+    for replica in cluster.replicas.values():
+        replica.store.obey(NEWEST)
+    cluster.submit(2, Subscribe(("default",), 1))
+    leader, session = cluster.replicas[1], cluster.sessions[2].session_id
+    config, leader.config = leader.config, replace(leader.config, pending_groups_max=0, reserved_groups=0)
+    cluster.cut = {2}
+    cluster.members[1].peer_unreachable(2)
+    leader.config = config
+    assert leader.store.sessions[session].slots == 1
+    cluster.advance(ELECTION_MS + 100)
+    assert leader.store.sessions[session].slots == 0

@@ -1,0 +1,117 @@
+"""Where a restored cluster begins, and how members of different restores recognize each other."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.catalogue import CompleteJob, EnqueueJobs, FetchJobs, OpenSession
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.restore import (
+    CLOCK_ORIGIN_WT,
+    ENTRIES_PER_MS,
+    RESTORE_KEY,
+    START_INDEXES,
+    Position,
+    RestoreMark,
+    begin_anew,
+    clock_position,
+    first_position,
+    is_placeholder,
+    mark_of,
+    placeholder_for,
+)
+from quorker_core.wire.handshake import PeerIdentity
+from tests.support.lone_store import LoneStore
+
+DAY_MS = 86_400_000
+NOW = CLOCK_ORIGIN_WT + 700 * DAY_MS
+END_OF_AN_EPOCH = CLOCK_ORIGIN_WT + 9 * START_INDEXES // ENTRIES_PER_MS - 1
+
+
+def test_positions_of_the_clock_never_change():
+    """Restores by different versions must be ordered too."""
+    assert clock_position(1_800_000_000_000) == Position(39, 133_787_451_395)
+
+
+@pytest.mark.parametrize("now", [NOW, END_OF_AN_EPOCH])
+@pytest.mark.parametrize("later_ms", [1, 1000, 400 * DAY_MS])
+@pytest.mark.parametrize(("first_epoch", "second_epoch"), [(0, 0), (5, 0), (33, 1)])
+def test_later_restore_begins_after_all_that_an_earlier_one_wrote(now, later_ms, first_epoch, second_epoch):
+    first = first_position(JobStore(epoch=first_epoch), 0, now)
+    reached = Position(first.epoch, first.log_index + 30 * later_ms)
+    assert first_position(JobStore(epoch=second_epoch), 0, now + later_ms) > reached
+
+
+def test_epoch_from_an_old_script_does_not_go_back_behind_the_clock():
+    assert first_position(JobStore(), 0, NOW, epoch=2) == clock_position(NOW)
+
+
+def test_backup_that_is_ahead_of_the_clock_gets_the_next_epoch():
+    assert first_position(JobStore(epoch=200), 0, NOW).epoch == 201
+
+
+def test_clock_before_the_backup_is_refused_unless_an_epoch_is_given():
+    with pytest.raises(InvalidInput, match="86400 s before the time when the backup was made"):
+        first_position(JobStore(), NOW + DAY_MS, NOW)
+    assert first_position(JobStore(), NOW + DAY_MS, NOW, epoch=90).epoch == 90
+    assert first_position(JobStore(), NOW + 5000, NOW) == clock_position(NOW)
+
+
+def test_clock_beyond_the_last_epoch_is_refused():
+    with pytest.raises(InvalidInput, match=r"year 2126.*correct the clock"):
+        first_position(JobStore(), 0, NOW + 36_500 * DAY_MS)
+
+
+def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
+    lone = LoneStore(careful=False)
+    for _ in range(20):
+        session = lone.do(OpenSession("old", 60_000))
+    old_ids = lone.do(EnqueueJobs((NewJob("send"), NewJob("send"))), session)
+    lone.do(FetchJobs(("default",), 1), session)
+    begin_anew(lone.store, Position(40, 3))
+    session = lone.do(OpenSession("new", 60_000))
+    (new_id,) = lone.do(EnqueueJobs((NewJob("send"),)), session)
+    for job_id, token, *_ in lone.do(FetchJobs(("default",), 3), session):
+        lone.do(CompleteJob(job_id, token), session)
+    store = JobStore.restore(lone.store.snapshot().chunks())
+    assert new_id > max(old_ids)
+    assert [store.jobs[each].state for each in (*old_ids, new_id)] == ["Succeeded"] * 3
+
+
+def test_founder_and_placeholder_name_the_same_backup():
+    store = JobStore()
+    store.apply(5, b"")
+    placeholder = placeholder_for(store)
+    begin_anew(store, Position(40, 3))
+    assert (is_placeholder(placeholder), is_placeholder(store)) == (True, False)
+    assert mark_of(store) == RestoreMark(mark_of(placeholder).backup_id, 3)
+
+
+def test_mark_that_a_client_has_overwritten_counts_as_missing():
+    store = JobStore()
+    store.collections.hashes.merge(RESTORE_KEY, {"backup_id": "9" * 30, "first_index": None})
+    assert mark_of(store) == RestoreMark()
+
+
+FOUNDER = PeerIdentity(restore_epoch=40, backup_id=7, first_index=1000)
+WAITING = PeerIdentity(restore_epoch=None, backup_id=7)
+EMPTY = PeerIdentity(restore_epoch=None)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "may_connect"),
+    [
+        (FOUNDER, WAITING, True),
+        (WAITING, WAITING, True),
+        (EMPTY, WAITING, True),
+        (EMPTY, FOUNDER, True),
+        (FOUNDER, PeerIdentity(restore_epoch=40), True),  # a member of 0.2.0 that has joined
+        (FOUNDER, replace(FOUNDER, first_index=2000), False),
+        (FOUNDER, replace(WAITING, backup_id=8), False),
+        (WAITING, PeerIdentity(restore_epoch=0), False),
+    ],
+)
+def test_only_members_of_one_restore_share_a_log(one, other, may_connect):
+    assert (one.can_share_log(other), other.can_share_log(one)) == (may_connect, may_connect)

@@ -1,0 +1,36 @@
+"""The web shop of examples/: its own tests, its types, and its code in the docs."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[3]
+SHOP = ROOT / "examples/shop"
+
+
+def run(*command, **options):
+    return subprocess.run(
+        [sys.executable, *command],
+        capture_output=True, text=True, timeout=120, check=False, **options,
+    )  # fmt: skip
+
+
+def test_its_own_tests_pass():
+    ran = run("-m", "pytest", "-q", "-p", "no:cacheprovider", cwd=SHOP)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def test_its_types_are_right():
+    ran = run("-m", "mypy", SHOP / "shop", cwd=ROOT)
+    assert ran.returncode == 0, ran.stdout
+
+
+def test_docs_show_its_code():
+    page = (ROOT / "docs/frameworks.md").read_text()
+    outbox, tasks = ((SHOP / "shop" / name).read_text() for name in ("outbox.py", "tasks.py"))
+    assert f"```python\n{outbox}```" in page
+    assert f"```python\n{tasks[tasks.index('@app.recurring(every=1,') :]}```" in page

@@ -1,0 +1,20 @@
+"""The releases, each in an environment of its own."""
+
+from pathlib import Path
+
+import pytest
+
+from quorker_jepsen_like.released import python_with
+
+WHEEL = Path(__file__).parents[2] / "released/quorker-0.1.0-py3-none-any.whl"
+WHEEL_OF_0_2 = Path(__file__).parents[2] / "released/0.2.0/quorker-0.2.0-py3-none-any.whl"
+
+
+@pytest.fixture(scope="session")
+def released_python():
+    return python_with(WHEEL)
+
+
+@pytest.fixture(scope="session")
+def python_of_0_2():
+    return python_with(WHEEL_OF_0_2)

@@ -1,0 +1,287 @@
+"""The releases and this build apply the same logs to the same states, entry by entry.
+
+The logs hold made-up traffic, broken batches, and for each command the values on both sides of
+every bound. Bounds are found by asking the decoder where its answer changes, so a new command or
+bound needs no test of its own.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from dataclasses import MISSING, fields, is_dataclass
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from types import NoneType, UnionType
+from typing import Annotated, Literal, Union, get_args, get_origin, get_type_hints
+
+import msgpack
+import pytest
+
+import quorker_core
+from quorker_core.jobs.commands import bounds, compound, journal, recurring
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX, BadCommand
+from quorker_core.jobs.commands.catalogue import (
+    COMMANDS,
+    CreateJob,
+    KeepAlive,
+    OpenSession,
+    SetLimits,
+    Transaction,
+    TryLock,
+    Unlock,
+    decode,
+    encode,
+)
+from quorker_core.jobs.store import WINDOW, JobStore
+from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.tables.tables import ORDINALS_FOR_COMMANDS
+from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
+
+pytestmark = pytest.mark.slow
+
+APPLY_LOG = Path(__file__).with_name("apply_log.py")
+SEEDS = 3
+TRAFFIC_ENTRIES = 300
+
+# Values around bounds ---------------------------------------------------------------------------
+
+MODULES = (bounds, compound, journal, recurring)
+TABLE = {value for each in MODULES for value in vars(each).values() if type(value) is int and value > 0}
+POINTS = sorted({*range(65), *(2**n for n in range(64)), 2**64 - 1, *TABLE})
+NUMBERS = [*(-each for each in reversed(POINTS[1:-1])), *POINTS]
+LENGTHS = [each for each in POINTS if each <= 2 * bounds.VALUE_CHARS_MAX]
+COUNTS = [each for each in POINTS if each <= 2 * bounds.VALUES_PER_COMMAND_MAX]
+EXAMPLES = {int: 1000, str: "0" * 13, bytes: b"0", float: 0.5, bool: True}
+"""Every required field of such a type accepts it."""
+STRANGE = (None, True, -1, 0.5, float("nan"), float("inf"), "", "ä b", b"", [], [[]], {})
+
+
+def answer(wire):
+    """Why this build refuses a command; "" if it does not."""
+    try:
+        command = decode(wire)
+        if type(command) is SetLimits:
+            Limits.from_values(command.values)
+    except (BadCommand, ValueError) as error:
+        return str(error)
+    return ""
+
+
+def around(points, command):
+    """The commands on both sides of each point at which the answer changes."""
+    answers = [answer(command(each)) for each in points]
+    for (low, before), (high, after) in pairwise(zip(points, answers, strict=True)):
+        if before == after:
+            continue
+        while high - low > 1:
+            middle = (low + high) // 2
+            low, high = (middle, high) if answer(command(middle)) == before else (low, middle)
+        yield from (command(low), command(high))
+
+
+def types(kind):
+    """The types that a field may have, without its check."""
+    if get_origin(kind) is Annotated:
+        return types(get_args(kind)[0])
+    if get_origin(kind) in (Union, UnionType):
+        return [found for each in get_args(kind) for found in types(each)]
+    if kind in (*EXAMPLES, NoneType) or get_origin(kind) or is_dataclass(kind) or hasattr(kind, "_fields"):
+        return [kind]
+    return [each for each in COMMANDS.values() if issubclass(each, kind)]
+
+
+def parts(record):
+    """The type of each field, and its default in wire form."""
+    known = get_type_hints(record, include_extras=True)
+    if is_dataclass(record):
+        defaults = {each.name: each.default for each in fields(record)}
+    else:
+        defaults = {name: record._field_defaults.get(name, MISSING) for name in record._fields}
+    return [(known[name], [] if default == () else default) for name, default in defaults.items()]
+
+
+def number(record):
+    found = getattr(record, "OP", None) or getattr(record, "KIND", None)
+    return [found] if found else []
+
+
+def example(kind):
+    """The shortest value of this type in wire form."""
+    kind = types(kind)[0]
+    if kind in EXAMPLES:
+        return EXAMPLES[kind]
+    if get_origin(kind) is Literal:
+        return get_args(kind)[0]
+    if get_origin(kind) is tuple:
+        return [example(each) for each in get_args(kind) if each is not ...]
+    return [*number(kind), *[example(each) for each, default in parts(kind) if default is MISSING]]
+
+
+def cases(kind, command):
+    """Commands with values of this type at and beyond its bounds. `command` inserts a value."""
+    for each in types(kind):
+        if get_origin(each) is Literal:
+            yield from map(command, get_args(each))
+        elif get_origin(each) is tuple:
+            yield from array_cases(get_args(each), command)
+        elif each in (int, float):
+            yield from around(NUMBERS, command)
+        elif each in (str, bytes):
+            yield from around(LENGTHS, lambda length, one=EXAMPLES[each][:1]: command(one * length))
+        elif hasattr(each, "OP"):  # in a transaction; it has cases of its own
+            yield command(example(each))
+        elif each not in (bool, NoneType):
+            yield from record_cases(each, command)
+    yield from map(command, STRANGE)
+
+
+def array_cases(items, command):
+    if items[-1] is ...:
+        yield from cases(items[0], lambda value: command([value]))
+        long = ["0" * 64] if items[0] is str else []  # some arrays also have a bound for all together
+        for one in (*long, example(items[0])):
+            yield from around(COUNTS, lambda count, one=one: command([one] * count))
+        return
+    whole = [example(each) for each in items]
+    for at, kind in enumerate(items):
+        yield from cases(kind, lambda value, at=at: command([*whole[:at], value, *whole[at + 1 :]]))
+    yield command([*whole, None])
+
+
+def record_cases(record, command):
+    """One field at a time; those before it have their defaults."""
+    known = parts(record)
+    whole = [example(kind) if default is MISSING else default for kind, default in known]
+    required = sum(default is MISSING for _, default in known)
+    for at, (kind, _) in enumerate(known):
+        after = whole[at + 1 : required]
+        yield from cases(
+            kind, lambda value, at=at, after=after: command([*number(record), *whole[:at], value, *after])
+        )
+    yield command([*number(record), *whole, None])
+    yield command([*number(record), *whole[: required - 1]])
+
+
+def limit_cases():
+    for at in range(len(fields(Limits)) + 1):
+        yield from around(NUMBERS, lambda value, at=at: [SetLimits.OP, [*[None] * at, value]])
+
+
+# Logs -------------------------------------------------------------------------------------------
+
+pack = partial(msgpack.packb, unicode_errors="surrogatepass")
+STEP_MS = 1000
+COMMANDS_PER_ENTRY = 8
+ZEROS = EXAMPLES[str]
+SCENE = (OpenSession(ZEROS, 24 * 3600 * STEP_MS), CreateJob(ZEROS, ZEROS, b"", ZEROS, (), 2**40))
+FINE = [0, [KeepAlive.OP]]
+WRONG = (None, True, -1, 0.5, "", "\ud800", b"", b"\xc1", [], {}, [[]], {1: 2}, msgpack.ExtType(1, b""))
+TOO_LARGE = tuple(each + more for each in (INSTANT_MAX, SEQUENCE_MAX, INT64_MAX) for more in (0, 1))
+
+
+def log_of(commands):
+    """Each command in a session, and without one. There is a job with the id of the examples."""
+    entries = [encode_entry(STEP_MS, STEP_MS, [encode_group(0, 0, list(enumerate(map(encode, SCENE))))])]
+    session = JobStore().apply(1, entries[0]).replies[0][2][1]
+    for first in range(0, len(commands), COMMANDS_PER_ENTRY):
+        numbered = list(enumerate(commands[first : first + COMMANDS_PER_ENTRY], first))
+        groups = [encode_group(who, first, numbered) for who in (session, 0)]
+        entries.append(encode_entry((2 + first) * STEP_MS, (2 + first) * STEP_MS, groups))
+    beyond = [[len(commands) + more, FINE[1]] for more in (0, WINDOW - 1, WINDOW, 0)]
+    return [*entries, encode_entry(0, 0, [encode_group(session, len(commands), beyond)])]
+
+
+def spoiled(good):
+    """With one field wrong, missing or too many."""
+    for at in range(len(good)):
+        yield from ([*good[:at], wrong, *good[at + 1 :]] for wrong in (*WRONG, *TOO_LARGE))
+    yield from ([*good, None], good[:-1], [], None, {})
+
+
+def broken_entries():
+    group = pack([0, 0, [FINE]])
+    whole = pack([STEP_MS, STEP_MS, [group]])
+    yield from (b"", b"\xc1", whole[:-1], whole + b"\0", b"\x91" * 2000, pack([STEP_MS, STEP_MS, []]))
+    yield from (pack([STEP_MS, STEP_MS, [group, pack(each), group]]) for each in spoiled([0, 0, [FINE]]))
+    yield from (pack([STEP_MS, STEP_MS, [pack([0, 0, [FINE, each, FINE]])]]) for each in spoiled(FINE))
+    yield from map(pack, spoiled([STEP_MS, STEP_MS, [group]]))
+
+
+def full_entry():
+    """More locks than one entry has tokens for."""
+    command = encode(Transaction((), (TryLock("a", "b", 0), Unlock("a", "b")) * 500))
+    numbered = [(seq, command) for seq in range(ORDINALS_FOR_COMMANDS // 500 + 2)]
+    return encode_entry(0, 0, [encode_group(0, 0, numbered)])
+
+
+@pytest.fixture(scope="module")
+def logs():
+    """By name: the limits of the store, and the entries."""
+    bounded = {each.__name__: list(record_cases(each, lambda command: command)) for each in COMMANDS.values()}
+    bounded["limits"] = list(limit_cases())
+    bounded["unknown commands"] = [[number] for number in range(300)]
+    entries = {name: log_of(commands) for name, commands in bounded.items()}
+    entries |= {"broken batches": list(broken_entries()), "full entry": [full_entry()]}
+    found = {name: [DEFAULT_LIMITS.values(), each] for name, each in entries.items()}
+    for seed in range(SEEDS):
+        traffic = [entry for entry, _ in StoreTraffic(seed, level=3).entries(TRAFFIC_ENTRIES)]
+        found[f"traffic {seed}"] = [SMALL_LIMITS.values(), traffic]
+    return found
+
+
+# Builds -----------------------------------------------------------------------------------------
+
+
+def applied(logs, python=sys.executable, path="", options=()):
+    """What each entry of each log leads to in the build that this Python has."""
+    environment = {**os.environ, "PYTHONPATH": str(path)}
+    done = subprocess.run(
+        [python, APPLY_LOG, *options], input=pack(logs), stdout=subprocess.PIPE, env=environment, check=True
+    )
+    return msgpack.unpackb(done.stdout, unicode_errors="surrogatepass")
+
+
+def differences(old, new):
+    """The first one of each log."""
+    for name, outcomes in old.items():
+        for index, (before, after) in enumerate(zip(outcomes, new[name], strict=True), start=1):
+            if before != after:
+                yield f"{name}, entry {index}: was {before!r:.2000}, is {after!r:.2000}"
+                break
+
+
+@pytest.fixture(scope="module")
+def released(logs, released_python):
+    return applied(logs, released_python)
+
+
+def test_same_outcome_of_every_entry(logs, released):
+    assert list(differences(released, applied(logs))) == []
+
+
+def test_same_outcome_of_every_entry_at_level_4(logs, python_of_0_2):
+    old, new = (applied(logs, python, options=["4"]) for python in (python_of_0_2, sys.executable))
+    assert list(differences(old, new)) == []
+
+
+CHANGES = {
+    "bound": ("QUEUE_CHARS_MAX: Final = 64", "QUEUE_CHARS_MAX: Final = 128"),
+    "refusal": ("there is no job", "there was no job"),
+    "order": ("reversed(list(session.leases))", "list(session.leases)"),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_changed_build_is_noticed(change, logs, released, tmp_path):
+    """In what its jobs lead to alone."""
+    shutil.copytree(Path(quorker_core.__file__).parent, tmp_path / "quorker_core")
+    was, changed = CHANGES[change]
+    sources = [path for path in tmp_path.rglob("*.py") if was in path.read_text()]
+    assert sources
+    for path in sources:
+        path.write_text(path.read_text().replace(was, changed))
+    few = {name: logs[name] for name in ("EnqueueJobs", "traffic 0")}
+    assert any(differences({name: released[name] for name in few}, applied(few, path=tmp_path)))

@@ -1,0 +1,111 @@
+"""Benchmarks with a goal exit with 1 when they miss it. The one that only counts runs here."""
+
+from __future__ import annotations
+
+import importlib
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+BENCH = Path(__file__).parents[2] / "bench"
+
+
+Load = Callable[[str], ModuleType]
+
+
+@pytest.fixture
+def load(monkeypatch: pytest.MonkeyPatch) -> Load:
+    """Imports a benchmark."""
+    monkeypatch.setattr(sys, "path", [str(BENCH), *sys.path])
+    return importlib.import_module
+
+
+@pytest.mark.parametrize(
+    ("late_ms", "code", "line"),
+    [
+        ([20.0, 49.0, 10.0], 0, ""),
+        (
+            [20.0, 120.0, 10.0],
+            1,
+            "missed: snapshot, follower: the loop was 120 ms late; the goal is less than 50 ms",
+        ),
+    ],
+)
+def test_late_loops_during_snapshots_fail_the_benchmark(
+    load: Load,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    late_ms: list[float],
+    code: int,
+    line: str,
+) -> None:
+    left = iter(late_ms)
+
+    def measure_round(*_: Any) -> dict[str, dict[str, float]]:
+        quiet = {key: {"late_max_ms": 10.0} for key in large_store.PHASES_WITH_GOAL}
+        small = {"leader_extra_mib": 20.0, "command_peak_mib": 40.0}
+        return {**quiet, "backup": small, "snapshot, follower": {"late_max_ms": next(left)}}
+
+    large_store = load("large_store")
+    monkeypatch.setattr(large_store, "measure_round", measure_round)
+    monkeypatch.setattr(sys, "argv", ["large_store.py", "--rounds", str(len(late_ms))])
+    assert large_store.main() == code
+    assert [each for each in capsys.readouterr().out.splitlines() if each.startswith("missed")] == [line][
+        :code
+    ]
+
+
+def test_backup_that_holds_the_whole_store_misses_its_bounds(load: Load) -> None:
+    rounds = [{"backup": {"leader_extra_mib": 97.0, "command_peak_mib": 137.0}}]
+    assert load("large_store").missed_memory(rounds, 300_000) == [
+        "missed: leader_extra_mib of a backup is 97; the bound is 37",
+        "missed: command_peak_mib of a backup is 137; the bound is 64",
+    ]
+
+
+@pytest.mark.slow
+def test_growing_cost_fails_the_benchmark(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
+    growth = load("growth")
+    small = growth.with_jobs(2_000).measure_all()
+    assert growth.with_queues(10).measure_jobs().keys() < small.keys()
+    assert growth.compare("jobs", {1: lambda: small, 2: lambda: small})
+    assert not growth.compare("jobs", {1: lambda: small, 2: lambda: small | {"status": 3 * small["status"]}})
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines() if "GROWS" in line] == ["status"]
+
+
+@pytest.mark.slow
+def test_job_needs_no_more_calls_messages_bytes_and_fsyncs_than_budgeted() -> None:
+    count = [sys.executable, BENCH / "job_costs.py"]
+    done = subprocess.run(count, check=False, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_exceeded_budget_fails_the_count(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
+    job_costs = load("job_costs")
+    counted = {
+        key: {what: most for what, (_, most) in budget.items()} for key, budget in job_costs.BUDGETS.items()
+    }
+    assert job_costs.report(counted) == 0
+    counted[1, "leader"]["fsyncs"] += 1
+    assert job_costs.report(counted) == 1
+    exceeded = [line.split() for line in capsys.readouterr().out.splitlines() if "EXCEEDED" in line]
+    assert exceeded == [["1", "leader", "fsyncs", "3.0", "2", "2", "EXCEEDED"]]
+
+
+def test_comparison_with_peers_is_skipped_without_redis(
+    load: Load, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    compare_peers = load("compare_peers")
+    monkeypatch.setattr(compare_peers, "INSTALLED", tmp_path)
+    monkeypatch.setattr(compare_peers, "install_peers", lambda: Path(sys.executable))
+    monkeypatch.setattr(sys, "argv", ["compare_peers.py"])
+    monkeypatch.setenv("PATH", str(tmp_path))
+    compare_peers.main()
+    assert capsys.readouterr().out == (
+        "skipped: there is no redis-server: install your system's package, or micromamba\n"
+    )

@@ -1,0 +1,103 @@
+"""The code of the README and of docs/simulation.md runs, and all command lines in the docs are
+valid.
+
+Other pages: `tests/project/test_guide.py`, `test_command_guide.py`, `test_frameworks.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorker.cli.program import program
+from quorker.members.loopback_addresses import free_addresses
+from quorker_core.raft.log import RaftLog
+from quorker_jepsen_like.commands import COMMAND_SCRIPT
+from quorker_sim.mutants.mutant import Mutant, always, bug, instead, planted
+
+ROOT = Path(__file__).resolve().parents[2]
+BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+
+
+def blocks(page: Path, language: str) -> list[str]:
+    return [code for name, code in BLOCK.findall(page.read_text()) if name == language]
+
+
+def command_lines() -> list[str]:
+    """Those in plain blocks; sessions run the others."""
+    lines = [line for page in PAGES for block in blocks(page, "") for line in block.splitlines()]
+    return [line for line in lines if line.startswith("quorker ")]
+
+
+def test_first_job_of_the_readme_runs_as_printed(tmp_path):
+    (tasks,) = blocks(ROOT / "README.md", "python")
+    (session,) = blocks(ROOT / "README.md", "console")
+    (tmp_path / "tasks.py").write_text(tasks)
+    ran = subprocess.run(
+        [sys.executable, "-W", "error", "tasks.py"],
+        cwd=tmp_path, capture_output=True, text=True, check=False, timeout=120,
+    )  # fmt: skip
+    assert (ran.returncode, f"$ python tasks.py\n{ran.stdout}", ran.stderr) == (0, session, "")
+
+
+def test_three_members_of_the_readme_run_as_written(tmp_path):
+    """Every line in a shell, on free ports."""
+    (script,) = blocks(ROOT / "README.md", "sh")
+    for port, free in zip(("7701", "7702", "7703"), free_addresses(3), strict=True):
+        script = script.replace(f"127.0.0.1:{port}", free)
+    (tmp_path / "tasks.py").write_text(blocks(ROOT / "README.md", "python")[0])
+    (tmp_path / "quorker").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{COMMAND_SCRIPT}" "$@"\n')
+    (tmp_path / "quorker").chmod(0o700)
+    env = {name: value for name, value in os.environ.items() if not name.startswith("QUORKER_")}
+    with subprocess.Popen(
+        ["bash", "-ec", f"{script}\nwait"],
+        cwd=tmp_path, env=env | {"PATH": f"{tmp_path}:{env['PATH']}"}, start_new_session=True,
+        stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+    ) as shell:  # fmt: skip
+        try:
+            out, err = shell.communicate(timeout=120)
+        except subprocess.TimeoutExpired:
+            os.killpg(shell.pid, signal.SIGKILL)  # the members too
+            raise
+    assert shell.returncode == 0, err
+    assert re.search(r"^members  1, 2, 3: 3 vote, \d may fail$", out, re.MULTILINE), out
+    results = re.findall(r"^[0-9A-Z]{13}  succeeded: 'welcome, user (\d+)'$", out, re.MULTILINE)
+    assert results == ["42", "43"]
+
+
+def test_code_of_the_simulation_page_runs() -> None:
+    """Its comments show what the calls return."""
+    text = blocks(ROOT / "docs/simulation.md", "python")[0]
+    names: dict[str, Any] = {}
+    exec(text, names)  # noqa: S102  # the page is ours
+    assert repr(names["r"].at("430ms").leader) in text
+    assert names["r"].sometimes.items() >= {"fault isolate": 1, "truncated several": 1}.items()
+
+
+def test_planted_bug_of_the_simulation_page_is_one() -> None:
+    text = blocks(ROOT / "docs/simulation.md", "python")[1]
+    mutant = eval(
+        text, {"bug": bug, "instead": instead, "RaftLog": RaftLog, "always": always}
+    )  # the page is ours
+    assert isinstance(mutant, Mutant)
+    honest = RaftLog.is_up_to_date
+    with planted(mutant):
+        assert RaftLog.is_up_to_date is not honest
+
+
+@pytest.mark.parametrize("line", command_lines())
+def test_command_line_parses(line: str) -> None:
+    program.parse_args(shlex.split(line, comments=True)[1:], exit_on_error=False, print_error=False)
+
+
+def test_pages_have_command_lines() -> None:
+    assert len(command_lines()) >= 20

@@ -1,0 +1,147 @@
+"""Checks the README and docs/: tests, links, extras and commands that they name exist."""
+
+from __future__ import annotations
+
+import importlib.util
+import re
+import subprocess
+import tomllib
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+LISTS = sorted((ROOT / "tests").glob("*.toml"))
+NAMED_TEST = re.compile(r"[`\"](tests/(?:\w+/)*test_\w+\.py)(?:::(\w+))?[`\"]")
+LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
+ARCHITECTURE = ROOT / "docs/architecture.md"
+FOR_CONTRIBUTORS = [
+    *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "contributing", "performance", "simulation")),
+    *sorted((ROOT / "docs/decisions").glob("*.md")),
+]
+NAMED_FILE = re.compile(r"`((?:[\w.-]+/)*[\w-]+\.(?:py|toml|txt)|(?:[\w.-]+/)+)`")
+PROMISE = re.compile(r"^\*\*([A-Z]\d+)\b", re.MULTILINE)
+
+
+@pytest.mark.parametrize("page", [*DOCUMENTS, *LISTS], ids=lambda path: str(path.relative_to(ROOT)))
+def test_named_tests_exist(page: Path) -> None:
+    for file, name in set(NAMED_TEST.findall(page.read_text())):
+        text = (ROOT / file).read_text()
+        assert f"def {name}(" in text if name else "def test_" in text or "TestCase" in text, (file, name)
+
+
+def test_no_page_is_empty():
+    assert [page.name for page in DOCUMENTS if not page.read_text().startswith("# ")] == []
+
+
+def test_make_help_describes_every_target():
+    helpers = {"python", "slow-pytest"}
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)) - helpers
+    shown = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert set(re.findall(r"^  ([a-z-]+) +[A-Z]", shown, re.MULTILINE)) == targets
+
+
+def test_prose_wraps_at_100_columns():
+    """Code, tables and single links cannot wrap."""
+    written = [page for page in (*DOCUMENTS, ROOT / "CHANGELOG.md") if page.name != "reference.md"]
+    prose = "".join(re.sub(r"(?s)```.*?```", "", page.read_text()) for page in written)
+    assert [line for line in prose.splitlines() if len(line) > 100 and line.lstrip()[0] not in "|!["] == []
+
+
+def source_files():
+    folders = ("core", "transport", "sim", "app", "jepsen_like", "bench", "tests", "docs")
+    files = [path for folder in folders for path in (ROOT / folder).rglob("*.*")]
+    return [f"/{path.relative_to(ROOT)}" for path in [*files, *ROOT.glob("*.*")]]
+
+
+def test_named_files_exist():
+    files = source_files()
+    assert [
+        (page.name, name)
+        for page in FOR_CONTRIBUTORS
+        for name in NAMED_FILE.findall(page.read_text())
+        if not any(f"/{name}" in file if name.endswith("/") else file.endswith(f"/{name}") for file in files)
+    ] == []
+
+
+def test_architecture_names_functions_that_exist():
+    rows = re.findall(r"^\| `([\w/]+\.py)` \| (`.+?`) \|", ARCHITECTURE.read_text(), re.MULTILINE)
+    named = [(file, name) for file, names in rows for name in re.findall(r"\w+", names)]
+    assert len(named) > 10
+    assert [
+        (file, name)
+        for file, name in named
+        if not re.search(rf"(def|class) {name}\b", (ROOT / file).read_text())
+    ] == []
+
+
+def test_each_promise_has_tests() -> None:
+    promises = PROMISE.findall((ROOT / "docs/guarantees.md").read_text())
+    lists = tomllib.loads((ROOT / "tests/guarantees.toml").read_text())
+    assert promises == list(lists["promises"])
+    assert len(promises) > 15
+    assert all([*lists["promises"].values(), *lists["mistakes"].values()])
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_links_exist(document: Path) -> None:
+    targets = [target for target in LINK.findall(document.read_text()) if not target.startswith("http")]
+    assert [target for target in targets if not (document.parent / target).exists()] == []
+
+
+def test_readme_starts_with_demo_and_test() -> None:
+    first_screen = "\n".join((ROOT / "README.md").read_text().splitlines()[:25])
+    makefile = (ROOT / "Makefile").read_text()
+    for command in ("demo", "test"):
+        assert f"make {command} " in first_screen
+        assert f"\n{command}: " in makefile
+    assert "\nmake test\nmake test-slow\n" in (ROOT / ".ci/run").read_text()
+
+
+def test_changelog_has_the_next_release() -> None:
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert f"\n## {version.partition('.dev')[0]}\n" in (ROOT / "CHANGELOG.md").read_text()
+
+
+EXTRAS: dict[str, list[str]] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"][
+    "optional-dependencies"
+]
+
+
+def test_named_extras_exist() -> None:
+    pages = {page: re.findall(r"pip install [^`\n]*\[([\w,]+)\]", page.read_text()) for page in DOCUMENTS}
+    assert pages[ROOT / "README.md"]
+    named = {name for found in pages.values() for each in found for name in each.split(",")}
+    assert named - EXTRAS.keys() == set()
+
+
+@pytest.mark.parametrize("extra", sorted(EXTRAS.keys() - {"all", "bench", "lint", "notebooks", "test"}))
+def test_extra_is_used(extra: str) -> None:
+    text = "\n".join(path.read_text() for part in ("app", "sim") for path in (ROOT / part).rglob("*.py"))
+    needs = {re.split(r"[<>=;\[ ]", need)[0].replace("-", "_") for need in EXTRAS[extra]} - {"quorker"}
+    needs = {name.removesuffix("_api") for name in needs}  # opentelemetry-api
+    assert {name for name in needs if not re.search(rf"\b{name}\b", text)} == set()
+
+
+def load_generator() -> ModuleType:
+    spec = importlib.util.spec_from_file_location("make_reference", ROOT / "docs/make_reference.py")
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def test_reference_is_up_to_date() -> None:
+    page = load_generator().reference()
+    if page != (ROOT / "docs/reference.md").read_text():
+        pytest.fail("docs/reference.md is out of date: run `make reference`", pytrace=False)
+
+
+@pytest.mark.slow
+def test_reference_describes_everything() -> None:
+    sections = re.split(r"^### ", load_generator().reference(), flags=re.MULTILINE)[1:]
+    silent = [lines[0] for lines in map(str.splitlines, sections) if lines[2:3] in (["```python"], [])]
+    assert silent == []

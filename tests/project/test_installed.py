@@ -1,0 +1,87 @@
+"""The package runs the README's first job and is typed, however it was installed.
+
+`make release` names the file and the Python to test; otherwise it is a new wheel, on this Python.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+FILE = os.environ.get("QUORKER_TESTED_FILE")
+PYTHON = os.environ.get("QUORKER_TESTED_PYTHON", sys.executable)
+PROJECT = """
+from quorker import App, JobHandle, Retry, current_job
+from quorker.errors import JobFailed
+from quorker_core.errors import NotApplied
+
+app = App("shop")
+
+
+@app.task(retry=Retry(max=3), timeout=30)
+async def send(user_id: int, *, subject: str = "") -> str:
+    return f"{subject} {user_id} {current_job.id}"
+
+
+def order(user_id: int) -> str:
+    with app.connect("127.0.0.1:7701"):
+        try:
+            job: JobHandle[str] = send.using(delay=3).enqueue(user_id, subject="hello")
+            return job.result(timeout=5)
+        except (JobFailed, NotApplied) as error:
+            return str(error)
+"""
+FORMER = PROJECT.replace("quorker_core.errors", "quorker.core.errors")
+FORMER = FORMER.replace("from quorker import", "from quorker.app import").replace(
+    "quorker.errors", "quorker.app.errors"
+)
+
+
+def run(*command, cwd):
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def build_wheel(folder):
+    run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, ROOT, cwd=folder)
+    (found,) = folder.glob("*.whl")
+    return found
+
+
+@pytest.fixture(scope="module")
+def python(tmp_path_factory):
+    """That of a new environment with quorker."""
+    folder = tmp_path_factory.mktemp("installed")
+    run(PYTHON, "-m", "venv", "env", cwd=folder)
+    python = folder / "env/bin/python"
+    source = f"{FILE or build_wheel(folder)}[cli,sim]"
+    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", source, cwd=folder)
+    return python
+
+
+def test_installed_package_runs_first_job_and_is_typed(python, tmp_path):
+    readme = (ROOT / "README.md").read_text()
+    (tmp_path / "tasks.py").write_text(
+        re.findall(r"^```python\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL)[0]
+    )
+    assert run(python, "tasks.py", cwd=tmp_path) == "welcome, user 42\n"
+    assert "partition-leader" in run(python.with_name("quorker"), "sim", "ls", cwd=tmp_path)
+    for name, text in {"today.py": PROJECT, "former.py": FORMER}.items():
+        (tmp_path / name).write_text(text)
+    files = ("today.py", "former.py")
+    run(sys.executable, "-m", "mypy", "--strict", "--python-executable", python, *files, cwd=tmp_path)
+    (tmp_path / "pyrightconfig.json").write_text('{"typeCheckingMode": "strict"}')
+    run(sys.executable, "-m", "pyright", "--pythonpath", python, *files, cwd=tmp_path)
+
+
+@pytest.mark.skipif(FILE is None, reason="tests/app/demo/test_demo.py has it; make release runs it installed")
+def test_installed_package_runs_three_members(python, tmp_path):
+    said = run(python.with_name("quorker"), "demo", "--jobs", "100", "--kills", "1", cwd=tmp_path)
+    assert "no job was lost, stuck or completed twice" in said

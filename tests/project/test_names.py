@@ -1,0 +1,241 @@
+"""What messages, help texts and docs name exists: commands, options, variables, settings, calls."""
+
+import ast
+import inspect
+import re
+import shlex
+import typing
+from functools import cache, reduce
+from operator import getitem
+from pathlib import Path
+
+import pytest
+
+import quorker
+from quorker import App, monitoring, options, task_options
+from quorker.cli import celery_words
+from quorker.cli.program import program
+from quorker.testing import AppUnderTest, survives
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+SOURCES = [
+    path for part in ("app", "core", "transport", "sim") for path in sorted((ROOT / part).rglob("*.py"))
+]
+DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
+MATERIAL = [path for path in sorted((ROOT / "deploy").rglob("*")) if path.is_file()]
+
+COMMAND = re.compile(r"(`|\$ |^)?\bquorker (\w[^`\n|&;#]*)", re.MULTILINE)
+OPTION = re.compile(r"(?<![\w/.-])--[a-z][a-z-]*[a-z]\b")
+ALONE = re.compile(r"`(--[^`\n]+)`")
+VARIABLE = re.compile(r"\bQUORKER_[A-Z_]+[A-Z]\b")
+SETTING = re.compile(r"(?<![\w.\-/`'\"?&{])([a-z][a-z_]+)=(?!=)")
+CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
+
+OF_OTHERS = {
+    "--backend": "manage.py quorker",
+    "--help": "all commands",
+    "--keep": "the beginning of --keep-failed and others",
+    "--preload": "gunicorn",
+    "--pythonpath": "manage.py",
+    "--seconds": "bench/",
+    "--settings": "manage.py",
+    "--worker-class": "gunicorn",
+}
+EXAMPLES = {
+    "user_id",
+    "execute",  # of Django
+    "queue_name",  # of Django
+    "url_prefix",  # of Flask
+    "dsn",  # of Sentry
+    "extra",  # of logging
+    "token",
+    "subject",
+    "mail",
+    "default",
+    "tzinfo",
+    "hours",
+    "days",
+    "seconds",
+    "lifespan",
+    "charset",
+    "version",
+}
+"""Arguments of tasks and of other libraries, and names of queues."""
+ONLY_OTHERS = {ROOT / "docs/comparison.md", ROOT / "docs/contributing.md"}
+"""Pages that name settings of other products, or of our own code."""
+
+
+def texts_of(path):
+    """The strings of a Python file with its docstrings, X for each inserted value; or all of it."""
+    if path.suffix != ".py":
+        return [path.read_text()]
+    found, parts = [], set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.JoinedStr):
+            parts.update(id(each) for each in ast.walk(node))
+            found.append(
+                "".join(each.value if isinstance(each, ast.Constant) else "X" for each in node.values)
+            )
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in parts:
+            found.append(node.value)
+    return found
+
+
+def app_of(words):
+    return reduce(getitem, words, program)
+
+
+def arguments_of(words):
+    app = app_of(words)
+    return () if app.default_command is None else tuple(app.assemble_argument_collection())
+
+
+@cache
+def commands():
+    """The options of each command, by its words."""
+    found, left = {}, [()]
+    while left:
+        words = left.pop()
+        found[words] = {name for each in arguments_of(words) for name in each.names if name.startswith("-")}
+        left += [(*words, name) for name in app_of(words) if not name.startswith("-")]
+    return found
+
+
+def unknown_commands(text):
+    """Commands that do not exist, or lack an option that they are given."""
+    for found in COMMAND.finditer(text):
+        try:
+            rest = shlex.split(found[2])
+        except ValueError:  # an apostrophe
+            rest = found[2].split()
+        words = ()
+        while rest and (*words, rest[0]) in commands():
+            words = (*words, rest.pop(0))
+        if is_group := not commands()[words]:
+            is_code = found[1] or (found[1] == "" and words)  # else a sentence may begin there
+            if is_code and rest and re.fullmatch("[a-z-]+", rest[0]):
+                yield found[0]
+        known = {*commands()[words], "--help"}
+        yield from (
+            f"{found[0]}: {each}"
+            for each in OPTION.findall(" ".join(rest))
+            if each not in known and not is_group
+        )
+
+
+def test_each_thing_has_one_option():
+    """Options with the same help are called the same; former names stay as further ones."""
+    names = {}
+    for words in commands():
+        for each in arguments_of(words):
+            if each.names[0].startswith("--") and each.parameter.help:
+                names.setdefault(each.parameter.help, set()).add(each.names[0])
+    assert {text: found for text, found in names.items() if len(found) > 1} == {}
+
+
+def unknown_options(text):
+    known = set().union(*commands().values(), OF_OTHERS)
+    return [option for option in OPTION.findall(text) if option not in known]
+
+
+@cache
+def variables():
+    """Those of options, and those that the code reads by name."""
+    names = {name for found in commands().values() for name in found}
+    of_options = {"QUORKER_" + name.removeprefix("--").replace("-", "_").upper() for name in names}
+    code = [*SOURCES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "jepsen_like").rglob("*.py")]
+    read = re.compile(
+        r"environ(?:\.get\(|\[)\"(QUORKER_\w+)|^\w+(?:: Final)? = \"(QUORKER_\w+)\"$", re.MULTILINE
+    )
+    return of_options | {
+        name for path in code for pair in read.findall(path.read_text()) for name in pair if name
+    }
+
+
+@cache
+def settings():
+    """The names of all parameters and options of the public API."""
+    found = set()
+    for each in [*(getattr(quorker, name) for name in quorker.__all__), AppUnderTest, survives]:
+        members = vars(each).values() if inspect.isclass(each) else ()
+        for function in filter(callable, (each, *members)):
+            try:
+                found |= inspect.signature(function).parameters.keys()
+            except (TypeError, ValueError):  # a type alias, or written in C
+                continue
+    for module in (monitoring, options, task_options):
+        found |= {
+            name
+            for each in vars(module).values()
+            if typing.is_typeddict(each)
+            for name in each.__annotations__
+        }
+    return found
+
+
+def unknown_settings(text):
+    return [name for name in SETTING.findall(text) if name not in settings() | EXAMPLES]
+
+
+def unknown_calls(text):
+    for names in CALL.findall(text):
+        found = App("shop")
+        for name in names.split(".")[1:]:
+            found = getattr(found, name, None)
+        if found is None:
+            yield f"app{names}"
+
+
+def shown(paths, find):
+    return [
+        f"{path.relative_to(ROOT)}: {name}"
+        for path in paths
+        for text in texts_of(path)
+        for name in find(text)
+    ]
+
+
+def test_named_commands_exist():
+    assert len(commands()) > 50
+    assert shown([*SOURCES, *DOCUMENTS, *MATERIAL], unknown_commands) == []
+
+
+def test_named_options_exist():
+    """Where a page names one alone. Lines with other programs have their options."""
+    of_celery = {f"app/quorker/cli/celery_words.py: {word}" for word in celery_words._INSTEAD}
+    assert set(shown(SOURCES, unknown_options)) <= of_celery
+    assert shown(DOCUMENTS, lambda text: unknown_options(" ".join(ALONE.findall(text)))) == []
+
+
+def test_named_variables_exist():
+    found = shown(
+        [*SOURCES, *DOCUMENTS, *MATERIAL],
+        lambda text: [name for name in VARIABLE.findall(text) if name not in variables()],
+    )
+    assert found == []
+
+
+def test_named_settings_and_calls_exist():
+    messages = [path for path in SOURCES if path.is_relative_to(ROOT / "app")]
+    assert shown(messages, unknown_settings) == []
+    assert shown([*SOURCES, *DOCUMENTS], unknown_calls) == []
+    pages = [path for path in DOCUMENTS if path not in ONLY_OTHERS]
+    found = shown(pages, lambda text: unknown_settings("\n".join(re.findall(r"`([^`\n]+)`", text))))
+    assert found == []
+
+
+@pytest.mark.parametrize(
+    ("find", "text"),
+    [
+        (unknown_commands, "run `quorker members ls`"),
+        (unknown_commands, "run `quorker member list`"),
+        (unknown_commands, "$ quorker job ls --newest"),
+        (unknown_options, "give --tls-cert"),
+        (unknown_settings, "write retries=3"),
+        (unknown_calls, "call app.queue.purge(...)"),
+    ],
+)
+def test_wrong_names_are_found(find, text):
+    assert list(find(text))

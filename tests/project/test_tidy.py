@@ -1,0 +1,188 @@
+"""Checks the style of the source: nesting, names, docstrings and imports."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
+FOLDERS = (*SOURCE_ROOTS, "tests", "bench", "docs")
+AS_RELEASED = ROOT / "tests/released/0.2.0"
+NESTING_MAX = 3
+BUCKET_NAMES = {"utils", "util", "common", "types", "manager", "helpers", "helper", "misc"}
+LEFTOVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
+BLOCKS = (ast.If, ast.For, ast.AsyncFor, ast.While, ast.With, ast.AsyncWith, ast.Try, ast.Match)
+FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+def python_files() -> list[Path]:
+    return sorted(path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py"))
+
+
+@cache
+def parsed(path: Path) -> ast.Module:
+    return ast.parse(path.read_text())
+
+
+def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
+    return (node for node in ast.walk(tree) if isinstance(node, FUNCTIONS))
+
+
+def nesting(node: ast.AST, depth: int = 0) -> int:
+    """The deepest chain of blocks in `node`. An elif counts with its if, a nested function by
+    itself."""
+    deepest = depth
+    for child in ast.iter_child_nodes(node):
+        if isinstance(child, FUNCTIONS):
+            continue
+        is_elif = isinstance(node, ast.If) and isinstance(child, ast.If) and node.orelse == [child]
+        deeper = depth + 1 if isinstance(child, BLOCKS) and not is_elif else depth
+        deepest = max(deepest, nesting(child, deeper))
+    return deepest
+
+
+def relative(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+def style_problems(path: Path) -> Iterator[str]:
+    if path.name != "test_tidy.py" and (found := LEFTOVER.search(path.read_text())):
+        yield f"leftover {found.group()}"
+    if path.stem in BUCKET_NAMES:
+        yield "the name does not say what is inside"
+    for node in functions(parsed(path)):
+        if (depth := nesting(node)) > NESTING_MAX:
+            yield f"{node.name} nests {depth} deep, at most {NESTING_MAX}"
+
+
+def test_files_are_tidy() -> None:
+    files = [path for path in python_files() if not path.is_relative_to(AS_RELEASED)]
+    assert [f"{relative(path)}: {problem}" for path in files for problem in style_problems(path)] == []
+
+
+def test_nesting_is_measured() -> None:
+    deep = ast.parse("def f():\n for a in b:\n  if a:\n   while a:\n    with a:\n     pass\n").body[0]
+    assert nesting(deep) == 4
+
+
+def test_source_modules_have_docstrings() -> None:
+    missing = [
+        relative(path)
+        for root in SOURCE_ROOTS
+        for path in sorted((ROOT / root).rglob("*.py"))
+        if ast.get_docstring(parsed(path)) is None
+    ]
+    assert not missing
+
+
+def imported_modules(tree: ast.AST) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (name.name for name in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            yield node.module
+            yield from (f"{node.module}.{name.name}" for name in node.names)
+
+
+FORMER_PACKAGES = (
+    "app/quorker/app",
+    "app/quorker/core",
+    "core/quorker_core/wire/disk",
+    "transport/quorker_transport/storage",
+)
+"""These are module names of earlier releases, which only users import."""
+ENTRY_POINT_NAMES = ("__init__", "__main__")
+
+
+def test_no_dead_module() -> None:
+    """Each source module is imported, is an entry point, or is named by the Makefile, a notebook, a
+    test or the table of commands."""
+    sources = [path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py")]
+    imported = {name for path in python_files() for name in imported_modules(parsed(path))}
+    texts = (ROOT / "Makefile").read_text() + (ROOT / "pyproject.toml").read_text()
+    commands = ROOT / "app/quorker/cli/program.py"
+    naming = (*(ROOT / "tests").rglob("*.py"), *(ROOT / "notebooks").glob("*.ipynb"), commands)
+    named = texts + "".join(path.read_text() for path in naming)
+    dead: list[str] = []
+    for path in sources:
+        parts = path.relative_to(ROOT).with_suffix("").parts[1:]
+        module = ".".join(parts)
+        if any(path.is_relative_to(ROOT / folder) for folder in FORMER_PACKAGES):
+            continue
+        if path.stem not in ENTRY_POINT_NAMES and module not in imported and module not in named:
+            dead.append(relative(path))
+    assert not dead
+
+
+CORE_ALLOWED = {
+    "__future__", "abc", "array", "base64", "bisect", "collections", "contextlib", "contextvars", "copy",
+    "dataclasses", "datetime", "enum",
+    "functools", "hashlib", "heapq", "hmac", "inspect", "itertools", "math", "operator", "re", "string", "struct", "typing",
+    "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
+}  # fmt: skip
+
+
+def test_core_does_no_io() -> None:
+    found = {
+        f"{relative(path)}: {name}"
+        for path in (ROOT / "core").rglob("*.py")
+        for name in imported_modules(parsed(path))
+        if name.split(".")[0] not in CORE_ALLOWED or name == "datetime.now"
+    }
+    assert not found
+
+
+REAL_WORLD = {
+    "asyncio",
+    "datetime",
+    "multiprocessing",
+    "os",
+    "secrets",
+    "socket",
+    "threading",
+    "time",
+    "trio",
+    "uuid",
+}
+AROUND_RUNS = {
+    "campaign/determinism.py", "campaign/fuzz.py", "mutants/matrix.py",
+}  # fmt: skip
+"""They start, time and store runs; no run depends on them."""
+
+
+def test_simulator_uses_no_real_clock_or_randomness() -> None:
+    """It has no clock, process or thread, and only random generators with a seed."""
+    folder = ROOT / "sim/quorker_sim"
+    found: list[str] = []
+    for path in sorted(folder.rglob("*.py")):
+        text, name = path.read_text(), str(path.relative_to(folder))
+        modules = {module.split(".")[0] for module in imported_modules(parsed(path))}
+        if name not in AROUND_RUNS:
+            found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
+        found += [
+            f"{name}: {call}" for call in re.findall(r"(?<![\w.])random\.(?!Random\b)\w+|\bRandom\(\)", text)
+        ]
+    assert found == []
+
+
+UNSAFE = re.compile(r"\b(pickle|marshal|shelve|yaml\.load)\b|(?<![\w.])(eval|exec)\(|__import__\(")
+
+
+def test_payloads_are_never_code() -> None:
+    """No source file can turn bytes into code."""
+    sources = (path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py"))
+    found = [
+        f"{relative(path)}:{number}"
+        for path in sources
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if UNSAFE.search(line.split("#")[0]) and not line.lstrip().startswith(('"', "'", "`"))
+    ]
+    assert not found

@@ -1,0 +1,75 @@
+"""Simulated runs use the newest level by default, and saved runs keep the level that they had."""
+
+from __future__ import annotations
+
+import base64
+import zlib
+
+import msgpack
+import pytest
+
+from quorker_core.jobs.levels import NEWEST, RULES
+from quorker_sim.cases.case import Case, JobsKnobs, at_level
+from quorker_sim.cases.data import RAW, to_table
+from quorker_sim.cases.expansion import JOBS, PROFILES, UPGRADES, expand
+from quorker_sim.cases.replay import PREFIX, case_of, token_of
+from quorker_sim.cases.scenario import Scenario, dump, load, parse, shipped
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.world.trace import Trace
+from tests.support.lone_store import LoneStore
+from tests.support.store_traffic import StoreTraffic
+
+CASE = Case(seed=1, jobs=JobsKnobs())
+
+
+def test_stores_of_tests_are_at_the_newest_level():
+    assert LoneStore().store.level == StoreTraffic(1).store.level == NEWEST
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
+def test_profile_runs_the_newest_level_and_two_profiles_run_the_older_ones_too(profile):
+    levels = {expand(seed, profile).jobs.supports for seed in range(40)}
+    assert levels == (set(RULES) if profile in (JOBS, UPGRADES) else {NEWEST})
+
+
+@pytest.mark.slow
+def test_shipped_scenarios_run_the_newest_level():
+    cases = [load(path).case for path in shipped()]
+    assert {case.jobs.supports for case in cases if case.jobs} == {NEWEST}
+
+
+@pytest.mark.parametrize("level", RULES)
+def test_run_ends_at_the_level_that_its_case_names(level):
+    cluster = JobsCluster(at_level(CASE, level), Trace())
+    cluster.run()
+    assert {node.replica.store.level for node in cluster.nodes.values()} == {level}
+
+
+@pytest.mark.parametrize("level", RULES)
+def test_tokens_and_saved_scenarios_name_their_level(level):
+    case = at_level(CASE, level)
+    assert to_table(case, RAW)["jobs"] == {"supports": level, "upgrades_to": NEWEST}
+    assert case_of(token_of(case))[0] == case
+    assert f"supports = {level}" in dump(Scenario("saved", case))
+
+
+def test_token_without_a_level_runs_level_3():
+    packed = msgpack.packb(["other sources", {"seed": 1, "jobs": {}}])
+    case, _ = case_of(PREFIX + base64.b85encode(zlib.compress(packed)).decode())
+    assert case.jobs == JobsKnobs(supports=3, upgrades_to=4)
+
+
+def test_scenario_with_an_upgrade_begins_at_level_3_unless_it_names_another():
+    upgrade = 'plan = [{ at = "1ms", kind = "upgrade", for = "0s", node = 1 }]\n[jobs]\n'
+    assert parse(upgrade).case.jobs.supports == 3
+    assert parse(upgrade + "supports = 4").case.jobs.supports == 4
+
+
+def test_bug_in_a_command_is_planted_at_every_level():
+    before = [dict(rules.handlers) for rules in RULES.values()]
+    with planted(MUTANTS["stale-reports-are-accepted"]):
+        assert all(rules.handlers != old for rules, old in zip(RULES.values(), before, strict=True))
+    assert [rules.handlers for rules in RULES.values()] == before

@@ -1,0 +1,364 @@
+"""The reference model names the promise that a wrong reply or grant of the store breaks."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.bounds import UNTIL_START
+from tests.support.store_and_model import RETRY, grants, pair, rejects, says, says_nothing
+
+__all__ = ["pair"]  # the fixture
+BATCH = "batches are whole [J19]"
+LAST = "callbacks come last [J20]"
+
+
+def keyed(**fields):
+    return c.EnqueueJobs((c.NewJob("t", unique_key="key", **fields),))
+
+
+# ---------------------------------------------------------------------- holders and reports
+
+
+def test_job_with_a_holder_is_not_granted_again(pair):
+    pair.worker(1)
+    (job,) = pair.jobs(1)
+    rejects(lambda: pair.do(tamper=grants(job)), promise="one holder [J3]")
+
+
+def test_report_with_an_old_token_is_refused(pair):
+    session = pair.worker(1)
+    (job,) = pair.jobs(1)
+    for report in (c.CompleteJob(job, 1), c.FailJob(job, 1, "E", "m", ""), c.ReleaseJob(job, 1)):
+        rejects(
+            lambda report=report: pair.do(report, session=session, tamper=says((0, None))),
+            promise="fenced [T4]",
+        )
+
+
+def test_completed_job_runs_again_only_after_a_requeue(pair):
+    session = pair.worker(1)
+    (job,) = pair.jobs(1)
+    pair.complete(job)
+    pair.do(c.RequeueJob(job))
+    pair.complete(job)
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="completed once [J7]")
+
+
+def test_completion_is_accepted_once(pair):
+    pair.worker(1)
+    (job,) = pair.jobs(1)
+    token = pair.token(job)
+    pair.complete(job)
+    rejects(lambda: pair.do(c.CompleteJob(job, token), tamper=says((0, None))), promise="completed once [J7]")
+
+
+@pytest.mark.parametrize("fields", [{"delay_ms": 100}, {"at_wt": 100}])
+def test_scheduled_job_does_not_start_before_it_is_due(pair, fields):
+    session = pair.worker(1)
+    (job,) = pair.jobs(1, **fields)
+    pair.lt = 99
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="not before it is due [T6]")
+
+
+# ---------------------------------------------------------------------- tokens, sessions and locks
+
+
+def test_tokens_of_jobs_grow(pair):
+    pair.worker(1)
+
+    def lower(outcome):
+        (notice,) = outcome.notices
+        outcome.notices[:] = [notice._replace(payload=notice.payload._replace(token=1))]
+
+    pair.jobs(1)
+    pair.worker(1)
+    rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"),)), tamper=lower), promise="tokens grow [C6]")
+
+
+def test_tokens_of_fetched_jobs_grow(pair):
+    pair.jobs(2)
+    fetch = c.FetchNext(("default",))
+    token = pair.do(fetch)[2]
+    job = next(each.id for each in pair.store.jobs.values() if each.id not in pair.model.state.foreign)
+    rejects(lambda: pair.do(fetch, tamper=says((0, (job, "default", token)))), promise="tokens grow [C6]")
+
+
+@pytest.mark.parametrize("command", [c.AcquireLock("r"), c.TryLock("r", "me", 50)])
+def test_tokens_of_a_lock_grow(pair, command):
+    session = pair.worker(0)
+    token = pair.do(c.TryLock("r", "you", 50))
+    assert pair.do(c.TryLock("r", "you", 50)) == token
+    pair.do(c.Unlock("r", "you"))
+    answer = token if isinstance(command, c.TryLock) else ("granted", token)
+    rejects(lambda: pair.do(command, session=session, tamper=says((0, answer))), promise="tokens grow [C6]")
+
+
+@pytest.mark.parametrize(
+    ("command", "answer"),
+    [
+        (c.AcquireLock("r"), ("granted", 1 << 40)),
+        (c.AcquireLock("r", wait=True), ("granted", 1 << 40)),
+        (c.TryLock("r", "me", 50), 1 << 40),
+        (c.ReleaseLock("r", 5), True),
+    ],
+)
+def test_lock_has_one_holder(pair, command, answer):
+    one, other = pair.worker(0), pair.worker(0)
+    pair.do(c.AcquireLock("r"), session=one)
+    rejects(lambda: pair.do(command, session=other, tamper=says((0, answer))), promise="one holder [J10]")
+
+
+def test_lock_may_have_two_holders_in_one_entry_one_after_the_other(pair):
+    """The first holder gave up, and its notice follows the reply to the second."""
+    one, other = pair.worker(0), pair.worker(0)
+    _, token = pair.do(c.AcquireLock("r"), session=one)
+    _, ticket = pair.do(c.AcquireLock("r", wait=True), session=other)
+    pair.do(c.ReleaseLock("r", token), c.ReleaseLock("r", ticket), c.AcquireLock("r"), session=other)
+    pair.model.compare(pair.store)
+
+
+def test_session_does_not_expire_before_its_time(pair):
+    session = pair.worker(0)
+    pair.lt = 60_000
+    pair.do(c.KeepAlive(), session=session)
+    pair.lt = 119_999
+    command = c.ExpireSessions((session,))
+    rejects(lambda: pair.do(command, tamper=says((0, 1))), promise="not before its time [T2]")
+
+
+def test_repeated_command_applies_once(pair):
+    session = pair.worker(0)
+    command = [(77, c.encode(c.IncrementCounter("k", 1)))]
+    pair.replay(session, command)
+    rejects(lambda: pair.replay(session, command, says((0, 2))), promise="applied once [C2]")
+
+
+def test_repeated_opening_gives_the_same_session(pair):
+    command = [(77, c.encode(c.OpenSession("worker", 60_000)))]
+    pair.replay(0, command)
+    rejects(lambda: pair.replay(0, command, says((0, 1 << 40))), promise="applied once [C2]")
+
+
+# ---------------------------------------------------------------------- unique keys
+
+
+def test_unique_key_stands_for_one_job(pair):
+    (job,) = pair.do(keyed())
+    assert pair.do(keyed()) == (job,)
+    rejects(lambda: pair.do(keyed(), tamper=says((0, ("J2",)))), promise="one job per key")
+
+
+def test_unique_key_of_a_started_job_is_free_if_so_asked(pair):
+    (job,) = pair.do(keyed(unique_ms=UNTIL_START))
+    pair.worker(1)
+    again = keyed(unique_ms=UNTIL_START)
+    rejects(lambda: pair.do(again, tamper=says((0, (job,)))), promise="one job per key")
+
+
+def test_unique_key_is_free_when_its_job_has_ended(pair):
+    (job,) = pair.do(keyed())
+    pair.do(c.DeleteJob(job))
+    assert pair.do(keyed()) != (job,)
+    pair.do(c.RequeueJob(job))
+    pair.model.compare(pair.store)
+
+
+# ---------------------------------------------------------------------- batches
+
+
+def make(pair, on="success", members=2):
+    """A batch of jobs that the worker runs, with a callback."""
+    callbacks = (c.NewJob("c", on=on),)
+    batch = c.EnqueueBatch("b", tuple([c.NewJob("m", retry=c.RetryPolicy(0))] * members), callbacks)
+    _, ids, (callback,) = pair.do(batch)
+    return {f"m{place}": job_id for place, job_id in enumerate(ids, 1)}, callback
+
+
+def play(pair, members, story):
+    """`+` succeeds, `-` fails, `!` is requeued."""
+    for name, what in [(step[:2], step[2:]) for step in story.split()]:
+        job = members[name]
+        session = next(iter(pair.store.sessions))
+        match what:
+            case "+":
+                pair.complete(job)
+            case "-":
+                pair.do(c.FailJob(job, pair.token(job), "E", "m", ""), session=session)
+            case _:
+                pair.do(c.RequeueJob(job))
+
+
+def test_batch_is_made_with_all_its_members(pair):
+    command = c.EnqueueBatch("b", (c.NewJob("m"), c.NewJob("m")))
+    half = (0, ("0000000000001", ("J1",), ()))
+    rejects(lambda: pair.do(command, tamper=says(half)), promise=BATCH)
+
+
+def test_batch_that_must_be_refused_is_not_made(pair):
+    command = c.EnqueueBatch("b", (c.NewJob("m", parent_id="nothing"),))
+    rejects(lambda: pair.do(command, tamper=says((0, ("0000000000001", ("J1",), ())))), promise=BATCH)
+
+
+@pytest.mark.parametrize(
+    ("on", "story"),
+    [
+        ("success", "m1+"),
+        ("any", "m1+"),
+        ("failure", "m1-"),
+        ("success", "m1+ m2-"),
+        ("failure", "m1+ m2+"),
+        ("any", "m1+ m1! m2+"),
+    ],
+)
+def test_callback_does_not_come_before_its_members_have_ended(pair, on, story):
+    session = pair.worker(3)
+    members, callback = make(pair, on)
+    play(pair, members, story)
+    rejects(lambda: pair.do(tamper=grants(callback, session)), promise=LAST)
+
+
+def test_callback_waits_for_members_that_joined(pair):
+    session = pair.worker(3)
+    members, callback = make(pair, "any")
+    (batch,) = pair.store.batches
+    pair.do(c.EnqueueJobs((c.NewJob("m", batch_id=batch),)))
+    play(pair, members, "m1+ m2+")
+    rejects(lambda: pair.do(tamper=grants(callback, session)), promise=LAST)
+
+
+@pytest.mark.parametrize(
+    ("on", "story"),
+    [("any", "m1+ m2-"), ("failure", "m1+ m2-"), ("success", "m1+ m2- m2! m2+"), ("success", "m1+ m2+")],
+)
+def test_callback_comes_once_when_its_members_have_ended(pair, on, story):
+    session = pair.worker(3)
+    members, callback = make(pair, on)
+    play(pair, members, story)
+    assert pair.store.jobs[callback].state == "Processing"
+    assert "callback of a batch granted" in pair.noted
+    pair.complete(callback)
+    rejects(lambda: pair.do(tamper=grants(callback, session)), promise=LAST)
+
+
+def test_callback_that_is_kept_back_is_missed(pair):
+    session = pair.worker(1)
+    members, _ = make(pair, members=1)
+    end = c.CompleteJob(members["m1"], pair.token(members["m1"]))
+    rejects(lambda: pair.do(end, session=session, tamper=says_nothing), promise="callbacks come [J20]")
+
+
+# ---------------------------------------------------------------------- limits and latest starts
+
+
+def limited(pair, *rules, **fields):
+    return pair.do(c.EnqueueJobs(tuple([c.NewJob("t", start=each, retry=RETRY, **fields) for each in rules])))
+
+
+MUTEX = c.StartRules("k", 1)
+
+
+@pytest.mark.parametrize("rules", [(MUTEX, MUTEX), (c.StartRules("k", 2), MUTEX)])
+def test_job_does_not_start_beside_as_many_as_its_limit(pair, rules):
+    session = pair.worker(3)
+    _, job = limited(pair, *rules)
+    assert "limit of a key reached" in pair.noted or rules[0].limit == 2
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="within its limit [J21]")
+
+
+def test_pulled_and_fetched_jobs_count_as_holders(pair):
+    session = pair.worker(0)
+    pulled, waiting = limited(pair, MUTEX, MUTEX)
+    assert [wire[0] for wire in pair.do(c.FetchJobs(("default",), 3), session=session)] == [pulled]
+    answer = (0, (waiting, "default", 1 << 40))
+    fetch = c.FetchNext(("default",))
+    rejects(lambda: pair.do(fetch, tamper=says(answer)), promise="within its limit [J21]")
+
+
+def test_job_that_waited_for_its_key_starts_when_the_holder_ends(pair):
+    pair.worker(3)
+    one, two = limited(pair, MUTEX, MUTEX)
+    pair.complete(one)
+    assert pair.token(two)
+    (three,) = limited(pair, MUTEX)
+    pair.complete(two)
+    assert pair.token(three)
+    assert "started after waiting for its key" in pair.noted
+
+
+@pytest.mark.parametrize("burst", [1, 3])
+def test_no_more_jobs_start_than_rate_and_burst_allow(pair, burst):
+    """In any period: the burst, plus what the rate allows in it."""
+    session = pair.worker(9)
+    jobs = limited(pair, *[c.StartRules("k", 0, 1, 100, burst=burst)] * (burst + 2))
+    assert [bool(pair.token(job)) for job in jobs] == [True] * burst + [False, False]
+    pair.lt = 99
+    rejects(lambda: pair.do(tamper=grants(jobs[-1], session)), promise="within its rate [J22]")
+
+
+def test_jobs_start_as_often_as_their_rate_says(pair):
+    pair.worker(9)
+    jobs = limited(pair, *[c.StartRules("k", 0, 2, 100)] * 3)
+    for started in (1, 2, 3):
+        assert sum(pair.token(job) > 0 for job in jobs) == started
+        pair.lt += 50
+        pair.do()
+    assert "rate of a key used up" in pair.noted
+
+
+@pytest.mark.parametrize("fields", [{}, {"delay_ms": 1_000}])
+@pytest.mark.parametrize("rules", [c.StartRules(within_ms=100), c.StartRules(by_wt=100)])
+def test_job_does_not_start_too_late(pair, rules, fields):
+    (job,) = limited(pair, rules, **fields)
+    pair.lt = 1_100 if fields and rules.within_ms else 100
+    pair.do(c.ReleaseDue())
+    session = pair.worker(1)
+    assert pair.store.jobs[job].state == "Deleted"
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="not too late [J23]")
+
+
+def test_second_start_and_one_by_hand_are_never_too_late(pair):
+    session = pair.worker(1)
+    one, two = limited(pair, *[c.StartRules(within_ms=100)] * 2)
+    pair.do(c.FailJob(one, pair.token(one), "E", "m", ""), session=session)
+    pair.do(c.RequeueJob(two), session=session)
+    pair.lt = 500
+    pair.do(c.ReleaseDue())
+    pair.complete(two)
+    assert pair.token(one)
+
+
+def test_time_of_a_callback_begins_with_the_end_of_its_batch(pair):
+    pair.worker(1)
+    callback = c.NewJob("c", on="any", start=c.StartRules(within_ms=100))
+    _, (member,), (waiting,) = pair.do(c.EnqueueBatch("b", (c.NewJob("m"),), (callback,)))
+    pair.lt = 5_000
+    pair.complete(member)
+    assert pair.token(waiting)
+
+
+# ---------------------------------------------------------------------- room
+
+
+@pytest.mark.parametrize("gone", [["waiting"], [], ["ended", "waiting"]])
+def test_only_ended_jobs_make_room(pair, gone):
+    """Neither waiting ones nor more than it takes."""
+    pair.do(c.SetLimits((2,)))
+    waiting, ended = pair.jobs(2)
+    pair.do(c.DeleteJob(ended))
+    ids = [{"waiting": waiting, "ended": ended}[each] for each in gone]
+    rejects(
+        lambda: pair.do(
+            c.EnqueueJobs((c.NewJob("t"),)), tamper=lambda outcome: outcome.evicted.__init__(ids)
+        ),
+        promise="only ended jobs make room [J24]",
+    )
+
+
+def test_full_store_refuses_only_what_finds_no_room(pair):
+    pair.do(c.SetLimits((1,)))
+    (job,) = pair.jobs(1)
+    pair.do(c.EnqueueJobs((c.NewJob("t"),)))  # refused, as the model expects
+    pair.do(c.DeleteJob(job))
+    full = says((1, "store_full", ""))
+    rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"),)), tamper=full), "reply to new jobs")

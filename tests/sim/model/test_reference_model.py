@@ -1,0 +1,239 @@
+"""The reference model accepts what a store did, and rejects anything else: `witness [C1]`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.outcome import Cancelled, Notice
+from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.world.trace import Trace
+from tests.support.store_and_model import Pair, grants, pair, rejects, says, says_nothing
+
+__all__ = ["pair"]  # the fixture
+
+
+def test_lawful_life_is_accepted(pair):
+    session = pair.worker(1)
+    one, two = pair.jobs(2)
+    token = pair.token(one)
+    pair.do(c.CompleteJob(one, token), c.CompleteJob(one, token), session=session)
+    pair.do(c.FailJob(two, pair.token(two), "E", "m", ""), session=session)
+    pair.lt = 100
+    pair.do(c.ReleaseDue())
+    pair.do(c.AcquireLock("r"), c.AcquireLock("r"), session=session)
+    pair.do(c.IncrementCounter("k", 2, 50))
+    pair.lt = 200
+    pair.do(c.ExpireRecords())
+    pair.do(c.CloseSession(), session=session)
+    pair.model.compare(pair.store)
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        (c.IncrementCounter("k", 2), (0, 5)),
+        (c.AcquireLock("r"), (1, "lock_held", "")),
+        (c.Transaction((c.JobInState("nobody", ()),), (c.IncrementCounter("k", 1),)), (0, (1,))),
+        (c.ExpireRecords(), (0, 1)),
+    ],
+)
+def test_wrong_reply_is_rejected(pair, command, reply):
+    session = pair.worker(1)
+    pair.do(c.IncrementCounter("later", 1, 500))
+    rejects(lambda: pair.do(command, session=session, tamper=says(reply)), "reply to ")
+
+
+def test_half_of_a_transaction_is_rejected(pair):
+    """A failed precondition refuses all of it [J14]."""
+    command = c.Transaction((c.JobInState("nobody", ()),), (c.IncrementCounter("k", 1),))
+    rejects(lambda: pair.do(command, tamper=says((0, (1,)))), "reply to ")
+
+
+def test_refusal_of_a_valid_report_is_rejected(pair):
+    session = pair.worker(1)
+    (job,) = pair.jobs(1)
+    report = c.CompleteJob(job, pair.token(job))
+    rejects(lambda: pair.do(report, session=session, tamper=says((1, "lease_lost", ""))), "reply to ")
+
+
+def reverse(outcome):
+    outcome.notices.reverse()
+
+
+def misdirect(outcome):
+    outcome.notices[:] = [notice._replace(session=notice.session + 1) for notice in outcome.notices]
+
+
+@pytest.mark.parametrize("tamper", [reverse, misdirect, says_nothing])
+def test_wrong_order_or_receiver_of_grants_is_rejected(pair, tamper):
+    """[J11]"""
+    pair.worker(2)
+    rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"), c.NewJob("t"))), tamper=tamper), "grants ")
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"parent_id": ""}, {"parent_id": "another"}, {"batch_id": "0000000000009"}]
+)
+def test_grant_that_names_another_parent_or_batch_is_rejected(pair, wrong):
+    session = pair.worker(1)
+    parent, _ = pair.do(c.EnqueueJobs((c.NewJob("t"), c.NewJob("t", parent_id="#0"))))
+
+    def misname(outcome):
+        (notice,) = outcome.notices
+        outcome.notices[:] = [notice._replace(payload=notice.payload._replace(**wrong))]
+
+    end = c.CompleteJob(parent, pair.token(parent))
+    rejects(lambda: pair.do(end, session=session, tamper=misname), "grant of ")
+
+
+def test_grant_of_an_unknown_job_is_rejected(pair):
+    rejects(lambda: pair.do(tamper=grants("nothing")), "grants ")
+
+
+def test_unexpected_notices_are_rejected(pair):
+    session = pair.worker(0)
+    rejects(lambda: pair.do(c.CloseSession(), session=session, tamper=says_nothing), "ends of sessions")
+    cancel = Notice(session, "cancel", Cancelled(9, "J1", "timeout"))
+    rejects(lambda: pair.do(tamper=lambda outcome: outcome.notices.append(cancel)), "cancels")
+
+
+@pytest.mark.parametrize("what", ["job", "state", "queue", "counter", "lock", "session", "key"])
+def test_store_that_ends_up_different_is_rejected(pair, what):
+    """Each job has one state [J17], and all counts are right [J12]."""
+    session = pair.worker(0)
+    one, two = pair.jobs(2)
+    pair.jobs(1, unique_key="u")
+    pair.do(c.AcquireLock("r"), c.IncrementCounter("k", 3), session=session)
+    pair.model.compare(pair.store)
+    store = pair.store
+    match what:
+        case "job":
+            del store.jobs[one]
+        case "state":
+            store.jobs[one] = store.jobs[one]._replace(failures=1)
+        case "queue":
+            store.take_from_queues(two)
+        case "counter":
+            store.collections.counters.add("k", 1)
+        case "lock":
+            store.locks.pop("r")
+        case "session":
+            store.sessions.pop(session)
+        case _:
+            store.unique_keys.clear()
+    rejects(lambda: pair.model.compare(store))
+
+
+def test_reads_are_judged_at_their_place_in_the_log(pair):
+    pair.do(c.IncrementCounter("k", 1))
+    first = pair.store.applied_index
+    (job,) = pair.jobs(1)
+    pair.do(c.IncrementCounter("k", 1))
+    model, last = pair.model, pair.store.applied_index
+    model.on_read("counter", "k", first, 1)
+    model.on_read("counter", "k", last - 1, 1)
+    model.on_read("counter", "k", last, 2)
+    model.on_read("state", job, first, None)
+    model.on_read("state", job, last, {"name": "Enqueued"})
+    rejects(lambda: model.on_read("counter", "k", last, 1), "counter of k")
+    rejects(lambda: model.on_read("counter", "k", first, 2), "counter of k")
+    rejects(lambda: model.on_read("state", job, last, None), "state of")
+
+
+@pytest.mark.slow
+def test_runs_ask_for_everything_and_are_judged():
+    """Otherwise a clean campaign proves little."""
+    reads = linearizable = 0
+    asked = set()
+    for seed in range(12):
+        case = expand(seed, LONG_JOBS)
+        cluster = JobsCluster(replace(case, dead_in_calm=0), Trace())
+        cluster.run()
+        model, real_time = cluster.jobs.model, cluster.jobs.real_time
+        assert model.state.index > 10
+        assert model.state.jobs
+        reads += real_time.reads
+        linearizable += real_time.linearizable_reads
+        asked |= {op.kind for op in case.ops}
+    assert min(reads - linearizable, linearizable) >= 3
+    assert len(asked) >= 12
+
+
+# ---------------------------------------------------------------------- recurring jobs
+
+TICK = c.SetRecurring("r", c.NewJob("t"), every_ms=100, misfire="all")
+
+
+def maintain(pair, tamper=lambda _: None):
+    """Applies what is due as one entry."""
+    return pair.do(*[c.decode(wire) for wire in pair.store.due(pair.lt, pair.lt)], tamper=tamper)
+
+
+@pytest.fixture
+def ticking():
+    """A declared and planned recurring job with two due slots."""
+    pair = Pair()
+    pair.lt = 50
+    pair.do(TICK)
+    maintain(pair)
+    pair.lt = 250
+    return pair
+
+
+def test_recurring_jobs_are_followed(ticking):
+    pair = ticking
+    assert [slot for _, slot, _ in maintain(pair)] == [150, 250]
+    assert pair.do(TICK) is False
+    pair.do(c.TriggerRecurring("r"))
+    pair.do(c.PauseRecurring("r", True, "why"))
+    pair.do(c.PauseRecurring("r", False))
+    maintain(pair)
+    pair.do(c.SetRecurring("s", c.NewJob("t", unique_key="u"), "61 * * * *"))
+    maintain(pair)
+    pair.do(c.PauseRecurring("s", True))
+    pair.model.compare(pair.store)
+    pair.do(c.RemoveRecurring("r"), c.RemoveRecurring("r"))
+    pair.model.compare(pair.store)
+
+
+def test_refusals_about_recurring_jobs_are_followed(ticking):
+    pair = ticking
+    session = pair.worker(0)
+    pair.do(c.SetRecurring("r", c.NewJob("t")), c.TriggerRecurring("s"), c.PauseRecurring("s", True))
+    steps = [c.decode(wire) for wire in pair.store.due(pair.lt, pair.lt)]
+    assert pair.do(*steps, session=session) == "leader_only"
+    pair.model.compare(pair.store)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        (0, ()),
+        (0, (("r", 150, "J1"),)),
+        (0, (("r", 150, "J1"), ("r", 350, "J2"))),
+        (0, (("r", 150, "J1"), ("s", 250, "J2"))),
+        (1, "internal_error", ""),
+    ],
+)
+def test_other_slots_than_those_of_the_step_are_rejected(ticking, wrong):
+    rejects(lambda: maintain(ticking, says(wrong)), "reply")
+
+
+def test_step_that_no_longer_counts_is_rejected(ticking):
+    """It was right until a new declaration."""
+    stale = [c.decode(wire) for wire in ticking.store.due(ticking.lt, ticking.lt)]
+    ticking.do(replace(TICK, every_ms=70))
+    answer = (0, (("r", 150, "J1"), ("r", 250, "J2")))
+    rejects(lambda: ticking.do(*stale, tamper=says(answer)), "reply")
+
+
+def test_entry_that_is_not_what_was_declared_is_rejected(ticking):
+    maintain(ticking)
+    entry = ticking.store.recurring["r"]
+    for wrong in (entry._replace(fired=3), entry._replace(next_wt=1000), entry._replace(revision=1000)):
+        ticking.store.recurring["r"] = wrong
+        rejects(lambda: ticking.model.compare(ticking.store), "recurring jobs")

@@ -1,0 +1,57 @@
+"""The oracle for grants to sessions whose member is gone."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.member.replica import ReplicaConfig
+from quorker_core.raft.config import RaftConfig
+from quorker_core.raft.roles import Leader
+from quorker_sim.oracles.absent import ON_THE_WAY, AbsentSessions
+from quorker_sim.oracles.checks import Violation
+from tests.support.lone_store import LoneStore
+
+TERM, GONE_NS = 2, 100
+
+
+@pytest.fixture
+def lone() -> LoneStore:
+    lone = LoneStore()
+    lone.raise_level(NEWEST)
+    return lone
+
+
+def told(lone: LoneStore, session: int, leader: Leader) -> AbsentSessions:
+    """The leader has just noticed that member 3, which passed on the session, is gone."""
+    raft = SimpleNamespace(acting_as=leader, term=TERM)
+    config = ReplicaConfig(RaftConfig(1))
+    replica: Any = SimpleNamespace(raft=raft, store=lone.store, heard_through={session: 3}, config=config)
+    absent = AbsentSessions()
+    absent.on_member_gone(replica, 3, GONE_NS)
+    return absent
+
+
+def test_job_for_a_session_whose_member_is_gone_is_rejected(lone: LoneStore) -> None:
+    session = lone.worker()
+    absent = told(lone, session, Leader(1, 0, 0))
+    other = session + 1
+    absent.on_entry(GONE_NS - 1, TERM, (other,), (session,))
+    for _ in range(ON_THE_WAY):
+        absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
+        absent.on_entry(GONE_NS + 1, TERM, (0,), (session,))  # upkeep goes first
+    with pytest.raises(Violation, match=r"^no job for who is gone \[T5\]: "):
+        absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
+
+
+def test_job_for_a_session_that_is_back_is_accepted(lone: LoneStore) -> None:
+    session = lone.worker()
+    leaves = told(lone, session, Leader(1, 0, 0, transfer_to=2))
+    absent = told(lone, session, Leader(1, 0, 0))
+    absent.on_entry(GONE_NS + 1, TERM, (session,), ())
+    for _ in range(ON_THE_WAY + 2):
+        leaves.on_entry(GONE_NS + 1, TERM, (), (session,))
+        absent.on_entry(GONE_NS + 1, TERM, (), (session,))

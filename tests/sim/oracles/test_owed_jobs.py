@@ -1,0 +1,29 @@
+"""Only jobs that can still run have to end."""
+
+from __future__ import annotations
+
+from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, FetchNext, SetJobState
+from quorker_core.jobs.commands.new_job import NewJob, StartRules
+from quorker_sim.oracles.owed_jobs import OwedJobs
+from tests.support.lone_store import LoneStore
+
+ONE = StartRules("k", 1)
+
+
+def test_jobs_behind_a_forgotten_fetched_job_are_owed_no_end() -> None:
+    lone = LoneStore()
+    (held,) = lone.do(EnqueueJobs((NewJob("t", start=ONE),)))
+    behind = (NewJob("t", start=ONE), NewJob("t", parent_id="#0"), NewJob("t"))
+    waiting, child, plain = lone.do(EnqueueJobs(behind))
+    owed = [f"{waiting} Enqueued", f"{child} Awaiting", f"{plain} Enqueued"]
+    assert OwedJobs(lone.store, {held}).unfinished() == owed
+    lone.do(FetchNext(("default",)))
+    assert OwedJobs(lone.store, {held}).unfinished() == [f"{plain} Enqueued"]
+
+
+def test_callbacks_behind_a_job_in_a_state_of_its_own_are_owed_no_end() -> None:
+    lone = LoneStore()
+    _, (member,), (callback,) = lone.do(EnqueueBatch("b", (NewJob("t"),), (NewJob("t", on="any"),)))
+    assert f"{callback} Awaiting" in OwedJobs(lone.store, ()).unfinished()
+    lone.do(SetJobState(member, "Odder", "", ()))
+    assert OwedJobs(lone.store, {member}).unfinished() == []

@@ -1,0 +1,105 @@
+"""Jobs and slots that wait too long are rejected, and punctual ones accepted."""
+
+import re
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.levels import NEWEST
+from quorker_sim.cases.case import Case, Fault, FaultKind, Target
+from quorker_sim.cases.fault_rules import YEAR_MS, why_idle
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.punctual import LAG_MS, Punctual
+from quorker_sim.oracles.schedules import Schedules
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.world.clock import EPOCH_MS
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.trace import Trace
+from tests.support.lone_store import FIRST_WT, LoneStore
+
+PLANNED = 5_000
+"""When the job was enqueued, in ms of true time."""
+
+
+class Watch:
+    """One job with a delay, or for an instant."""
+
+    def __init__(self, level=NEWEST, **when):
+        self.lone = LoneStore(level=level)
+        self.schedules = Schedules(lambda _: None)
+        self.punctual = Punctual(self.schedules)
+        self.lone.enqueue(c.NewJob("t", **when))
+        self.punctual.on_batch(self.lone.store.applied_index, PLANNED * MS)
+
+    def look(self, at_ms, term=1):
+        self.punctual.look(at_ms * MS, term, self.lone.store)
+
+    def rejects(self, at_ms):
+        with pytest.raises(Violation, match=re.escape("due jobs do not wait [T6]")):
+            self.look(at_ms)
+
+
+def test_job_that_waits_after_its_delay_is_rejected():
+    watch = Watch(delay_ms=1_000)
+    watch.look(0)
+    watch.look(PLANNED + 1_100 + LAG_MS)
+    watch.rejects(PLANNED + 1_101 + LAG_MS)
+
+
+def test_job_that_waits_after_its_instant_is_rejected():
+    watch = Watch(at_wt=FIRST_WT + YEAR_MS)
+    due_ms = FIRST_WT + YEAR_MS - EPOCH_MS
+    watch.look(0)
+    watch.look(due_ms + LAG_MS)
+    watch.rejects(due_ms + LAG_MS + 1)
+
+
+def test_job_that_a_storage_api_call_calls_scheduled_is_not_judged():
+    watch = Watch(delay_ms=1_000)
+    (job_id,) = watch.lone.store.jobs
+    watch.lone.do(c.SetJobState(job_id, "Scheduled", "", ()))
+    watch.look(0)
+    watch.look(YEAR_MS)
+
+
+def test_lag_begins_with_each_leader():
+    watch = Watch(delay_ms=1_000)
+    watch.look(20_000)
+    watch.look(20_000 + LAG_MS)
+    watch.look(30_000, term=2)
+    watch.look(30_000 + LAG_MS, term=2)
+    assert not watch.punctual.judged
+
+
+def test_level_that_waits_for_wrong_clocks_is_not_judged():
+    watch = Watch(level=3, delay_ms=1_000)
+    watch.look(0)
+    watch.look(YEAR_MS)
+    assert not watch.punctual.judged
+
+
+def test_recurring_job_that_does_not_fire_is_rejected():
+    watch = Watch(delay_ms=YEAR_MS)
+    for cron, every_ms in (("* * * * * *", 0), ("", 1_000)):
+        command = c.SetRecurring("r", c.NewJob("t"), cron, "UTC", every_ms)
+        watch.schedules.on_command(command, (0, True), EPOCH_MS + 500, 1)
+        watch.look(0, term=every_ms)
+        watch.look(1_500 + LAG_MS, term=every_ms)
+        with pytest.raises(Violation, match="have not fired"):
+            watch.look(1_501 + LAG_MS, term=every_ms)
+
+
+@pytest.mark.parametrize(("target", "wrong"), [(Target.ANY, [2]), (Target.ALL, [1, 2, 3])])
+@pytest.mark.parametrize("amount", [-YEAR_MS, YEAR_MS])
+def test_clocks_are_wrong_until_they_are_corrected(target, wrong, amount):
+    fault = Fault(100 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 200 * MS, target, 2, amount)
+    for chaos_ms, expected in ((200, wrong), (400, [])):
+        case = Case(1, chaos_ns=chaos_ms * MS, plan=(fault,))
+        cluster = JobsCluster(case, Trace())
+        cluster.suffer()
+        assert [node.id for node in cluster.nodes.values() if node.clock.wall_offset_ms] == expected
+
+
+def test_only_wrong_clocks_strike_all_nodes():
+    fault = Fault(0, FaultKind.CRASH, 1, Target.ALL)
+    assert list(why_idle(fault, Case(1))) == ["target: only clock-wrong-for-good strikes all nodes; name one"]

@@ -1,0 +1,235 @@
+"""Other protocols run under the simulator's network, disks, clocks and crashes."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, Op, OpKind, Point, Trap
+from quorker_sim.cases.replay import token_of
+from quorker_sim.protocol import Host, Service, find, run
+from quorker_sim.protocol.search import drawn
+from quorker_sim.protocol.service import FAULTS
+from quorker_sim.world.kernel import MS
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/simulation.md"
+
+
+class Quiet(Service):
+    """A client that asks host 1 and promises nothing."""
+
+    def request(self, draw):
+        self.send(1, "please")
+
+    def on_answer(self, source, message):
+        pass
+
+    def judge(self, hosts):
+        pass
+
+
+def one_request(hosts, *plan, traps=(), **knobs):
+    ops = (Op(5 * MS, OpKind.PROPOSE, 0),)
+    return Case(voters=hosts, chaos_ns=50 * MS, ops=ops, plan=plan, traps=traps, **knobs)
+
+
+# ---------------------------------------------------------------------- messages
+
+
+class Sender(Host):
+    def boot(self):
+        self.send(2, self.machine.world.kernel.now)
+        self.after(1, self.boot)
+
+    def on_message(self, source, message):
+        pass
+
+
+class Listener(Host):
+    def boot(self):
+        self.last_ns = self.machine.world.kernel.now
+
+    def on_message(self, source, sent_ns):
+        assert sent_ns >= self.last_ns, "it was sent before my start, or before another message"
+        self.last_ns = sent_ns
+
+
+class Connected(Quiet):
+    hosts = (Sender, Listener)
+
+
+class Datagrams(Connected):
+    connections = False
+
+
+@pytest.mark.slow
+def test_connections_keep_the_order_and_end_with_a_process():
+    assert find(Connected, 20) is None
+
+
+def test_datagrams_overtake_each_other():
+    violation = find(Datagrams, 40).violation
+    assert violation.oracle.startswith("test_protocol.py:")
+
+
+class Three(Connected):
+    hosts = (Sender, Listener, Listener)
+
+
+@pytest.mark.parametrize("kind", FAULTS)
+def test_fault_strikes(kind):
+    report = run(Three, one_request(3, Fault(10 * MS, kind, 10 * MS, amount=4)))
+    assert (report.violation, report.sometimes[f"fault {kind}"]) == (None, 1)
+
+
+@pytest.mark.slow
+def test_all_faults_are_drawn():
+    assert {fault.kind for seed in range(200) for fault in drawn(Three, seed).plan} == set(FAULTS)
+
+
+def test_message_is_a_copy():
+    class Changing(Host):
+        def on_message(self, source, message):
+            if source == 0:
+                said = [1]
+                self.send(1, said)
+                said.append(2)
+            else:
+                assert message == [1]
+                self.send(0, "done")
+
+    class Told(Quiet):
+        hosts = (Changing,)
+
+        def begin(self):
+            self.answers = []
+
+        def on_answer(self, source, message):
+            self.answers.append((source, message))
+
+        def judge(self, hosts):
+            assert self.answers == [(1, "done")]
+
+    assert run(Told, one_request(1)).violation is None
+
+
+# ---------------------------------------------------------------------- processes
+
+
+class Careless(Host):
+    """Would undo its write, if the dead could."""
+
+    def boot(self):
+        self.found = self.files.listdir("")
+
+    def on_message(self, source, message):
+        try:
+            self.files.create("new")
+        finally:
+            self.files.unlink("new")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_crash_stops_the_code_at_once(seed):
+    class Kept(Quiet):
+        hosts = (Careless,)
+
+        def has_recovered(self):
+            return True
+
+        def judge(self, hosts):
+            self.world.note(f"found {hosts[1].found}")
+
+    trap = Trap(Point.PERSIST_ISSUED, 1, 5 * MS)
+    lines = []
+    report = run(Kept, one_request(1, traps=(trap,), seed=seed), lines.append)
+    assert report.violation is None
+    assert not any("unlink" in line for line in lines)
+    assert any("n1 dies at persist-issued" in line for line in lines)
+
+
+def test_frozen_process_acts_when_it_resumes():
+    class Answering(Host):
+        def on_message(self, source, message):
+            self.send(0, message)
+
+    class Late(Quiet):
+        hosts = (Answering,)
+
+        def on_answer(self, source, message):
+            assert 40 <= self.now_ms < 50
+            self.world.note("answered")
+
+    pause = Fault(1 * MS, FaultKind.PAUSE, 39 * MS)
+    report = run(Late, one_request(1, pause))
+    assert (report.violation, report.sometimes["answered"]) == (None, 1)
+
+
+def test_timers_follow_the_clock_of_their_host():
+    class Timed(Host):
+        def boot(self):
+            self.after(20, self.ring)
+
+        def ring(self):
+            assert self.now_ms == 20
+            self.machine.world.note(f"rings at {self.machine.world.kernel.now // MS} ms")
+
+        def on_message(self, source, message):
+            pass
+
+    class Slow(Quiet):
+        hosts = (Timed,)
+
+    slower = Fault(10 * MS, FaultKind.CLOCK_RATE, 0, amount=-90_000)
+    report = run(Slow, one_request(1, slower, clocks=(ClockKnobs(0, 5),)))
+    assert (report.violation, report.sometimes["rings at 20 ms"]) == (None, 1)
+
+
+# ---------------------------------------------------------------------- what is found
+
+
+def test_service_that_stays_broken_is_found():
+    class Deaf(Host):
+        def on_message(self, source, message):
+            pass
+
+    class Hopeful(Quiet):
+        hosts = (Deaf,)
+
+        def has_recovered(self):
+            return False
+
+    assert run(Hopeful, one_request(1)).violation.oracle == "recovery"
+
+
+@pytest.mark.slow
+def test_code_of_the_page_finds_its_bug():
+    """The note repeats the smallest run."""
+    code = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)[-1]
+    names = {}
+    with pytest.raises(AssertionError) as caught:
+        exec(compile(code, "page.py", "exec"), names)  # noqa: S102  # the page is ours
+    story, again = caught.value.__notes__
+    assert "n1      crashes" in story or "n1      loses power" in story
+    lines = []
+    report = eval(again.removeprefix("Again: "), {**names, "run": run, "print": lines.append})
+    assert report.violation.oracle.startswith("page.py:")
+    assert lines
+
+
+def test_token_repeats_the_run():
+    case = drawn(Datagrams, 3)
+    assert run(Datagrams, token_of(case)).digest == run(Datagrams, case).digest
+
+
+def test_case_of_other_hosts_is_refused():
+    with pytest.raises(InvalidInput, match="this case has 3 hosts, and Connected 2"):
+        run(Connected, one_request(3))
+
+
+def test_fault_of_quorker_alone_is_refused():
+    with pytest.raises(InvalidInput, match="transfer strikes only members of quorker; use crash, "):
+        run(Connected, one_request(2, Fault(0, FaultKind.TRANSFER, 0)))

@@ -1,0 +1,44 @@
+"""Simulated membership changes carry addresses, which must fit the configuration."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from quorker_core.jobs.commands.catalogue import SetRangeInHash
+from quorker_core.member.changes import ADDRESSES_KEY
+from quorker_core.member.log_time import batch_in
+from quorker_core.raft.messages import Entry, EntryKind
+from quorker_sim.cases.expansion import JOBS_CHURN, expand
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.runs.membership import check_addresses
+from quorker_sim.world.trace import Trace
+from tests.core.member.conftest import Cluster, config_of, start_of
+
+RUNS_MAX = 10
+
+
+@pytest.mark.slow
+def test_addresses_travel_with_simulated_changes() -> None:
+    changes: list[Entry] = []
+    for seed in count():
+        cluster = JobsCluster(expand(seed, JOBS_CHURN), Trace())
+        cluster.run()
+        changes = [each for each in cluster.world.oracles.committed if each.kind is not EntryKind.NORMAL]
+        if any(map(batch_in, changes)) or seed == RUNS_MAX:
+            break
+    assert any(map(batch_in, changes))
+
+
+@pytest.mark.parametrize("row", [("9", "voter h:1"), ("1", "removed")])
+def test_a_row_without_its_change_is_a_violation(row: tuple[str, str]) -> None:
+    lone = Cluster()
+    lone.add(1, start_of(1), config_of(1))
+    lone.elect(1)
+    lone.open_sessions()
+    check_addresses(lone.replicas[1])
+    lone.submit(1, SetRangeInHash(ADDRESSES_KEY, (row,)))
+    with pytest.raises(Violation, match="a member and its address are one"):
+        check_addresses(lone.replicas[1])

@@ -1,0 +1,1 @@
+"""Fakes and small clusters that several test files share."""

@@ -1,0 +1,595 @@
+"""A client of members that share one store: failover, exactly-once commands, errors."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from quorker_core.errors import (
+    Busy,
+    ConfigurationError,
+    IdentityMismatch,
+    InvalidInput,
+    NotApplied,
+    Rejected,
+    Unknown,
+)
+from quorker_core.jobs.commands.batch import decode_group
+from quorker_core.jobs.commands.catalogue import (
+    DeleteJob,
+    EnqueueJobs,
+    JobGrant,
+    KeepAlive,
+    NewJob,
+)
+from quorker_core.raft.messages import Heartbeat
+from quorker_core.wire.frames import Outgoing
+from quorker_core.wire.records import pack, unpack
+from quorker_core.wire.requests import (
+    AGE_UNKNOWN,
+    Answer,
+    Attach,
+    Cancel,
+    Failed,
+    Failure,
+    Notice,
+    Query,
+    Reply,
+    Role,
+    StatusRequest,
+    Submit,
+    Unsupported,
+    Wait,
+    encode,
+)
+from quorker_transport.client import client as client_module
+from quorker_transport.client.client import Client, open_client
+from quorker_transport.network.sockets import open_unix
+from tests.support.loopback import SECRET
+from tests.support.loopback_members import Member, Members, Mood
+
+pytestmark = pytest.mark.trio
+
+NOTICE = encode(Notice(1, "", b""))[0]
+ENQUEUE = EnqueueJobs((NewJob(task="send", args=b"args", queue="default"),))
+
+
+@asynccontextmanager
+async def cluster(count: int = 3, *secrets: bytes) -> AsyncGenerator[Members]:
+    members = Members(count, *secrets)
+    with trio.fail_after(20):
+        async with trio.open_nursery() as nursery:
+            await members.start(nursery)
+            yield members
+            nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def attached(members: Members, **options: Any) -> AsyncGenerator[Client]:
+    """A client with an open session and no unsent messages."""
+    async with open_client(members.addresses, cluster="loopback", **options) as client:
+        await client.submit(KeepAlive(), timeout=10)
+        yield client
+
+
+def reached(members: Members, client: Client) -> Member:
+    """The member that the client is connected to."""
+    remote = client.route.remote
+    assert remote is not None
+    return members.all[remote.node_id - 1]
+
+
+def jobs_in(members: Members) -> int:
+    return len(members.store.jobs)
+
+
+def on_cancel(token: int, reason: str) -> None:
+    pytest.fail(f"job {token} was cancelled: {reason}")
+
+
+# ---------------------------------------------------------------------- one member
+
+
+@pytest.mark.parametrize("secret", [None, SECRET], ids=["open", "secret"])
+async def test_commands_and_reads(secret: bytes | None) -> None:
+    async with (
+        cluster(1, *([secret] if secret else [])) as members,
+        attached(members, secret=secret) as client,
+    ):
+        (job_id,) = await client.submit(ENQUEUE)
+        answer = await client.query("state", {"job_id": job_id})
+        assert answer.value is not None
+        assert answer.applied_index == members.store.applied_index
+        assert answer.age_ms == 7
+        assert client.session_id in members.store.sessions
+        status = await client.status()
+        assert (status.node_id, status.members, status.role) == (1, (1, 2, 3), "leader")
+
+
+async def test_commands_sent_together_share_one_group() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        async with trio.open_nursery() as nursery:
+            for _ in range(50):
+                nursery.start_soon(client.submit, EnqueueJobs(ENQUEUE.jobs * 2))
+        sent = [each for _, each in members.all[0].named("request") if isinstance(each, Submit)]
+        largest = max(len(decode_group(each.group).commands) for each in sent)
+        assert largest >= 25  # the timer sends what is there, and may cut the group in two
+        assert jobs_in(members) == 100
+
+
+async def test_rejection_reaches_the_caller() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        with pytest.raises(Rejected):
+            await client.submit(DeleteJob("0000000000000", ("Succeeded",)))
+
+
+async def test_closing_ends_the_session() -> None:
+    async with cluster(1) as members:
+        async with attached(members) as client:
+            session = client.session_id
+        assert session not in members.store.sessions
+
+
+async def test_closing_does_not_wait_for_a_silent_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_module, "GOODBYE_SECONDS", 0.01)
+    async with cluster(1) as members, attached(members):
+        members.all[0].mood = Mood.DEAF
+
+
+async def test_client_finds_the_unix_socket_of_a_directory(tmp_path: Path) -> None:
+    """Without a secret: the file mode of the socket protects it."""
+    async with cluster(1, SECRET) as members, trio.open_nursery() as nursery:
+        listener = await open_unix(tmp_path / "quorker.sock")
+        member = Member(members, 2, (SECRET,))
+        await member.start(nursery, listener)
+        async with open_client([f"unix:{tmp_path / 'quorker.sock'}"], cluster="loopback") as client:
+            await client.submit(ENQUEUE)
+        await member.stop()
+    assert jobs_in(members) == 1
+
+
+async def test_observer_reads_without_a_session() -> None:
+    async with cluster(1) as members:
+        async with open_client(members.addresses, observer=True) as client:
+            assert (await client.status()).node_id == 1
+            assert (await client.query("queue_counts", {"queue": "default"})).value is not None
+            with pytest.raises(InvalidInput, match="only observes"):
+                await client.submit(ENQUEUE)
+        assert members.all[0].clients[0].role is Role.OBSERVER
+        assert not members.store.sessions
+
+
+# ---------------------------------------------------------------------- failing over
+
+
+@pytest.mark.parametrize("mood", [Mood.MUTE, Mood.DEAF], ids=["applied", "not applied"])
+async def test_command_whose_member_dies_is_applied_once(mood: Mood) -> None:
+    """Whether or not it was applied before the connection broke."""
+    async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
+        member = reached(members, client)
+        member.mood = mood
+        submitted: list[Any] = []
+
+        async def submit() -> None:
+            submitted.append(await client.submit(ENQUEUE))
+
+        before = len(member.named("request"))
+        nursery.start_soon(submit)
+        await member.wait_named("request", before + 1)
+        assert jobs_in(members) == (1 if mood is Mood.MUTE else 0)
+        await member.stop()
+    assert jobs_in(members) == 1
+    assert [list(ids) for ids in submitted] == [list(members.store.jobs)]
+
+
+async def test_session_survives_its_member() -> None:
+    async with cluster() as members, attached(members) as client:
+        session = client.session_id
+        for _ in range(2):
+            await reached(members, client).stop()
+            await client.submit(ENQUEUE)
+        assert client.session_id == session
+        assert jobs_in(members) == 2
+
+
+async def test_read_is_repeated_without_an_older_state() -> None:
+    async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
+        await client.submit(ENQUEUE)
+        seen, member = members.store.applied_index, reached(members, client)
+        member.mood = Mood.DEAF
+        nursery.start_soon(client.query, "queue_counts", {"queue": "default"})
+        await member.wait_until(lambda: any(isinstance(each, Query) for _, each in member.named("request")))
+        await member.stop()
+    asked = [each for other in members.all for _, each in other.named("request") if isinstance(each, Query)]
+    assert [query.min_index for query in asked] == [seen, seen]
+
+
+async def test_command_is_repeated_until_there_is_a_leader() -> None:
+    async with cluster(1) as members, attached(members) as client, trio.open_nursery() as nursery:
+        member = members.all[0]
+        member.mood = Mood.REFUSE
+        before = len(member.named("request"))
+        nursery.start_soon(client.submit, ENQUEUE)
+        await member.wait_named("request", before + 3)
+        assert jobs_in(members) == 0
+        member.mood = Mood.SERVE
+    assert jobs_in(members) == 1
+
+
+async def test_client_leaves_a_member_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_module, "STUCK_MS", 20)
+    async with cluster() as members, attached(members) as client:
+        first = reached(members, client)
+        first.mood = Mood.DEAF
+        await client.submit(ENQUEUE)
+        assert reached(members, client) is not first
+
+
+NONSENSE: dict[str, Outgoing] = {
+    "no record": (48, b"\xc1"),
+    "replies that are none": encode(Reply(1, b"\xc0")),
+    "a session without a number": encode(Reply(1, pack([[0, 1, [0, None]]]))),  # 1 stands for the nonce
+    "a grant that is none": encode(Notice(1, "job", pack([1]))),  # 1 stands for the session
+    "a token that is none": encode(Notice(1, "cancel", pack(["1", "0", "why"]))),
+    "a request": encode(StatusRequest(1)),
+    "a message of Raft": encode(Heartbeat(1, 2, 3, 4)),
+}
+
+
+@pytest.mark.parametrize("frame", NONSENSE.values(), ids=NONSENSE)
+async def test_client_leaves_a_member_that_breaks_the_protocol(frame: Outgoing) -> None:
+    async with cluster(2) as members, attached(members) as client:
+        client.driver.session.nonce = 1
+        kind, payload = frame
+        if kind == NOTICE:
+            payload = pack([client.session_id, *unpack(payload)[1:]])
+        first, seen = reached(members, client), client.route.connections
+        first.clients[-1]._stream.send(((kind, payload),))  # pyright: ignore[reportPrivateUsage]  # on purpose
+        while client.route.connections == seen:
+            await trio.testing.wait_all_tasks_blocked(0.001)
+        await client.submit(ENQUEUE)
+        assert reached(members, client) is not first
+        assert jobs_in(members) == 1
+
+
+async def test_unknown_messages_of_a_later_version_are_ignored() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        link = members.all[0].clients[0]
+        link._stream.send(((200, b"?"), encode(Unsupported(99))))  # pyright: ignore[reportPrivateUsage]
+        link.send(Notice(client.session_id, "something new", pack(None)), Notice(99, "job", pack(None)))
+        await client.submit(ENQUEUE)
+        assert client.route.connections == 1
+
+
+async def test_error_of_a_callback_ends_one_connection() -> None:
+    """Such as a user's function that raises when a job is cancelled."""
+
+    def fail(token: int, reason: str) -> None:
+        raise ZeroDivisionError
+
+    async with (
+        cluster(2) as members,
+        attached(members) as client,
+        client.worker(["default"], 1, fail) as worker,
+    ):
+        (job_id,) = await client.submit(ENQUEUE)
+        await worker.receive()
+        await client.submit(DeleteJob(job_id))
+        await client.submit(ENQUEUE)
+        assert client.route.connections == 2
+
+
+async def test_group_refused_as_a_whole_is_sent_again() -> None:
+    async with cluster(1) as members, attached(members) as client, trio.open_nursery() as nursery:
+        member = members.all[0]
+        member.mood = Mood.DEAF
+        before = len(member.named("request"))
+        nursery.start_soon(client.submit, ENQUEUE)
+        for number, failure in enumerate((Failure.NOT_APPLIED, Failure.UNKNOWN, Failure.BUSY), 1):
+            got = await member.wait_named("request", before + number)
+            member.clients[0].send(Failed(got[-1][1].request, failure, "LEADER_CHANGED", "", 1, 0))
+        await member.wait_named("request", before + 4)
+        member.mood = Mood.SERVE
+        member.clients[0].send(Failed(0, Failure.UNKNOWN, "LEADER_CHANGED", "", 0, 0))
+    assert jobs_in(members) == 1
+
+
+@pytest.mark.slow
+async def test_failed_opening_of_a_session_is_repeated(caplog: pytest.LogCaptureFixture) -> None:
+    async with cluster(1) as members:
+        member = members.all[0]
+        member.mood = Mood.DEAF
+        async with open_client(members.addresses) as client:
+            await member.wait_named("request")
+            nonce = client.driver.session.nonce
+            member.clients[0].send(Reply(1, pack([[0, nonce, [1, "full", "too many sessions"]]])))
+            await trio.testing.wait_all_tasks_blocked(0.01)
+            member.mood = Mood.SERVE
+            client.driver.session.on_route_changed()  # what the timer does after two seconds
+            await client.submit(ENQUEUE)
+    assert "too many sessions" in caplog.text
+
+
+# ---------------------------------------------------------------------- honest errors
+
+
+async def test_unsent_command_raises_not_applied() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        await members.all[0].stop()
+        while client.route.is_up:
+            await trio.testing.wait_all_tasks_blocked(0.001)
+        with pytest.raises(NotApplied, match="never sent"):
+            await client.submit(ENQUEUE, timeout=0.05)
+
+
+async def test_unanswered_command_raises_unknown() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        members.all[0].mood = Mood.DEAF
+        with pytest.raises(Unknown, match="no reply before the deadline"):
+            await client.submit(ENQUEUE, timeout=0.05)
+        members.all[0].mood = Mood.SERVE
+
+
+async def test_expired_session_is_replaced() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        session, member = client.session_id, members.all[0]
+        member.mood = Mood.DEAF
+        errors: list[Exception] = []
+
+        async def submit() -> None:
+            with pytest.raises(Unknown) as raised:
+                await client.submit(ENQUEUE)
+            errors.append(raised.value)
+
+        before = len(member.named("request"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(submit)
+            await member.wait_named("request", before + 1)
+            member.mood = Mood.SERVE
+            members.pass_time(60_000)
+        assert "session ended" in str(errors[0])
+        await client.submit(ENQUEUE)
+        assert client.session_id > session
+        assert jobs_in(members) == 1
+
+
+@pytest.mark.parametrize(
+    ("failure", "error"),
+    [
+        (Failure.NOT_APPLIED, NotApplied),
+        (Failure.UNKNOWN, NotApplied),  # a read that failed changed nothing
+        (Failure.REJECTED, Rejected),
+        (Failure.BUSY, Busy),
+    ],
+)
+async def test_failed_read_raises_its_reason(failure: Failure, error: type[Exception]) -> None:
+    async with cluster(1) as members, attached(members) as client:
+        member = members.all[0]
+        member.mood = Mood.DEAF
+
+        async def fail() -> None:
+            await member.wait_until(lambda: isinstance(member.events[-1][-1], Query))
+            number = member.events[-1][-1].request
+            member.clients[0].send(Failed(number, failure, "the_reason", "detail", 5, 0))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fail)
+            with pytest.raises(error, match="the_reason"):
+                await client.query("state", {"job_id": "0000000000000"}, consistency="linearizable")
+        member.mood = Mood.SERVE
+
+
+async def test_unanswered_read_raises_not_applied() -> None:
+    async with cluster(1) as members, attached(members, default_timeout=0.05) as client:
+        members.all[0].mood = Mood.DEAF
+        with pytest.raises(NotApplied, match="no member answered"):
+            await client.query("state", {"job_id": "0000000000000"})
+        await members.all[0].wait_until(lambda: isinstance(members.all[0].events[-1][-1], Cancel))
+        members.all[0].mood = Mood.SERVE
+
+
+async def test_late_and_unasked_answers_are_ignored() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        members.all[0].clients[0].send(
+            Answer(999, 1, 0, b"\xc0"), Failed(998, Failure.UNKNOWN, "LEADER_CHANGED", "", 0, 1)
+        )
+        await client.submit(ENQUEUE)
+
+
+# ---------------------------------------------------------------------- working
+
+
+async def test_worker_gets_jobs_and_reports_them() -> None:
+    async with (
+        cluster(1) as members,
+        attached(members) as client,
+        client.worker(["default"], 2, on_cancel) as worker,
+    ):
+        (job_id,) = await client.submit(ENQUEUE)
+        (grant,) = await worker.receive()
+        assert (grant.job_id, grant.args) == (job_id, b"args")
+        worker.complete_nowait(grant, b"done")
+        await worker.wait_reported()
+        job = members.store.jobs[job_id]
+        assert job.state == "Succeeded"
+        await worker.stop()
+        with pytest.raises(trio.EndOfChannel):
+            await worker.receive()
+
+
+async def test_lost_grant_is_repeated() -> None:
+    """The member dies between the grant and its notice."""
+    async with (
+        cluster() as members,
+        attached(members) as client,
+        client.worker(["default"], 1, on_cancel) as worker,
+    ):
+        await client.submit(ENQUEUE)
+        (first,) = await worker.receive()
+        worker.complete_nowait(first, b"")
+        await worker.wait_reported()
+        member = reached(members, client)
+        member.mood = Mood.MUTE
+        seen = len(member.named("request"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.submit, ENQUEUE)
+            await member.wait_named("request", seen + 1)
+            await member.stop()
+        (second,) = await worker.receive()
+        assert second.token > first.token
+        assert [
+            each for other in members.all for _, each in other.named("request") if isinstance(each, Attach)
+        ]
+        worker.complete_nowait(second, b"")
+        await worker.wait_reported()
+    assert {job.state for job in members.store.jobs.values()} == {"Succeeded"}
+
+
+async def test_job_deleted_while_it_runs_is_cancelled() -> None:
+    cancelled: list[int] = []
+    async with (
+        cluster(1) as members,
+        attached(members) as client,
+        client.worker(["default"], 1, lambda token, reason: cancelled.append(token)) as worker,
+    ):
+        (job_id,) = await client.submit(ENQUEUE)
+        (grant,) = await worker.receive()
+        await client.submit(DeleteJob(job_id))
+        assert cancelled == [grant.token]
+
+
+async def test_worker_with_an_expired_session_stops_its_jobs() -> None:
+    cancelled: list[int] = []
+    async with (
+        cluster(1) as members,
+        attached(members) as client,
+        client.worker(["default"], 1, lambda token, reason: cancelled.append(token)) as worker,
+    ):
+        await client.submit(ENQUEUE)
+        (grant,) = await worker.receive()
+        members.pass_time(60_000)
+        (again,) = await receive_another(worker, grant)
+        assert cancelled == [grant.token]
+        assert again.job_id == grant.job_id
+        worker.complete_nowait(again, b"")
+        await worker.wait_reported()
+
+
+async def receive_another(worker: Any, grant: JobGrant) -> list[JobGrant]:
+    grants: list[JobGrant] = await worker.receive()
+    assert all(each.token != grant.token for each in grants)
+    return grants
+
+
+# ---------------------------------------------------------------------- waiting for a job
+
+
+async def test_waiting_survives_a_member() -> None:
+    async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
+        (job_id,) = await client.submit(ENQUEUE)
+        first = reached(members, client)
+        nursery.start_soon(client.wait_finished, job_id, 15)
+        await first.wait_until(lambda: bool(first.waits))
+        assert first.waits[0][1].min_index == members.store.applied_index
+        await first.stop()
+        with trio.fail_after(10):
+            while not client.route.is_up or not reached(members, client).waits:
+                await trio.testing.wait_all_tasks_blocked(0.001)
+        reached(members, client).finish_waits()
+
+
+async def test_wait_timeout_raises_and_cancels_the_request() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        (job_id,) = await client.submit(ENQUEUE)
+        with pytest.raises(trio.TooSlowError):
+            await client.wait_finished(job_id, 0.05)
+        wait = next(each for _, each in members.all[0].named("request") if isinstance(each, Wait))
+        await members.all[0].wait_until(lambda: members.all[0].events[-1][-1] == Cancel(wait.request))
+
+
+# ---------------------------------------------------------------------- getting in
+
+
+async def test_client_connects_to_any_member() -> None:
+    async with cluster() as members:
+        await members.all[0].stop()
+        await members.all[2].stop()
+        async with attached(members) as client:
+            assert reached(members, client) is members.all[1]
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "words"),
+    [
+        ({"secret": b"another secret of many bytes"}, ConfigurationError, "does not know the secret"),
+        ({}, ConfigurationError, "requires a secret"),
+        ({"secret": SECRET, "cluster": "staging"}, IdentityMismatch, "wrong cluster"),
+        ({"secret": b"short"}, ConfigurationError, "at least 16 random bytes"),
+    ],
+)
+async def test_refusal_by_all_members_is_raised(
+    options: dict[str, Any], error: type[Exception], words: str
+) -> None:
+    async with cluster(2, SECRET) as members:
+        with pytest.raises(error, match=words):
+            async with open_client(members.addresses, **options):
+                pytest.fail("it got in")
+
+
+async def test_nothing_listening_raises_not_applied() -> None:
+    async with cluster(2) as members:
+        for member in members.all:
+            await member.stop()
+        with pytest.raises(NotApplied, match="no member answered within"):
+            async with open_client(members.addresses, default_timeout=0.2):
+                pytest.fail("it got in")
+
+
+@pytest.mark.parametrize("addresses", [[], ["nowhere"], ["db1:0"], ["unix:"]])
+async def test_addresses_are_checked_first(addresses: list[str]) -> None:
+    with pytest.raises(InvalidInput):
+        async with open_client(addresses):
+            pytest.fail("it got in")
+
+
+async def test_other_service_at_the_address_is_reported(nursery: trio.Nursery) -> None:
+    async def speak(stream: trio.SocketStream) -> None:
+        async with stream:
+            await stream.send_all(b"220 mail.example.org ESMTP\r\n")
+            await stream.receive_some()
+
+    listeners: list[trio.SocketListener] = await nursery.start(trio.serve_tcp, speak, 0)
+    port = listeners[0].socket.getsockname()[1]
+    with pytest.raises(Exception, match=f"127.0.0.1:{port}: frame of kind"):
+        async with open_client([f"127.0.0.1:{port}"], default_timeout=5):
+            pytest.fail("it got in")
+
+
+async def test_error_of_the_block_is_raised_unchanged() -> None:
+    async with cluster(1) as members:
+        with pytest.raises(ZeroDivisionError):
+            async with attached(members):
+                raise ZeroDivisionError
+        assert members.store.sessions, "nothing was said about its end: the session expires"
+
+
+async def test_answer_may_exceed_the_limit_of_requests() -> None:
+    async with cluster(1) as members, attached(members) as client:
+        member, page = members.all[0], b"x" * (8 << 20)
+        member.mood = Mood.DEAF
+
+        async def answer() -> None:
+            await member.wait_until(lambda: isinstance(member.events[-1][-1], Query))
+            member.clients[0].send(Answer(member.events[-1][-1].request, 1, AGE_UNKNOWN, pack(page)))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(answer)
+            got = await client.query("state", {"job_id": "0000000000000"})
+            assert (got.value, got.age_ms) == (page, -1)
+        member.mood = Mood.SERVE

@@ -1,0 +1,212 @@
+"""Calls of one turn share a command, and each still gets its own answer."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+import trio
+import trio.testing
+
+from quorker_core.errors import NotApplied, Rejected, Unknown
+from quorker_core.jobs.commands.batch import decode_group, encode_entry
+from quorker_core.jobs.commands.catalogue import (
+    CompleteJob,
+    CompleteJobs,
+    DeleteJob,
+    EnqueueJobs,
+    KeepAlive,
+    NewJob,
+    decode,
+)
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.session import SessionConfig
+from quorker_transport.client import gathering
+from quorker_transport.client.session_driver import SessionDriver
+from quorker_transport.clock import monotonic_ms
+from tests.support.lone_store import LoneStore
+
+pytestmark = pytest.mark.trio
+
+
+@pytest.fixture(autouse=True)
+def _turns_may_be_slow(monkeypatch):
+    monkeypatch.setattr(gathering, "APART_SECONDS", 1000)
+
+
+class Line:
+    """A session whose commands reach a store when the test says so. One is always unanswered."""
+
+    def __init__(self, limits=None, level=NEWEST, believed=NEWEST):
+        self.lone = LoneStore(limits, level=level)
+        self.driver = SessionDriver(
+            SessionConfig("s", replaces=False), lambda: None, 60, self.nobody, lambda: believed
+        )
+        self.driver.open()
+        self.driver.session.take_group()
+        self.driver.on_opened(self.lone.open())
+        self.driver.submit_nowait(KeepAlive(), lambda *_: None)
+        self.driver.session.take_group()
+        self.sent = []
+        self.answers = {}
+
+    async def nobody(self):
+        return ""
+
+    async def call(self, number, job, timeout=None):
+        try:
+            (self.answers[number],) = await self.driver.submit(EnqueueJobs((job,)), timeout)
+        except Exception as error:  # noqa: BLE001
+            self.answers[number] = error
+
+    async def call_all(self, nursery, jobs):
+        for number, job in enumerate(jobs):
+            nursery.start_soon(self.call, number, job)
+        await trio.testing.wait_all_tasks_blocked()
+
+    def deliver(self):
+        self.driver.end_gathering()
+        while group := self.driver.session.take_group():
+            self.sent += [decode(wire) for _, wire in decode_group(group).commands]
+            for _, seq, reply in self.lone.apply(encode_entry(0, 0, [group])).replies:
+                self.driver.on_reply(seq, reply)
+            self.driver.on_grants(self.lone.take_grants())
+
+    async def enqueue(self, jobs):
+        async with trio.open_nursery() as nursery:
+            await self.call_all(nursery, jobs)
+            self.deliver()
+        return [self.answers[number] for number in range(len(jobs))]
+
+
+def plain(count, size=1):
+    return [NewJob("send", b"%d" % number * size) for number in range(count)]
+
+
+@pytest.mark.parametrize("level", [FIRST_LEVEL, NEWEST])
+async def test_each_caller_gets_the_id_of_its_own_job(level):
+    line, jobs = Line(level=level), plain(300)
+    ids = await line.enqueue(jobs)
+    assert [line.lone.job(job_id).spec for job_id in ids] == jobs
+    assert [len(command.jobs) for command in line.sent] == [256, 44]
+    assert (line.driver.sent.jobs, sum(line.driver.sent.seconds[""].counts)) == ({"default": 300}, 300)
+
+
+async def test_large_jobs_and_jobs_with_options_travel_alone():
+    line = Line()
+    await line.enqueue([*plain(3, 40_000), *[NewJob("send", b"x", priority=1)] * 2])
+    assert [len(command.jobs) for command in line.sent] == [1] * 5
+
+
+async def test_a_nearly_full_store_takes_as_many_as_fit():
+    line = Line(Limits(max_jobs=3))
+    answers = await line.enqueue(plain(5))
+    assert sorted(getattr(each, "reason", "") for each in answers) == ["", "", "", "store_full", "store_full"]
+    assert len(line.lone.store.jobs) == 3
+
+
+async def test_a_job_that_cannot_be_encoded_fails_only_its_caller():
+    line = Line()
+    one, bad, other = await line.enqueue([*plain(1), NewJob("\ud800", b"x"), *plain(1)])
+    assert isinstance(bad, UnicodeEncodeError)
+    assert {one, other} == set(line.lone.store.jobs)
+
+
+async def test_a_caller_that_was_cancelled_gets_the_answer_to_its_next_call():
+    line = Line()
+
+    async def call_twice():
+        with scope:
+            await line.call("first", NewJob("send", b"first"))
+        await line.call("second", NewJob("send", b"second"))
+
+    scope = trio.CancelScope()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(call_twice)
+        await trio.testing.wait_all_tasks_blocked()
+        scope.cancel()
+        await trio.testing.wait_all_tasks_blocked()
+        line.deliver()
+    assert [line.lone.job(job_id).spec.args for job_id in line.answers.values()] == [b"second"]
+    assert [len(command.jobs) for command in line.sent] == [2]
+
+
+async def test_each_caller_keeps_its_timeout():
+    line = Line()
+    async with trio.open_nursery() as nursery:
+        await line.call_all(nursery, plain(1))
+        for number in (1, 2):
+            nursery.start_soon(line.call, number, *plain(1), 10)
+        await trio.testing.wait_all_tasks_blocked()
+        line.driver.tick(monotonic_ms() + 10_001)
+        await trio.testing.wait_all_tasks_blocked()
+        assert [type(error) for error in line.answers.values()] == [NotApplied] * 2
+        line.deliver()
+    assert [*line.lone.store.jobs] == [line.answers[0]]
+
+
+async def test_a_call_after_a_pause_does_not_get_the_deadline_of_those_before(monkeypatch):
+    monkeypatch.setattr(gathering, "APART_SECONDS", 0.001)
+    line = Line()
+    async with trio.open_nursery() as nursery:
+        for _ in range(2):
+            await line.call_all(nursery, plain(1))
+            time.sleep(0.002)  # noqa: ASYNC251
+        line.deliver()
+    assert [len(command.jobs) for command in line.sent] == [1, 1]
+
+
+async def test_callers_of_a_lost_session_each_get_an_error_of_their_own():
+    line = Line()
+    async with trio.open_nursery() as nursery:
+        await line.call_all(nursery, plain(2))
+        line.driver.end_gathering()
+        line.driver.session.take_group()
+        line.driver.on_lost("expired")
+    one, other = line.answers.values()
+    assert (type(one), type(other), str(one)) == (Unknown, Unknown, str(other))
+    assert one is not other
+
+
+async def complete(line, results, deleted=()):
+    """The ids of the jobs, and the refusals by id."""
+    ids, refused = line.lone.enqueue(*plain(len(results))), {}
+    async with line.driver.work(["default"], 10, lambda *_: None) as worker:
+        line.deliver()
+        line.sent.clear()
+        for place in deleted:
+            line.lone.do(DeleteJob(ids[place]))
+        for grant, result in zip(await worker.receive(), results, strict=True):
+            worker.complete_nowait(
+                grant, result, lambda grant, _, error: refused.update({grant.job_id: error})
+            )
+        line.driver.submit_nowait(KeepAlive(), lambda *_: None)
+        line.deliver()
+        assert worker.held == 0
+    return ids, refused
+
+
+async def test_completions_share_a_command_that_later_ones_do_not_overtake():
+    line = Line()
+    ids, refused = await complete(line, [b"a", b"b", bytes(100_000), b"c"])
+    assert [line.lone.job(job_id).result for job_id in ids] == [b"a", b"b", bytes(100_000), b"c"]
+    assert ([*map(type, line.sent)], refused) == ([CompleteJobs, CompleteJob, CompleteJobs, KeepAlive], {})
+
+
+async def test_a_stale_completion_is_refused_alone_and_with_its_reason():
+    line = Line()
+    ids, refused = await complete(line, [b""] * 3, deleted=[1])
+    assert [*map(line.lone.state, ids)] == ["Succeeded", "Deleted", "Succeeded"]
+    assert [(job_id, type(error), error.reason) for job_id, error in refused.items()] == [
+        (ids[1], Rejected, "lease_lost")
+    ]
+
+
+@pytest.mark.parametrize("believed", [FIRST_LEVEL, NEWEST])
+async def test_jobs_are_completed_one_by_one_at_the_first_level(believed):
+    line = Line(level=FIRST_LEVEL, believed=believed)
+    ids, refused = await complete(line, [b""] * 2)
+    assert ([*map(line.lone.state, ids)], refused) == (["Succeeded"] * 2, {})
+    assert (CompleteJobs in map(type, line.sent)) == (believed == NEWEST)

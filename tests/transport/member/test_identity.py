@@ -1,0 +1,49 @@
+"""Directories of members, read from a log whose commit index is still unknown."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorker_core.disk.identity import Identity
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.commands.catalogue import Command, SetRangeInHash, encode
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.replica import Replica, ReplicaConfig
+from quorker_core.raft.config import DurableState, RaftConfig
+from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
+from quorker_transport.member.identity import MEMBERS_KEY, announced, announcement, last_announced
+
+CLUSTER = b"c" * 16
+OLD, NEW = (
+    Identity(CLUSTER, 3, directory * 16, incarnation) for directory, incarnation in ((b"o", 4), (b"n", 1))
+)
+
+
+def started(*entries: bytes) -> Replica:
+    """A member of three with this log and an unknown commit index."""
+    log = tuple(Entry(1, index, data) for index, data in enumerate(entries, 2))
+    durable = DurableState(HardState(1), SnapshotMeta(1, 1, ConfState((1, 2, 3))), log)
+    return Replica.start(ReplicaConfig(RaftConfig(1)), durable, JobStore(), 0, 0)
+
+
+def entry(*commands: Command) -> bytes:
+    return encode_entry(0, 0, [encode_group(7, 1, [(1, encode(each)) for each in commands])])
+
+
+def test_latest_announcement_in_the_log_counts() -> None:
+    replica = started(entry(announcement(OLD)), b"", entry(announcement(NEW)))
+    assert not announced(CLUSTER, replica.store)
+    known = last_announced(CLUSTER, replica)
+    assert {node: (party.dir_uuid, party.incarnation) for node, party in known.items()} == {3: (b"n" * 16, 1)}
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        MEMBERS_KEY.encode(),
+        entry(SetRangeInHash("another", ((MEMBERS_KEY, "x"),))),
+        entry(SetRangeInHash(MEMBERS_KEY, (("3", "no directory:1"), ("III", "33" * 16 + ":1")))),
+    ],
+)
+def test_entries_similar_to_an_announcement_are_ignored(data: bytes) -> None:
+    assert not last_announced(CLUSTER, started(data))

@@ -1,0 +1,361 @@
+"""Mutual TLS: accepted and refused certificates on both sides."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+import trustme
+
+from quorker_core.errors import ConfigurationError
+from quorker_core.raft.messages import Heartbeat
+from quorker_core.wire.handshake import Hello, PeerIdentity, Reason
+from quorker_core.wire.requests import Role
+from quorker_core.wire.roster import Roster
+from quorker_transport.network.endpoint import Endpoint
+from quorker_transport.network.greeting import (
+    ConnectionRefused,
+    Credentials,
+    CutShort,
+    Distrusted,
+    greet_dialled,
+)
+from quorker_transport.network.peers import PeerLinks
+from quorker_transport.network.stream import ConnectionLost, FrameStream
+from quorker_transport.network.tls import Tls, TlsPaths, certificate_names, names_node
+from tests.support.loopback import CLUSTER, SECRET, ListeningNode, Recorder, host_of_node, party_of
+
+
+class Authority:
+    """Signs certificates and writes them where a node would read them."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.ca = trustme.CA()
+        self.path = directory / "authority.pem"
+        self.ca.cert_pem.write_to_path(str(self.path))
+
+    def paths(self, *names: str, authority: Path | None = None) -> TlsPaths:
+        certificate = self.ca.issue_cert(*names)
+        number = len(list(self.directory.iterdir()))
+        key, chain = self.directory / f"{number}.key", self.directory / f"{number}.crt"
+        certificate.private_key_pem.write_to_path(str(key))
+        for blob in certificate.cert_chain_pems:
+            blob.write_to_path(str(chain), append=True)
+        return TlsPaths(chain, key, authority or self.path)
+
+    def tls(self, *names: str, authority: Path | None = None) -> Tls:
+        return Tls(self.paths(*names, authority=authority))
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+@pytest.fixture
+def foreign(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("foreign"))
+
+
+@pytest.fixture
+async def server(authority: Authority, nursery: trio.Nursery) -> ListeningNode:
+    """Node 1 with its own certificate."""
+    server = ListeningNode(tls=authority.tls(host_of_node(1)))
+    await server.open(nursery)
+    return server
+
+
+async def enter(
+    server: ListeningNode,
+    tls: Tls | None,
+    role: Role = Role.PEER,
+    *secrets: bytes,
+    host: str = host_of_node(1),
+) -> FrameStream:
+    """Dial as node 2, or as a client."""
+    party = party_of(2) if role is Role.PEER else PeerIdentity(CLUSTER)
+    credentials = Credentials(secrets, tls)
+    return await greet_dialled(server.memory.connect(), credentials, Hello(role, party, to=1), host)
+
+
+async def assert_serves(server: ListeningNode, authority: Authority) -> None:
+    framed = await enter(server, authority.tls("somebody.example.org"), Role.OBSERVER)
+    assert framed.established.remote == party_of(1)
+
+
+# ---------------------------------------------------------------------- admitted
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    "names",
+    [
+        (host_of_node(2),),
+        ("NODE2.example.org",),
+        ("other.example.org", host_of_node(2)),
+        ("quorker-node-2",),
+        ("10.0.0.7", "quorker-node-2", "quorker-node-5"),
+    ],
+    ids="+".join,
+)
+async def test_member_with_its_certificate_is_admitted(
+    server: ListeningNode, authority: Authority, names: tuple[str, ...]
+) -> None:
+    framed = await enter(server, authority.tls(*names))
+    assert framed.established.remote == party_of(1)
+    assert framed.established.send_key is None, "no tags inside TLS"
+    await server.recorder.wait_named("connected")
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("role", [Role.CLIENT, Role.OBSERVER])
+async def test_client_may_use_any_certificate_of_the_authority(
+    server: ListeningNode, authority: Authority, role: Role
+) -> None:
+    await enter(server, authority.tls("web.example.org"), role)
+    await server.recorder.wait_named("client")
+
+
+@pytest.mark.trio
+async def test_messages_travel_in_both_directions_of_dialling(
+    server: ListeningNode, authority: Authority, nursery: trio.Nursery
+) -> None:
+    recorder = Recorder()
+    credentials = Credentials(tls=authority.tls(host_of_node(2)))
+
+    async def dial(_: Endpoint) -> trio.abc.Stream:
+        await trio.lowlevel.checkpoint()
+        return server.memory.connect()
+
+    links = PeerLinks(party_of(2), credentials, Roster(party_of(2), [1, 2]), recorder, dial=dial)
+    links.set_peers({1: Endpoint(host_of_node(1), 7701)})
+    nursery.start_soon(links.run)
+    await recorder.wait_named("up")
+    for commit in range(100):
+        links.send(1, Heartbeat(2, 1, 5, commit))
+        links.flush()
+        assert await links.wait_capacity(1)
+    got = await server.recorder.wait_named("message", 100)
+    assert [message.commit_index for _, message in got] == list(range(100))
+
+
+# ---------------------------------------------------------------------- refused by the accepting
+# side
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    "names",
+    [
+        (host_of_node(3),),
+        ("quorker-node-3",),
+        ("quorker-node-3", host_of_node(2)),
+        ("quorker-node-22",),
+        ("sub.node2.example.org",),
+        ("*.example.org",),
+    ],
+    ids="+".join,
+)
+async def test_certificate_of_another_node_is_refused(
+    server: ListeningNode, authority: Authority, names: tuple[str, ...]
+) -> None:
+    """A certificate with a node name is valid only for that node, whatever hosts it names."""
+    with pytest.raises(ConnectionRefused, match="is not node 2") as raised:
+        await enter(server, authority.tls(*names))
+    assert raised.value.refusal.reason is Reason.WRONG_CERTIFICATE
+    assert server.recorder.events == []
+    await assert_serves(server, authority)
+
+
+@pytest.mark.trio
+async def test_certificate_of_another_authority_is_refused(
+    server: ListeningNode, authority: Authority, foreign: Authority
+) -> None:
+    """With TLS 1.3 the dialling side's handshake succeeds before its certificate is judged, and the
+    library drops the alert when the handshake fails. The client saw a closed connection and retried
+    for ten seconds. Only WELCOME means success, and the member sends the alert itself."""
+    with pytest.raises(Distrusted, match="does not accept the certificate of this side"):
+        await enter(server, foreign.tls(host_of_node(2), authority=authority.path))
+    await trio.testing.wait_all_tasks_blocked()
+    assert server.recorder.events == []
+    assert server.listener.events["ConnectionLost"] == 1
+    await assert_serves(server, authority)
+
+
+class BareClient(Tls):
+    """It shows no certificate."""
+
+    def __init__(self, authority: Authority, tls_max: ssl.TLSVersion | None = None) -> None:
+        super().__init__(authority.paths(host_of_node(2)))
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.context.load_verify_locations(authority.path)
+        if tls_max is not None:
+            self.context.maximum_version = tls_max
+
+    @property
+    def client(self) -> ssl.SSLContext:
+        return self.context
+
+
+@pytest.mark.trio
+async def test_missing_certificate_is_refused(server: ListeningNode, authority: Authority) -> None:
+    with pytest.raises(Distrusted, match="certificate required"):
+        await enter(server, BareClient(authority))
+    await assert_serves(server, authority)
+
+
+@pytest.mark.trio
+async def test_older_tls_versions_are_refused(server: ListeningNode, authority: Authority) -> None:
+    with pytest.raises(ConnectionLost, match="tls: "):
+        await enter(server, BareClient(authority, ssl.TLSVersion.TLSv1_2))
+    await assert_serves(server, authority)
+
+
+@pytest.mark.trio
+async def test_plain_bytes_at_a_tls_listener(server: ListeningNode, authority: Authority) -> None:
+    """The reason is sent in the clear."""
+    with pytest.raises(ConnectionRefused, match=r"name --tls-certificate, .* or give tls= in code") as raised:
+        await enter(server, None)
+    assert raised.value.refusal.reason is Reason.TLS_REQUIRED
+    assert server.recorder.events == []
+    await assert_serves(server, authority)
+
+
+@pytest.mark.trio
+async def test_tls_at_a_plain_listener(authority: Authority, nursery: trio.Nursery) -> None:
+    server = ListeningNode(SECRET)
+    await server.open(nursery)
+    with pytest.raises(CutShort, match="tls: "):
+        await enter(server, authority.tls(host_of_node(2)))
+    await enter(server, None, Role.CLIENT, SECRET)
+
+
+@pytest.mark.trio
+async def test_stalled_handshake_times_out(
+    server: ListeningNode, authority: Authority, mock_clock: trio.testing.MockClock
+) -> None:
+    stream = server.memory.connect()
+    await stream.send_all(b"\x16\x03\x01")  # the beginning of a ClientHello
+    await trio.testing.wait_all_tasks_blocked()
+    assert server.listener.counts.unauthenticated.total() == 1
+    mock_clock.jump(5.1)
+    assert await stream.receive_some() == b""
+    assert server.listener.counts.unauthenticated.total() == 0
+
+
+@pytest.mark.trio
+async def test_secret_is_required_with_tls_too(authority: Authority, nursery: trio.Nursery) -> None:
+    server = ListeningNode(SECRET, tls=authority.tls(host_of_node(1)))
+    await server.open(nursery)
+    with pytest.raises(ConnectionRefused, match="requires a secret"):
+        await enter(server, authority.tls(host_of_node(2)))
+    framed = await enter(server, authority.tls(host_of_node(2)), Role.PEER, SECRET)
+    assert framed.established.send_key is None
+
+
+# ---------------------------------------------------------------------- refused by the dialling
+# side
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("host", [host_of_node(3), "localhost", "127.0.0.1"])
+async def test_certificate_must_name_the_dialled_host(
+    server: ListeningNode, authority: Authority, host: str
+) -> None:
+    with pytest.raises(Distrusted, match=r"tls: .*(mismatch|not valid)"):
+        await enter(server, authority.tls(host_of_node(2)), host=host)
+    await assert_serves(server, authority)
+
+
+@pytest.mark.trio
+async def test_listener_of_another_authority_is_refused(
+    authority: Authority, foreign: Authority, nursery: trio.Nursery
+) -> None:
+    server = ListeningNode(tls=foreign.tls(host_of_node(1), authority=authority.path))
+    await server.open(nursery)
+    with pytest.raises(Distrusted, match=r"tls: .*self.signed|tls: .*issuer"):
+        await enter(server, authority.tls(host_of_node(2)))
+
+
+# ---------------------------------------------------------------------- files
+
+
+def test_unusable_files_are_reported(authority: Authority, tmp_path: Path) -> None:
+    good, other = authority.paths("node1.example.org"), authority.paths("node2.example.org")
+    junk, missing = tmp_path / "junk.pem", tmp_path / "missing.pem"
+    junk.write_text("not a certificate")
+    for paths, named in [
+        (TlsPaths(missing, good.key, good.authority), missing),
+        (TlsPaths(good.certificate, missing, good.authority), missing),
+        (TlsPaths(good.certificate, good.key, missing), missing),
+        (TlsPaths(junk, good.key, good.authority), junk),
+        (TlsPaths(good.certificate, other.key, good.authority), other.key),
+        (TlsPaths(good.certificate, good.key, junk), junk),
+    ]:
+        with pytest.raises(ConfigurationError) as raised:
+            Tls(paths)
+        assert str(named) in str(raised.value)
+
+
+def test_changed_files_are_read_again_if_they_are_valid(
+    authority: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    paths, renewed = authority.paths("node1.example.org"), authority.paths("node1.example.org")
+    tls = Tls(paths)
+    before = tls.server, tls.client
+    assert (tls.server, tls.client) == before
+    renewed.certificate.replace(paths.certificate)  # the key is still the former one
+    assert (tls.server, tls.client) == before
+    assert (tls.server, tls.client) == before
+    (warning,) = caplog.messages
+    assert f"tls certificate {paths.certificate} with key {paths.key} cannot be used" in warning
+    assert warning.endswith("; the TLS certificate read before stays in use")
+    renewed.key.replace(paths.key)
+    assert tls.server is not before[0]
+    assert tls.client is not before[1]
+
+
+def test_only_the_configured_authority_is_trusted(authority: Authority) -> None:
+    tls = authority.tls("node1.example.org")
+    for context in (tls.server, tls.client):
+        assert len(context.get_ca_certs()) == 1
+        assert context.verify_mode is ssl.CERT_REQUIRED
+        assert context.minimum_version is ssl.TLSVersion.TLSv1_3
+    assert tls.client.check_hostname
+
+
+CERTIFICATE: dict[str, Any] = {
+    "subject": ((("commonName", "node9.example.org"),),),
+    "subjectAltName": (
+        ("DNS", "Node2.Example.org"),
+        ("IP Address", "2001:DB8:0:0:0:0:0:1"),
+        ("email", "a@b"),
+    ),
+}
+
+
+def test_names_in_a_certificate() -> None:
+    """The common name is ignored."""
+    assert certificate_names(CERTIFICATE) == ("node2.example.org", "2001:db8::1")
+    assert certificate_names({}) == ()
+
+
+@pytest.mark.parametrize(
+    ("host", "named"),
+    [
+        ("node2.example.org", True),
+        ("NODE2.example.org.", True),
+        ("2001:db8::1", True),
+        ("2001:db8::2", False),
+        ("node9.example.org", False),
+        ("", False),
+        (None, False),
+    ],
+)
+def test_node_is_named_by_its_host(host: str | None, named: bool) -> None:
+    assert names_node(CERTIFICATE, 2, host) is named

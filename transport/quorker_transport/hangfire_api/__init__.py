@@ -1,0 +1,1 @@
+"""Hangfire's storage API, async, over any connection."""

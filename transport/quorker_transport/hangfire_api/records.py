@@ -1,0 +1,130 @@
+"""The records and errors of the storage API, and the checks of its arguments.
+
+    Rejected
+    └── ServerGone               heartbeat of an unknown server: announce it again
+    NotApplied
+    └── DistributedLockTimeout   another owner held the lock `resource` until the timeout
+    InvalidInput
+    └── TransactionClosed        a write transaction was used after its commit
+
+Times: `*_wt` in ms since the epoch, `*_ms` a duration in ms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final, TypeVar, cast
+
+from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.catalogue import Command, decode, encode
+
+NO_EXPIRY_MS: Final = -1
+"""The time to live of a missing key, or of one that does not expire."""
+
+
+class DistributedLockTimeout(NotApplied):
+    """Another owner held the lock until the timeout."""
+
+    def __init__(self, resource: str) -> None:
+        super().__init__(resource)
+        self.resource = resource
+
+    def __str__(self) -> str:
+        return f"the lock on {self.resource!r} was not obtained in time"
+
+
+class ServerGone(Rejected):
+    """The server was removed, or never announced."""
+
+    def __init__(self, server_id: str) -> None:
+        super().__init__("server_gone", server_id)
+        self.server_id = server_id
+
+
+class TransactionClosed(InvalidInput):
+    """A write transaction is committed at most once."""
+
+
+class StateFields(Mapping[str, str | None]):
+    """The data of a state. Names ignore case; the last of several equal ones wins."""
+
+    __slots__ = ("_by_fold",)
+
+    def __init__(self, pairs: Mapping[str, str | None]) -> None:
+        self._by_fold = {name.casefold(): (name, value) for name, value in pairs.items()}
+
+    def __getitem__(self, name: str) -> str | None:
+        return self._by_fold[name.casefold()][1]
+
+    def __iter__(self) -> Iterator[str]:
+        return (name for name, _ in self._by_fold.values())
+
+    def __len__(self) -> int:
+        return len(self._by_fold)
+
+    def __repr__(self) -> str:
+        return f"StateFields({dict(self)!r})"
+
+
+@dataclass(frozen=True, slots=True)
+class Invocation:
+    """The call of a job. `args` are opaque bytes, never decoded here."""
+
+    task: str
+    args: bytes = b""
+    queue: str = "default"
+
+
+@dataclass(frozen=True, slots=True)
+class JobData:
+    """A job. `state` is None before the first one."""
+
+    job_id: str
+    invocation: Invocation
+    state: str | None
+    created_wt: int
+    parameters: dict[str, str | None] = field(default_factory=dict[str, "str | None"])
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """A state of a job."""
+
+    name: str
+    reason: str = ""
+    data: Mapping[str, str | None] = field(default_factory=dict[str, "str | None"])
+
+
+@dataclass(frozen=True, slots=True)
+class ServerContext:
+    """What a server announces."""
+
+    worker_count: int
+    queues: tuple[str, ...]
+
+
+CommandT = TypeVar("CommandT", bound=Command)
+
+
+def checked(command: CommandT) -> CommandT:
+    """The command, as the store decodes it. Raises `InvalidInput` if the store would refuse it."""
+    try:
+        return cast("CommandT", decode(encode(command)))
+    except BadCommand as error:
+        raise InvalidInput(error.reason) from None
+
+
+def pairs(what: str, values: Mapping[str, str | None]) -> tuple[tuple[str, str | None], ...]:
+    """The pairs of a mapping. Raises `InvalidInput` for other types."""
+    try:
+        return tuple(values.items())
+    except AttributeError:
+        raise InvalidInput(f"{what}: must be a mapping of names to values") from None
+
+
+def require(condition: bool, problem: str) -> None:
+    """Raise `InvalidInput` unless the condition holds."""
+    if not condition:
+        raise InvalidInput(problem)

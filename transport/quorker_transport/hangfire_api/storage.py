@@ -1,0 +1,327 @@
+"""Hangfire's storage API, async, over any connection: a member, a client, or a store in memory.
+
+The caller manages states, retries and continuations. Wrong arguments raise `InvalidInput` before
+anything is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final, Protocol, runtime_checkable
+
+import trio
+
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.catalogue import (
+    AcquireLock,
+    AnnounceServer,
+    Command,
+    CreateJob,
+    FetchNext,
+    Heartbeat,
+    KeepAlive,
+    Maintain,
+    RemoveServer,
+    RemoveTimedOutServers,
+    SetJobParameter,
+    SetRangeInHash,
+    TryLock,
+    Unlock,
+)
+from quorker_core.jobs.queries import catalogue as queries
+from quorker_transport.connection import Connection, Consistency
+from quorker_transport.hangfire_api.monitoring import MonitoringApi
+from quorker_transport.hangfire_api.records import (
+    DistributedLockTimeout,
+    Invocation,
+    JobData,
+    ServerContext,
+    ServerGone,
+    State,
+    StateFields,
+    checked,
+    pairs,
+    require,
+)
+from quorker_transport.hangfire_api.transaction import (
+    DistributedLock,
+    FetchedJob,
+    WriteTransaction,
+    give_back_lock,
+)
+
+POLL_S: Final = 0.05  # for a connection without `wait_applied`
+WOKEN_POLL_S: Final = 1.0
+MAINTENANCE_COUNTS: Final = ("jobs", "orphans", "leases", "locks", "collections", "queues")
+
+
+@runtime_checkable
+class WakesOnApply(Protocol):
+    """A connection that reports changes of its replica; others are polled."""
+
+    async def wait_applied(self, index: int) -> None:
+        """Wait until everything up to `index` is applied."""
+        ...
+
+
+class StorageConnection:
+    """The storage API. Tasks of one trio loop can share it.
+
+    `consistency` is that of all reads. Their clock is that of the last applied entry.
+    """
+
+    def __init__(self, connection: Connection, consistency: Consistency = "local") -> None:
+        self.connection = connection
+        self.monitoring = MonitoringApi(self._read)
+        self._consistency: Consistency = consistency
+
+    # ------------------------------------------------------------------ jobs
+
+    async def create_expired_job(
+        self, invocation: Invocation, parameters: Mapping[str, str | None], expire_in_ms: int
+    ) -> str:
+        """Create a job without a state; returns its id. It expires unless it is persisted."""
+        command = CreateJob(
+            "",
+            invocation.task,
+            invocation.args,
+            invocation.queue,
+            pairs("parameters", parameters),
+            expire_in_ms,
+        )
+        return str(await self._submit(command))
+
+    async def set_job_parameter(self, job_id: str, name: str, value: str | None) -> None:
+        """Set or replace, outside of transactions. Ignores an unknown job."""
+        await self._submit(SetJobParameter(job_id, name, value))
+
+    async def get_job_parameter(self, job_id: str, name: str) -> str | None:
+        """None if the job, the name or the value is missing."""
+        value: str | None = await self._read("job_parameter", job_id=job_id, name=name)
+        return value
+
+    async def get_job_data(self, job_id: str) -> JobData | None:
+        """The job with its parameters, or None."""
+        row = await self._read("job", job_id=job_id)
+        if row is None:
+            return None
+        invocation = Invocation(row["task"], row["args"], row["queue"])
+        return JobData(job_id, invocation, row["state"], row["created_wt"], row["parameters"])
+
+    async def get_state_data(self, job_id: str) -> State | None:
+        """The current state; None if the job is missing or has none."""
+        row = await self._read("state", job_id=job_id)
+        return None if row is None else State(row["name"], row["reason"], StateFields(row["data"]))
+
+    # ------------------------------------------------------------------ fetching
+
+    async def fetch_next_job(self, queues: Sequence[str]) -> FetchedJob:
+        """Wait for a job, in the order of the queues, and lease it."""
+        command = checked(FetchNext(tuple(queues)))
+        while True:
+            await trio.lowlevel.checkpoint()
+            answer = await self.connection.query("has_waiting", {"queues": list(queues)})
+            fetched = await self._fetch(command) if answer.value else None
+            if fetched is not None:
+                return fetched
+            await self._wait_change(answer.applied_index)
+
+    async def try_fetch_next_job(self, queues: Sequence[str]) -> FetchedJob | None:
+        """Lease a job if there is one now."""
+        return await self._fetch(checked(FetchNext(tuple(queues))))
+
+    async def _fetch(self, command: FetchNext) -> FetchedJob | None:
+        taken = await self._submit_shielded(command)
+        fetched = None if taken is None else FetchedJob(self.connection, *taken)
+        try:
+            await trio.lowlevel.checkpoint_if_cancelled()
+        except trio.Cancelled:
+            if fetched is not None:
+                await fetched.dispose()
+            raise
+        return fetched
+
+    # ------------------------------------------------------------------ locks
+
+    async def acquire_distributed_lock(self, resource: str, timeout: float) -> DistributedLock:
+        """Wait up to `timeout` seconds for the lock (0: try once). Raises `DistributedLockTimeout`.
+
+        Bound to the session of the connection, first in first out, and not re-entrant.
+        """
+        require(timeout >= 0, "timeout: must not be negative (0 tries once)")
+        command = checked(AcquireLock(resource, 0, timeout > 0))
+        deadline = trio.current_time() + timeout
+        kind, number = await self._join_line(command)
+        try:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            token = number if kind == "granted" else await self._wait_lock(resource, number, deadline)
+        except trio.Cancelled:
+            await give_back_lock(self.connection, resource, number)
+            raise
+        return DistributedLock(self.connection, resource, token)
+
+    async def _join_line(self, command: AcquireLock) -> tuple[str, int]:
+        try:
+            kind, number = await self._submit_shielded(command)
+        except Rejected as refusal:
+            if refusal.reason == "lock_held":
+                raise DistributedLockTimeout(command.resource) from None
+            raise
+        return kind, number
+
+    async def _wait_lock(self, resource: str, ticket: int, deadline: float) -> int:
+        with trio.CancelScope(deadline=deadline):
+            while ticket:
+                answer = await self.connection.query("lock_ticket", {"resource": resource, "ticket": ticket})
+                if answer.value["token"]:
+                    return int(answer.value["token"])
+                if not answer.value["waiting"]:
+                    break
+                await self._wait_change(answer.applied_index)
+        if ticket:
+            await give_back_lock(self.connection, resource, ticket)
+        raise DistributedLockTimeout(resource)
+
+    async def try_lock(self, resource: str, owner: str, lease_ms: int) -> int:
+        """Acquire or renew a lock for `owner`; returns its token, 0 if another one holds it."""
+        return int(await self._submit(TryLock(resource, owner, lease_ms)))
+
+    async def unlock(self, resource: str, owner: str) -> bool:
+        """Release the lock of `owner`; False if it did not hold it."""
+        return bool(await self._submit(Unlock(resource, owner)))
+
+    # ------------------------------------------------------------------ servers
+
+    async def announce_server(self, server_id: str, context: ServerContext) -> None:
+        """Add or replace a server. Counts as a heartbeat."""
+        await self._submit(AnnounceServer(server_id, context.worker_count, context.queues))
+
+    async def remove_server(self, server_id: str) -> None:
+        """Ignores an unknown server."""
+        await self._submit(RemoveServer(server_id))
+
+    async def heartbeat(self, server_id: str) -> None:
+        """Raises `ServerGone` for an unknown server."""
+        if not await self._submit(Heartbeat(server_id)):
+            raise ServerGone(server_id)
+
+    async def remove_timed_out_servers(self, timeout_ms: int) -> int:
+        """Remove servers whose last heartbeat is older; returns their number."""
+        return int(await self._submit(RemoveTimedOutServers(timeout_ms)))
+
+    # ------------------------------------------------------------------ sets
+
+    async def get_all_items_from_set(self, key: str) -> set[str]:
+        return set(await self._read("set_items", key=key))
+
+    async def get_first_by_lowest_score_from_set(self, key: str, low: float, high: float) -> str | None:
+        """The value with the lowest score from `low` to `high`, or None."""
+        found = await self.get_lowest_scores_from_set(key, low, high, 1)
+        return found[0] if found else None
+
+    async def get_lowest_scores_from_set(self, key: str, low: float, high: float, limit: int) -> list[str]:
+        """Up to `limit` values with a score from `low` to `high`, by score, then by value."""
+        require(low <= high, "low: must not be above high")
+        require(limit > 0, "limit: must be above 0")
+        return list(await self._read("set_lowest", key=key, low=low, high=high, limit=limit))
+
+    async def get_set_count(self, key: str) -> int:
+        return int(await self._read("set_count", key=key))
+
+    async def get_set_count_limited(self, keys: Iterable[str], limit: int) -> int:
+        """The sum of the sizes, at most `limit`."""
+        require(limit >= 0, "limit: must not be negative")
+        return int(await self._read("set_count_limited", keys=list(keys), limit=limit))
+
+    async def get_set_contains(self, key: str, value: str) -> bool:
+        return bool(await self._read("set_contains", key=key, value=value))
+
+    async def get_range_from_set(self, key: str, first: int, last: int) -> list[str]:
+        """The values of ranks `first` to `last`, inclusive, by score."""
+        return list(await self._read("set_range", key=key, first=first, last=last))
+
+    async def get_set_ttl(self, key: str) -> int:
+        """Milliseconds; negative if the key is missing or does not expire."""
+        return int(await self._read("set_ttl", key=key))
+
+    # ------------------------------------------------------------------ hashes
+
+    async def set_range_in_hash(self, key: str, fields: Mapping[str, str | None]) -> None:
+        """Merge fields, outside of transactions. Keeps the expiry."""
+        await self._submit(SetRangeInHash(key, pairs("fields", fields)))
+
+    async def get_all_entries_from_hash(self, key: str) -> dict[str, str | None] | None:
+        """None if the key is missing."""
+        entries = await self._read("hash_entries", key=key)
+        return None if entries is None else dict(entries)
+
+    async def get_value_from_hash(self, key: str, field: str) -> str | None:
+        value: str | None = await self._read("hash_value", key=key, field=field)
+        return value
+
+    async def get_hash_count(self, key: str) -> int:
+        return int(await self._read("hash_count", key=key))
+
+    async def get_hash_ttl(self, key: str) -> int:
+        """As for a set."""
+        return int(await self._read("hash_ttl", key=key))
+
+    # ------------------------------------------------------------------ lists
+
+    async def get_all_items_from_list(self, key: str) -> list[str]:
+        """Newest first."""
+        return list(await self._read("list_items", key=key))
+
+    async def get_range_from_list(self, key: str, first: int, last: int) -> list[str]:
+        """Newest first, `last` inclusive; a negative `first` is 0."""
+        return list(await self._read("list_range", key=key, first=first, last=last))
+
+    async def get_list_count(self, key: str) -> int:
+        return int(await self._read("list_count", key=key))
+
+    async def get_list_ttl(self, key: str) -> int:
+        """As for a set."""
+        return int(await self._read("list_ttl", key=key))
+
+    # ------------------------------------------------------------------ counters, clock, the rest
+
+    async def get_counter(self, key: str) -> int:
+        """0 if it is missing."""
+        return int(await self._read("counter", key=key))
+
+    async def get_utc_datetime(self) -> datetime:
+        """The store's wall clock, which never goes back. Costs one log entry."""
+        await self.connection.submit(KeepAlive())
+        clock = await self._read("clock")
+        return datetime.fromtimestamp(clock["wt"] / 1000, UTC)
+
+    def create_write_transaction(self) -> WriteTransaction:
+        return WriteTransaction(self.connection, self.acquire_distributed_lock)
+
+    async def maintain(self, invisibility_ms: int) -> dict[str, int]:
+        """Remove expired data, and requeue fetched jobs not renewed for `invisibility_ms`."""
+        counts = await self._submit(Maintain(invisibility_ms))
+        return dict(zip(MAINTENANCE_COUNTS, counts, strict=True))
+
+    # ------------------------------------------------------------------ inside
+
+    async def _submit(self, command: Command) -> Any:
+        return await self.connection.submit(checked(command))
+
+    async def _submit_shielded(self, command: Command) -> Any:
+        """A cancelled task must not lose what this acquires."""
+        with trio.CancelScope(shield=True):
+            return await self.connection.submit(command)
+
+    async def _read(self, query: str, /, **args: Any) -> Any:
+        queries.check(query, args)
+        return (await self.connection.query(query, args, consistency=self._consistency)).value
+
+    async def _wait_change(self, seen_index: int) -> None:
+        """Wait until the replica may have changed since `seen_index`."""
+        if not isinstance(self.connection, WakesOnApply):
+            await trio.sleep(POLL_S)
+            return
+        with trio.move_on_after(WOKEN_POLL_S):
+            await self.connection.wait_applied(seen_index + 1)

@@ -1,0 +1,318 @@
+"""Fetched jobs, distributed locks, and the write transactions that can depend on them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from secrets import token_hex
+from types import TracebackType
+from typing import Any, Self, TypeAlias
+
+import trio
+
+from quorker_core.errors import NotApplied, OperationError
+from quorker_core.jobs.commands.catalogue import (
+    AckFetched,
+    AddJobState,
+    AddRangeToSet,
+    AddToQueue,
+    AddToSet,
+    CreateJob,
+    ExpireHash,
+    ExpireJob,
+    ExpireList,
+    ExpireSet,
+    IncrementCounter,
+    InsertToList,
+    LeaseHeld,
+    LockHeld,
+    PersistHash,
+    PersistJob,
+    PersistList,
+    PersistSet,
+    Precondition,
+    ReleaseLock,
+    RemoveFromList,
+    RemoveFromSet,
+    RemoveHash,
+    RemoveSet,
+    RenewFetched,
+    RequeueFetched,
+    SetJobParameter,
+    SetJobState,
+    SetRangeInHash,
+    StorageCall,
+    Transaction,
+    TrimList,
+)
+from quorker_transport.connection import Connection
+from quorker_transport.hangfire_api.records import Invocation, State, TransactionClosed, checked, pairs
+
+
+class FetchedJob:
+    """A leased job. Its block requeues it at the end, unless `remove_from_queue` was called."""
+
+    __slots__ = ("_connection", "_settled", "job_id", "queue", "token")
+
+    def __init__(self, connection: Connection, job_id: str, queue: str, token: int) -> None:
+        self._connection = connection
+        self._settled = False
+        self.job_id = job_id
+        self.queue = queue
+        self.token = token
+
+    async def remove_from_queue(self) -> bool:
+        """Acknowledge the job. False if its lease is lost, or on a second call."""
+        return await self._settle(AckFetched(self.token))
+
+    async def requeue(self) -> bool:
+        """Return the job to the head of its queue. False as for `remove_from_queue`."""
+        return await self._settle(RequeueFetched(self.token))
+
+    async def renew(self) -> bool:
+        """Renew the lease. False: it is lost, and the job may run elsewhere."""
+        return bool(await self._connection.submit(RenewFetched(self.token)))
+
+    def settled(self) -> None:
+        """A transaction has acknowledged the job: do not requeue it."""
+        self._settled = True
+
+    async def dispose(self) -> None:
+        """Requeue the job unless it is settled. Ignores errors: the lease expires."""
+        with trio.CancelScope(shield=True):
+            try:
+                await self.requeue()
+            except OperationError:
+                self._settled = True
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.dispose()
+
+    async def _settle(self, command: AckFetched | RequeueFetched) -> bool:
+        if self._settled:
+            return False
+        held = bool(await self._connection.submit(command))
+        self._settled = True
+        return held
+
+
+class DistributedLock:
+    """A lock on `resource`, held by the session. `token` is its fencing token."""
+
+    __slots__ = ("_connection", "_released", "resource", "token")
+
+    def __init__(self, connection: Connection, resource: str, token: int) -> None:
+        self._connection = connection
+        self._released = False
+        self.resource = resource
+        self.token = token
+
+    async def release(self) -> None:
+        """Release the lock. A second call has no effect."""
+        if self._released:
+            return
+        self._released = True
+        await give_back_lock(self._connection, self.resource, self.token)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.release()
+
+
+Acquire: TypeAlias = Callable[[str, float], Awaitable[DistributedLock]]
+"""Acquires a lock within a number of seconds, or raises `DistributedLockTimeout`."""
+
+
+async def give_back_lock(connection: Connection, resource: str, token: int) -> None:
+    """Release a lock, or stop waiting for it. Ignores errors: the session expires."""
+    with trio.CancelScope(shield=True):
+        try:
+            await connection.submit(ReleaseLock(resource, token))
+        except OperationError:
+            return
+
+
+class WriteTransaction:
+    """Collects operations; `commit` applies all or none, in order.
+
+    Durations start at the commit. As a block, it releases its locks at the end, without a commit.
+    """
+
+    def __init__(self, connection: Connection, acquire: Acquire) -> None:
+        self._connection = connection
+        self._acquire = acquire
+        self._ops: list[StorageCall] = []
+        self._preconditions: list[Precondition] = []
+        self._locks: list[DistributedLock] = []
+        self._fetched: list[FetchedJob] = []
+        self._closed = False
+
+    # ------------------------------------------------------------------ jobs
+
+    def create_job(
+        self, invocation: Invocation, parameters: Mapping[str, str | None], expire_in_ms: int
+    ) -> str:
+        """Returns the id. The job exists after the commit."""
+        job_id = token_hex(16)
+        self._add(
+            CreateJob(
+                job_id,
+                invocation.task,
+                invocation.args,
+                invocation.queue,
+                pairs("parameters", parameters),
+                expire_in_ms,
+            )
+        )
+        return job_id
+
+    def set_job_parameter(self, job_id: str, name: str, value: str | None) -> None:
+        self._add(SetJobParameter(job_id, name, value))
+
+    def expire_job(self, job_id: str, expire_in_ms: int) -> None:
+        self._add(ExpireJob(job_id, expire_in_ms))
+
+    def persist_job(self, job_id: str) -> None:
+        self._add(PersistJob(job_id))
+
+    def set_job_state(self, job_id: str, state: State) -> None:
+        """Set the current state, and append it to the history."""
+        self._add(SetJobState(job_id, state.name, state.reason, pairs("state data", state.data)))
+
+    def add_job_state(self, job_id: str, state: State) -> None:
+        """Append to the history only."""
+        self._add(AddJobState(job_id, state.name, state.reason, pairs("state data", state.data)))
+
+    def add_to_queue(self, queue: str, job_id: str) -> None:
+        self._add(AddToQueue(queue, job_id))
+
+    def remove_from_queue(self, fetched: FetchedJob) -> None:
+        """Acknowledge the job. If its lease is lost, the commit applies nothing."""
+        self._add(AckFetched(fetched.token))
+        self._preconditions.append(LeaseHeld(fetched.token))
+        self._fetched.append(fetched)
+
+    # ------------------------------------------------------------------ counters
+
+    def increment_counter(self, key: str, expire_in_ms: int | None = None) -> None:
+        self._add(IncrementCounter(key, 1, expire_in_ms))
+
+    def decrement_counter(self, key: str, expire_in_ms: int | None = None) -> None:
+        self._add(IncrementCounter(key, -1, expire_in_ms))
+
+    # ------------------------------------------------------------------ sets
+
+    def add_to_set(self, key: str, value: str, score: float = 0.0) -> None:
+        self._add(AddToSet(key, value, score))
+
+    def add_range_to_set(self, key: str, values: Iterable[str]) -> None:
+        self._add(AddRangeToSet(key, tuple(values)))
+
+    def remove_from_set(self, key: str, value: str) -> None:
+        self._add(RemoveFromSet(key, value))
+
+    def remove_set(self, key: str) -> None:
+        self._add(RemoveSet(key))
+
+    def expire_set(self, key: str, expire_in_ms: int) -> None:
+        self._add(ExpireSet(key, expire_in_ms))
+
+    def persist_set(self, key: str) -> None:
+        self._add(PersistSet(key))
+
+    # ------------------------------------------------------------------ lists
+
+    def insert_to_list(self, key: str, value: str) -> None:
+        self._add(InsertToList(key, value))
+
+    def remove_from_list(self, key: str, value: str) -> None:
+        self._add(RemoveFromList(key, value))
+
+    def trim_list(self, key: str, keep_from: int, keep_to: int) -> None:
+        """Keep the items `keep_from` to `keep_to`, inclusive, newest first."""
+        self._add(TrimList(key, keep_from, keep_to))
+
+    def expire_list(self, key: str, expire_in_ms: int) -> None:
+        self._add(ExpireList(key, expire_in_ms))
+
+    def persist_list(self, key: str) -> None:
+        self._add(PersistList(key))
+
+    # ------------------------------------------------------------------ hashes
+
+    def set_range_in_hash(self, key: str, fields: Mapping[str, str | None]) -> None:
+        self._add(SetRangeInHash(key, pairs("fields", fields)))
+
+    def remove_hash(self, key: str) -> None:
+        self._add(RemoveHash(key))
+
+    def expire_hash(self, key: str, expire_in_ms: int) -> None:
+        self._add(ExpireHash(key, expire_in_ms))
+
+    def persist_hash(self, key: str) -> None:
+        self._add(PersistHash(key))
+
+    # ------------------------------------------------------------------ conditions and the end
+
+    def require(self, precondition: Precondition) -> None:
+        """Commit only if this holds, else raise `Rejected("precondition_failed")`."""
+        self._check_open()
+        self._preconditions.append(precondition)
+
+    async def acquire_distributed_lock(self, resource: str, timeout: float) -> None:
+        """Acquire a lock now, and commit only while it is held. `commit` releases it."""
+        self._check_open()
+        lock = await self._acquire(resource, timeout)
+        self._locks.append(lock)
+        self._preconditions.append(LockHeld(resource, lock.token))
+
+    async def commit(self) -> list[Any]:
+        """Apply all operations; returns the value of each.
+
+        Can be repeated after `NotApplied`, else a second call raises `TransactionClosed`.
+        """
+        self._check_open()
+        self._closed = True
+        try:
+            values = await self._apply() if self._ops else []
+        except NotApplied:
+            self._closed = False
+            raise
+        await self._release_locks()
+        return values
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._closed = True
+        await self._release_locks()
+
+    async def _apply(self) -> list[Any]:
+        batch = checked(Transaction(tuple(self._preconditions), tuple(self._ops)))
+        values = list(await self._connection.submit(batch))
+        for fetched in self._fetched:
+            fetched.settled()
+        return values
+
+    async def _release_locks(self) -> None:
+        while self._locks:
+            await self._locks.pop().release()
+
+    def _add(self, command: StorageCall) -> None:
+        self._check_open()
+        self._ops.append(checked(command))
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise TransactionClosed("this transaction is committed or left: begin a new one")

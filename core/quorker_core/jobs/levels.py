@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs import maintenance, storage_api
@@ -71,22 +72,7 @@ HANDLERS: Final[dict[int, Handler]] = {
 }
 """By operation number."""
 
-TOKEN_MAKERS: Final = frozenset(
-    {
-        commands.CreateJob.OP,
-        commands.FetchNext.OP,
-        commands.TryLock.OP,
-        commands.OpenSession.OP,
-        commands.FetchJobs.OP,
-        commands.EnqueueJobs.OP,
-        commands.EnqueueUnique.OP,
-        commands.AcquireLock.OP,
-        commands.Transaction.OP,
-        commands.TriggerRecurring.OP,
-        commands.AdvanceRecurring.OP,
-        commands.EnqueueBatch.OP,
-    }
-)
+TOKEN_MAKERS: Final = frozenset(op for op, each in commands.COMMANDS.items() if each.MAKES_TOKENS)
 """Refused with `entry_full` once their log entry has made nearly as many tokens as it can."""
 
 
@@ -126,17 +112,13 @@ class Rules:
         return latest if self.follows_clock else max(known, latest)
 
 
-def _commands_at(level: int) -> dict[int, type[commands.Command]]:
-    return {op: each for op, each in commands.COMMANDS.items() if commands.FROM_LEVEL.get(op, 0) <= level}
-
-
 LEVEL_3: Final = Rules(
     FIRST_LEVEL,
     since="0.1.0",
     mark=(1,),
-    commands=_commands_at(FIRST_LEVEL),
+    commands=commands.commands_at(FIRST_LEVEL),
     handlers=HANDLERS,
-    decode=commands.decode_narrow,
+    decode=partial(commands.decode_at, FIRST_LEVEL),
 )
 
 LEVEL_4: Final = replace(
@@ -144,9 +126,9 @@ LEVEL_4: Final = replace(
     level=4,
     since="0.2.0",
     mark=(2, 4),
-    commands=_commands_at(4),
+    commands=commands.commands_at(4),
     handlers={**HANDLERS, commands.KeepAlive.OP: sessions.keep_alive_saying_if_used},
-    decode=commands.decode,
+    decode=partial(commands.decode_at, 4),
     untaken_ms=24 * 3600 * 1000,
     rows=frozenset({"FIRED_SLOTS", "PLAIN_JOB"}),
     follows_clock=True,
@@ -159,8 +141,9 @@ LEVEL_5: Final = replace(
     level=5,
     since="0.3.0",
     mark=(2, 5),
-    commands=_commands_at(5),
+    commands=commands.commands_at(5),
     handlers={**LEVEL_4.handlers},
+    decode=commands.decode,
     keeps_unique_jobs=True,
 )
 

@@ -45,16 +45,16 @@ def described(rules: Rules) -> str:
 
 def command_lines(rules: Rules) -> Iterator[str]:
     for number, command in sorted(rules.commands.items()):
-        yield f"command {number} {shape_of(command)}"
+        yield f"command {number} {shape_of(command, commands.field_count(command, rules.level))}"
     for condition in get_args(commands.Precondition):
         yield f"precondition {condition.KIND} {shape_of(condition)}"
 
 
 def bound_lines(rules: Rules) -> Iterator[str]:
-    is_narrow = rules.decode is commands.decode_narrow
+    is_narrow = rules.level == bounds.FIRST_LEVEL
     for module in (bounds, compound, recurring, journal):
         for name, value in sorted(vars(module).items()):
-            if type(value) is int and not (is_narrow and name.startswith("WIDE_")):
+            if type(value) is int and name != "FIRST_LEVEL" and not (is_narrow and name.startswith("WIDE_")):
                 yield f"bound {name} {value}"
 
 
@@ -69,6 +69,10 @@ def row_lines(rules: Rules) -> Iterator[str]:
     for _, value in sorted(named.items()):
         if value is records.Recurring and commands.SetDatedRecurring.OP not in rules.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
+        elif value is commands.FromLevel:
+            continue
+        elif is_record(value) and value in (new_job.NewJob, new_job.RetryPolicy, new_job.StartRules):
+            yield f"record {shape_of(value, commands.field_count(value, rules.level))}"
         elif is_record(value):
             yield f"record {shape_of(value)}"
         elif value is Limits:

@@ -21,7 +21,6 @@ from outcome import Outcome
 from quorker_core.errors import ConfigurationError, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
-    FROM_LEVEL,
     STRICT_ORDER,
     CloseSession,
     Command,
@@ -198,7 +197,7 @@ class SessionDriver:
 
     def knows(self, kind: type[Command]) -> bool:
         """See `gathering.Sender`."""
-        return self._level() >= FROM_LEVEL.get(kind.OP, 0)
+        return self._level() >= kind.LEVEL
 
     @property
     def lease_seconds(self) -> float:

@@ -53,8 +53,9 @@ WIDE_PAYLOAD_MAX: Final = 1024 * 1024  # what users are promised
 WIDE_VALUE_MAX: Final = WIDE_PAYLOAD_MAX + 64 * 1024  # with the envelope of Celery or Dramatiq
 WIDE_QUEUE_CHARS_MAX: Final = 200
 
-is_narrow: Final = ContextVar("is_narrow", default=False)
-"""Set while a store at the first level reads a command."""
+FIRST_LEVEL: Final = 3
+decoding_level: Final = ContextVar("decoding_level", default=INT64_MAX)
+"""Holds the level of the store that is decoding a command. By default, the newest rules apply."""
 
 
 class BadCommand(ValueError):
@@ -157,7 +158,7 @@ def binary(what: str, high: int) -> Check[bytes]:
 
 def widened(narrow: Check[T], wide: Check[T]) -> Check[T]:
     """`wide`, but `narrow` at the first level, whose refusals are in the chain word for word."""
-    return lambda value: narrow(value) if is_narrow.get() else wide(value)
+    return lambda value: narrow(value) if decoding_level.get() == FIRST_LEVEL else wide(value)
 
 
 def maybe(check_value: Check[T]) -> Check[T | None]:

@@ -8,25 +8,16 @@ pass: the rules rely on it.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.compound import *
+from quorker_core.jobs.commands.declaration import *
 from quorker_core.jobs.commands.journal import *
 from quorker_core.jobs.commands.new_job import *
 from quorker_core.jobs.commands.recurring import *
 from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
-
-COMMANDS: Final = commands_in(globals())
-FROM_LEVEL: Final = {
-    SuspendSessions.OP: 4,
-    EditJob.OP: 4,
-    CompleteJobs.OP: 4,
-    EnqueueUnique.OP: 5,
-    SetDatedRecurring.OP: 5,
-}
-"""The commands that the first level lacks, with the first level that has each."""
 
 
 def encode(command: Command) -> Wire:
@@ -46,10 +37,15 @@ def decode(wire: Any, known: Mapping[int, type[Command]] = COMMANDS) -> Command:
     return command
 
 
-def decode_narrow(wire: Any, known: Mapping[int, type[Command]]) -> Command:
-    """`decode` with the bounds of the first level."""
-    before = bounds.is_narrow.set(True)
+def decode_at(level: int, wire: Any, known: Mapping[int, type[Command]]) -> Command:
+    """Decode a command with the bounds and the fields of a level."""
+    before = bounds.decoding_level.set(level)
     try:
         return decode(wire, known)
     finally:
-        bounds.is_narrow.reset(before)
+        bounds.decoding_level.reset(before)
+
+
+def commands_at(level: int) -> dict[int, type[Command]]:
+    """Return the commands that a level accepts, by wire number."""
+    return {op: each for op, each in COMMANDS.items() if level >= each.LEVEL}

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, cast, get_args
 
-from quorker_core.frozen import record
-from quorker_core.jobs.commands import bounds, storage_api
+from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import (
     Args,
     Author,
@@ -29,15 +28,16 @@ from quorker_core.jobs.commands.bounds import (
     StateNames,
     Token,
 )
+from quorker_core.jobs.commands.declaration import COMMANDS, Command, Urgency, declare
 from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire
 from quorker_core.jobs.commands.storage_api import Precondition, StorageCall
-from quorker_core.jobs.commands.wire_form import Command, commands_in, from_numbered
+from quorker_core.jobs.commands.wire_form import from_numbered
 
 SESSION_TTL_MIN_MS: Final = 1000
 SESSION_TTL_MAX_MS: Final = 24 * 3600 * 1000
 
 _PRECONDITIONS: Final = {each.KIND: each for each in get_args(Precondition)}
-_STORAGE_CALLS: Final = commands_in(vars(storage_api), StorageCall)
+_STORAGE_CALLS: Final = {op: each for op, each in COMMANDS.items() if issubclass(each, StorageCall)}
 
 
 def _precondition(wire: Any) -> Precondition:
@@ -65,7 +65,7 @@ def _callback(wire: Any) -> NewJob:
     return job
 
 
-@record
+@declare(64, urgency=Urgency.SESSION, makes_tokens=True)
 class OpenSession(Command):
     """Value: the session id. Sent in session 0 with a random sequence, so that a retry finds its
     session.
@@ -74,42 +74,37 @@ class OpenSession(Command):
     others.
     """
 
-    OP: ClassVar[int] = 64
     name: Name
     ttl_ms: Annotated[int, bounds.whole("ttl", SESSION_TTL_MIN_MS, SESSION_TTL_MAX_MS)]
 
 
-@record
+@declare(65, urgency=Urgency.SESSION)
 class CloseSession(Command):
     """End this session: its jobs return to the head of their queues, its locks go to the next
     waiters."""
 
-    OP: ClassVar[int] = 65
 
-
-@record
+@declare(66, urgency=Urgency.REPORT)
 class KeepAlive(Command):
-    OP: ClassVar[int] = 66
+    """Renew this session."""
 
 
-@record
+@declare(67)
 class ExpireSessions(Command):
     """End those of the sessions that are past their time. Value: how many ended."""
 
-    OP: ClassVar[int] = 67
     session_ids: Annotated[tuple[int, ...], bounds.many("sessions", bounds.TOKEN, 0, 1000)]
 
 
-@record
+@declare(100, level=4, urgency=Urgency.SESSION)
 class SuspendSessions(Command):
     """Grant these sessions no more jobs until they send a command: their connections are gone.
     Value: how many were granted jobs."""
 
-    OP: ClassVar[int] = 100
     session_ids: Annotated[tuple[int, ...], bounds.many("sessions", bounds.TOKEN, 0, 1000)]
 
 
-@record
+@declare(68, urgency=Urgency.CLEANUP)
 class Subscribe(Command):
     """Declare what this session takes: up to `slots` jobs at a time from these queues, the first
     most urgent.
@@ -118,7 +113,6 @@ class Subscribe(Command):
     at a time from each queue. `tasks`: names of the tasks that it can run; empty if unknown.
     """
 
-    OP: ClassVar[int] = 68
     queues: QueueNames
     slots: Slots
     weights: Annotated[
@@ -141,55 +135,49 @@ STRICT_ORDER: Final = SlotAllocation()
 """The first queue that has something is served first."""
 
 
-@record
+@declare(69, urgency=Urgency.CLEANUP, makes_tokens=True)
 class FetchJobs(Command):
     """Take up to `limit` jobs now. Value: a tuple of grants in the wire form of `grant_to_wire`.
 
     They reach a client in one frame: keep `limit` times the largest arguments below 16 MiB.
     """
 
-    OP: ClassVar[int] = 69
     queues: SomeQueueNames
     limit: Annotated[int, bounds.whole("limit", 1, bounds.FETCH_MAX)]
 
 
-@record
+@declare(70, makes_tokens=True)
 class EnqueueJobs(Command):
     """Enqueue jobs, all or none. Value: their ids, in order."""
 
-    OP: ClassVar[int] = 70
     jobs: Annotated[
         tuple[NewJob, ...], bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
     ]
 
 
-@record
+@declare(103, level=5, makes_tokens=True)
 class EnqueueUnique(EnqueueJobs):
     """Enqueue jobs like `EnqueueJobs`. Value: their ids, and for each job whether its unique key
     was taken, so that the id is that of an existing job."""
 
-    OP: ClassVar[int] = 103
 
-
-@record
+@declare(71, urgency=Urgency.REPORT)
 class CompleteJob(Command):
-    OP: ClassVar[int] = 71
     job_id: JobId
     token: Token
     result: Result = b""
 
 
-@record
+@declare(102, level=4, urgency=Urgency.REPORT)
 class CompleteJobs(Command):
     """`CompleteJob` for each token, with the result in its place. Value: the tokens for which that
     was refused."""
 
-    OP: ClassVar[int] = 102
     tokens: Annotated[tuple[int, ...], bounds.tokens]
     results: Annotated[tuple[bytes, ...], bounds.small_results]
 
 
-@record
+@declare(72, urgency=Urgency.REPORT)
 class FailJob(Command):
     """Report a failure; the job's policy decides what follows. Value: the name of the new state.
 
@@ -197,7 +185,6 @@ class FailJob(Command):
     says.
     """
 
-    OP: ClassVar[int] = 72
     job_id: JobId
     token: Token
     error_type: Annotated[str, bounds.text("error type", 0, bounds.ERROR_TYPE_CHARS_MAX)]
@@ -207,56 +194,51 @@ class FailJob(Command):
     delay_ms: MaybeDuration = None
 
 
-@record
+@declare(73, urgency=Urgency.REPORT)
 class ReleaseJob(Command):
     """Return the job to the head of its queue, or after `delay_ms` to its tail; no attempt is
     spent."""
 
-    OP: ClassVar[int] = 73
     job_id: JobId
     token: Token
     delay_ms: Duration = 0
 
 
-@record
+@declare(74, urgency=Urgency.CLEANUP)
 class DeleteJob(Command):
     """Value: did it change. `expected_states`: refuse in any other state; empty means any."""
 
-    OP: ClassVar[int] = 74
     job_id: JobId
     expected_states: StateNames = ()
 
 
-@record
+@declare(75)
 class RequeueJob(Command):
     """Put the job at the tail of its queue with all attempts before it. Value: did it change."""
 
-    OP: ClassVar[int] = 75
     job_id: JobId
     expected_states: StateNames = ()
 
 
-@record
+@declare(76)
 class RescheduleJob(Command):
     """Run it not before `at_wt`, or after `delay_ms` when that is None. Value: did it change."""
 
-    OP: ClassVar[int] = 76
     job_id: JobId
     at_wt: MaybeInstant = None
     delay_ms: Duration = 0
     expected_states: StateNames = ()
 
 
-@record
+@declare(101, level=4)
 class EditJob(Command):
     """Give a job that waits other arguments. Everything else about it stays."""
 
-    OP: ClassVar[int] = 101
     job_id: JobId
     args: Args
 
 
-@record
+@declare(77, makes_tokens=True)
 class AcquireLock(Command):
     """Take a lock, or wait for it. Value: ("granted", token) or ("waiting", ticket).
 
@@ -264,38 +246,32 @@ class AcquireLock(Command):
     (resource, token, ticket) when it is granted. A lock is never re-entrant.
     """
 
-    OP: ClassVar[int] = 77
     resource: Key
     ttl_ms: Duration = 0
     wait: Flag = False
 
 
-@record
+@declare(78, urgency=Urgency.REPORT)
 class ReleaseLock(Command):
     """Release by token, or stop waiting by ticket; releases if the ticket was granted meanwhile."""
 
-    OP: ClassVar[int] = 78
     resource: Key
     token: Token
 
 
-@record
+@declare(79)
 class ReleaseDue(Command):
     """Enqueue scheduled jobs that are due, delete late ones, resolve continuations. Value: how
     many."""
 
-    OP: ClassVar[int] = 79
 
-
-@record
+@declare(80)
 class ExpireRecords(Command):
     """Evict expired jobs, unique keys, collections and locks, a piece at a time. Value: how
     many."""
 
-    OP: ClassVar[int] = 80
 
-
-@record
+@declare(81, makes_tokens=True)
 class Transaction(Command):
     """Storage API calls, all or none. Value: the value of each.
 
@@ -303,35 +279,32 @@ class Transaction(Command):
     0).
     """
 
-    OP: ClassVar[int] = 81
     NAME: ClassVar[str] = "Batch"
     preconditions: Annotated[tuple[Precondition, ...], bounds.many("preconditions", _precondition, 0, 256)]
     ops: Annotated[tuple[StorageCall, ...], bounds.many("operations", _storage_call, 0, 1000)]
 
 
-@record
+@declare(82, urgency=Urgency.CLEANUP)
 class SetQueuePaused(Command):
     """While a queue is paused, nothing is taken from it; running jobs continue."""
 
-    OP: ClassVar[int] = 82
     queue: QueueName
     paused: Flag
     reason: Reason = ""
     author: Author = ""
 
 
-@record
+@declare(83, urgency=Urgency.CLEANUP)
 class SetLimits(Command):
     """Replace the limits of the store, in the order of `limits.Limits`.
 
     None leaves one as it is, so that concurrent changes of different limits do not undo each other.
     """
 
-    OP: ClassVar[int] = 83
     values: Annotated[tuple[int | None, ...], bounds.many("limits", bounds.maybe(bounds.TOKEN), 1, 64)]
 
 
-@record
+@declare(89, makes_tokens=True)
 class EnqueueBatch(Command):
     """Make a batch: members, and callbacks that wait for its end as their `on` says, all or none.
 
@@ -340,7 +313,6 @@ class EnqueueBatch(Command):
     after its end; 0 means as long as jobs.
     """
 
-    OP: ClassVar[int] = 89
     name: Name
     jobs: Annotated[
         tuple[NewJob, ...], bounds.many("members of a batch", _member, 0, bounds.JOBS_PER_COMMAND_MAX)
@@ -351,19 +323,18 @@ class EnqueueBatch(Command):
     retention_ms: Duration = 0
 
 
-@record
+@declare(90, urgency=Urgency.CLEANUP)
 class CancelBatch(Command):
     """Delete the unfinished members, a piece at a time, in order of creation.
 
     Value: (how many were deleted, `after` of the next piece or None). `after` is 0 at first.
     """
 
-    OP: ClassVar[int] = 90
     batch_id: BatchId
     after: Token = 0
 
 
-@record
+@declare(96, urgency=Urgency.SESSION)
 class ReplaceSessions(Command):
     """End the older sessions of this session's name: their process is gone and has lost its jobs.
     Value: how many ended.
@@ -371,21 +342,18 @@ class ReplaceSessions(Command):
     It belongs to the new session, so that a late copy ends with it and cannot end a newer session.
     """
 
-    OP: ClassVar[int] = 96
 
-
-@record
+@declare(97)
 class ClaimDigest(Command):
     """The chain of this member at `index`, for all members to compare with their own. It changes
     nothing. The leader claims its own regularly, other members when theirs differs."""
 
-    OP: ClassVar[int] = 97
     index: Token
     node: Token
     digest: Annotated[bytes, bounds.binary("digest", 16)]
 
 
-@record
+@declare(99, urgency=Urgency.CLEANUP)
 class SetServerPaused(Command):
     """While a server is paused, sessions of its name take no jobs; running ones continue. Value:
     did it change.
@@ -393,7 +361,6 @@ class SetServerPaused(Command):
     The pause survives restarts of the process, until it is resumed.
     """
 
-    OP: ClassVar[int] = 99
     name: Name
     paused: Annotated[bool, bounds.flag("paused")]
     reason: Reason = ""

@@ -4,12 +4,11 @@ job."""
 from __future__ import annotations
 
 from math import isfinite
-from typing import Annotated, Any, ClassVar, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
-from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import JobId, Token, refuse
-from quorker_core.jobs.commands.wire_form import Command
+from quorker_core.jobs.commands.declaration import Command, declare
 
 Amount: TypeAlias = int | float
 Told: TypeAlias = tuple[Amount, Amount | None, str]
@@ -107,12 +106,11 @@ def progress_from_wire(value: Any) -> Told | None:
     return amount(items[0]), _MAYBE_AMOUNT(items[1]), _MESSAGE(items[2])
 
 
-@record
+@declare(98)
 class WriteJournal(Command):
     """Add to the journal of a running job; `dropped`: how many lines were left out before `lines`.
     Refused unless `token` is that of its worker."""
 
-    OP: ClassVar[int] = 98
     job_id: JobId
     token: Token
     progress: Annotated[Told | None, progress_from_wire] = None

@@ -8,13 +8,13 @@ members. `AdvanceRecurring` carries what it found as numbers, which all members 
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
-from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Author, Duration, Instant, Reason, Token, refuse
+from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire
-from quorker_core.jobs.commands.wire_form import Command, from_wire
+from quorker_core.jobs.commands.wire_form import from_wire
 
 RECURRING_HEADER: Final = "quorker-recurring"
 """On every job made from an entry: its id."""
@@ -81,7 +81,7 @@ class RecurringCommand(Command):
     __slots__ = ()
 
 
-@record
+@declare(84)
 class SetRecurring(RecurringCommand):
     """Declare a recurring job, or change it. Value: did it change. Needs one of `cron` and
     `every_ms`.
@@ -92,7 +92,6 @@ class SetRecurring(RecurringCommand):
     `grace_ms`.
     """
 
-    OP: ClassVar[int] = 84
     recurring_id: RecurringId
     job: Annotated[NewJob, _template]
     cron: Annotated[str, bounds.text("cron", 0, CRON_CHARS_MAX)] = ""
@@ -102,12 +101,11 @@ class SetRecurring(RecurringCommand):
     grace_ms: Duration = 60_000
 
 
-@record
+@declare(104, level=5)
 class SetDatedRecurring(SetRecurring):
     """Declare a recurring job that has no slots before `start_wt` or after `end_wt`. 0 means no
     limit. An interval counts from `start_wt`. A later `SetRecurring` removes both dates."""
 
-    OP: ClassVar[int] = 104
     start_wt: Instant = 0
     end_wt: Instant = 0
 
@@ -117,40 +115,36 @@ def dates_of(command: SetRecurring) -> tuple[int, int]:
     return (command.start_wt, command.end_wt) if isinstance(command, SetDatedRecurring) else (0, 0)
 
 
-@record
+@declare(85, urgency=Urgency.CLEANUP)
 class RemoveRecurring(RecurringCommand):
     """Value: was it there. Jobs that it has made stay."""
 
-    OP: ClassVar[int] = 85
     recurring_id: RecurringId
 
 
-@record
+@declare(86, makes_tokens=True)
 class TriggerRecurring(RecurringCommand):
     """Make its job now, whatever the schedule says, even while it is paused. Value: the job's
     id."""
 
-    OP: ClassVar[int] = 86
     recurring_id: RecurringId
 
 
-@record
+@declare(87, urgency=Urgency.CLEANUP)
 class PauseRecurring(RecurringCommand):
     """While paused no slot fires, and those that pass are skipped. Value: did it change."""
 
-    OP: ClassVar[int] = 87
     recurring_id: RecurringId
     paused: Annotated[bool, bounds.flag("paused")]
     reason: Reason = ""
     author: Author = ""
 
 
-@record
+@declare(88, makes_tokens=True)
 class AdvanceRecurring(RecurringCommand):
     """What the leader found to be due. Value: (recurring id, slot, job id) of each slot that fired.
 
     A step that came second has no effect.
     """
 
-    OP: ClassVar[int] = 88
     steps: Annotated[tuple[Step, ...], bounds.many("steps", step_from_wire, 1, STEPS_MAX)]

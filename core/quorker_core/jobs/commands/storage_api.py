@@ -33,7 +33,7 @@ from quorker_core.jobs.commands.bounds import (
     Texts,
     Token,
 )
-from quorker_core.jobs.commands.wire_form import Command
+from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 
 
 class StorageCall(Command):
@@ -42,11 +42,10 @@ class StorageCall(Command):
     __slots__ = ()
 
 
-@record
+@declare(1, makes_tokens=True)
 class CreateJob(StorageCall):
     """Store a job without a state. Value: its id. An existing job of that id is replaced."""
 
-    OP: ClassVar[int] = 1
     job_id: MaybeJobId  # "" lets the store make one
     task: TaskName
     args: Args
@@ -55,266 +54,234 @@ class CreateJob(StorageCall):
     expire_in_ms: Duration
 
 
-@record
+@declare(2)
 class SetJobParameter(StorageCall):
     """Upsert; nothing for an unknown job."""
 
-    OP: ClassVar[int] = 2
     job_id: JobId
     name: Name
     value: MaybeText
 
 
-@record
+@declare(3)
 class SetJobState(StorageCall):
     """Append to the history and make current. Keys of `data` that differ only by case are one
     key."""
 
-    OP: ClassVar[int] = 3
     job_id: JobId
     state: StateName
     reason: Reason
     data: Parameters
 
 
-@record
+@declare(4)
 class AddJobState(StorageCall):
     """Append to the history only."""
 
-    OP: ClassVar[int] = 4
     job_id: JobId
     state: StateName
     reason: Reason
     data: Parameters
 
 
-@record
+@declare(5, urgency=Urgency.CLEANUP)
 class ExpireJob(StorageCall):
     """None: as long as the job or the store says for its present state; forever if that is no
     end."""
 
-    OP: ClassVar[int] = 5
     job_id: JobId
     expire_in_ms: MaybeDuration
 
 
-@record
+@declare(6)
 class PersistJob(StorageCall):
-    OP: ClassVar[int] = 6
     job_id: JobId
 
 
-@record
+@declare(7)
 class AddToQueue(StorageCall):
     """Append a job id at the tail; no existence check, duplicates allowed."""
 
-    OP: ClassVar[int] = 7
     queue: QueueName
     job_id: JobId
 
 
-@record
+@declare(8, urgency=Urgency.CLEANUP, makes_tokens=True)
 class FetchNext(StorageCall):
     """Take the next job id of the first non-empty queue. Value: (job id, queue, token), or None."""
 
-    OP: ClassVar[int] = 8
     queues: SomeQueueNames
 
 
-@record
+@declare(9, urgency=Urgency.CLEANUP)
 class AckFetched(StorageCall):
     """The fetched job is done with. Value: was the lease still there."""
 
-    OP: ClassVar[int] = 9
     token: Token
 
 
-@record
+@declare(10, urgency=Urgency.CLEANUP)
 class RequeueFetched(StorageCall):
     """Back to the head of its queue, unless the job has ended. Value: was the lease still there."""
 
-    OP: ClassVar[int] = 10
     token: Token
 
 
-@record
+@declare(11, urgency=Urgency.CLEANUP)
 class RenewFetched(StorageCall):
     """Value: is the lease still there."""
 
-    OP: ClassVar[int] = 11
     token: Token
 
 
-@record
+@declare(12)
 class IncrementCounter(StorageCall):
-    OP: ClassVar[int] = 12
     key: Key
     delta: Int64
     expire_in_ms: MaybeDuration = None
 
 
-@record
+@declare(13)
 class AddToSet(StorageCall):
-    OP: ClassVar[int] = 13
     key: Key
     value: Text
     score: Annotated[float, bounds.real("score")] = 0.0
 
 
-@record
+@declare(14)
 class AddRangeToSet(StorageCall):
     """All values get score 0, also those that had another."""
 
-    OP: ClassVar[int] = 14
     key: Key
     values: Texts
 
 
-@record
+@declare(15, urgency=Urgency.CLEANUP)
 class RemoveFromSet(StorageCall):
-    OP: ClassVar[int] = 15
     key: Key
     value: Text
 
 
-@record
+@declare(16, urgency=Urgency.CLEANUP)
 class RemoveSet(StorageCall):
-    OP: ClassVar[int] = 16
     key: Key
 
 
-@record
+@declare(17, urgency=Urgency.CLEANUP)
 class ExpireSet(StorageCall):
-    OP: ClassVar[int] = 17
     key: Key
     expire_in_ms: Duration
 
 
-@record
+@declare(18)
 class PersistSet(StorageCall):
-    OP: ClassVar[int] = 18
     key: Key
 
 
-@record
+@declare(19)
 class InsertToList(StorageCall):
     """Insert as the newest."""
 
-    OP: ClassVar[int] = 19
     key: Key
     value: Text
 
 
-@record
+@declare(20, urgency=Urgency.CLEANUP)
 class RemoveFromList(StorageCall):
     """Remove all occurrences."""
 
-    OP: ClassVar[int] = 20
     key: Key
     value: Text
 
 
-@record
+@declare(21, urgency=Urgency.CLEANUP)
 class TrimList(StorageCall):
     """Keep the inclusive range of the newest-first view."""
 
-    OP: ClassVar[int] = 21
     key: Key
     keep_from: Int64
     keep_to: Int64
 
 
-@record
+@declare(22, urgency=Urgency.CLEANUP)
 class ExpireList(StorageCall):
-    OP: ClassVar[int] = 22
     key: Key
     expire_in_ms: Duration
 
 
-@record
+@declare(23)
 class PersistList(StorageCall):
-    OP: ClassVar[int] = 23
     key: Key
 
 
-@record
+@declare(24)
 class SetRangeInHash(StorageCall):
-    OP: ClassVar[int] = 24
     key: Key
     fields: HashFields
 
 
-@record
+@declare(25, urgency=Urgency.CLEANUP)
 class RemoveHash(StorageCall):
-    OP: ClassVar[int] = 25
     key: Key
 
 
-@record
+@declare(26, urgency=Urgency.CLEANUP)
 class ExpireHash(StorageCall):
-    OP: ClassVar[int] = 26
     key: Key
     expire_in_ms: Duration
 
 
-@record
+@declare(27)
 class PersistHash(StorageCall):
-    OP: ClassVar[int] = 27
     key: Key
 
 
-@record
+@declare(28)
 class AnnounceServer(StorageCall):
     """Put a server in, replacing all that was known of it."""
 
-    OP: ClassVar[int] = 28
     server_id: Name
     worker_count: Annotated[int, bounds.whole("workers", 0, 2**31)]
     queues: QueueNames
 
 
-@record
+@declare(29, urgency=Urgency.CLEANUP)
 class RemoveServer(StorageCall):
-    OP: ClassVar[int] = 29
     server_id: Name
 
 
-@record
+@declare(30, urgency=Urgency.CLEANUP)
 class Heartbeat(StorageCall):
     """Value: is the server known."""
 
-    OP: ClassVar[int] = 30
     server_id: Name
 
 
-@record
+@declare(31, urgency=Urgency.CLEANUP)
 class RemoveTimedOutServers(StorageCall):
     """Remove servers whose last heartbeat is strictly older than `timeout_ms`. Value: how many."""
 
-    OP: ClassVar[int] = 31
     timeout_ms: Duration
 
 
-@record
+@declare(32, makes_tokens=True)
 class TryLock(StorageCall):
     """Take or renew the lock of a named owner. Value: its token, or 0 when another holds it."""
 
-    OP: ClassVar[int] = 32
     resource: Key
     owner: Name
     lease_ms: Duration
 
 
-@record
+@declare(33, urgency=Urgency.CLEANUP)
 class Unlock(StorageCall):
     """Value: was it this owner's lock."""
 
-    OP: ClassVar[int] = 33
     resource: Key
     owner: Name
 
 
-@record
+@declare(34)
 class Maintain(Command):
     """Evict expired records, reclaim fetched jobs not renewed for `invisibility_ms`, drop empty
     queues.
@@ -322,7 +289,6 @@ class Maintain(Command):
     Value: (jobs evicted, orphans, leases reclaimed, locks, collections, queues dropped).
     """
 
-    OP: ClassVar[int] = 34
     invisibility_ms: Duration
 
 

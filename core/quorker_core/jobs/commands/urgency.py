@@ -1,9 +1,4 @@
-"""Which commands are accepted when new work is refused: those that finish or renew what exists.
-
-Refusing a completion or a renewal would make jobs run twice; refusing a new job only makes its
-caller wait. An overloaded leader accepts urgent commands; one whose disk is nearly full also those
-that delete jobs or let workers finish them.
-"""
+"""Finds the urgency of commands that are already encoded. `declaration.Urgency` has the rules."""
 
 from __future__ import annotations
 
@@ -12,35 +7,26 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import BadEntry, decode_group
 
-OVERTAKING: Final = (c.KeepAlive, c.CompleteJob, c.CompleteJobs, c.FailJob, c.ReleaseJob, c.ReleaseLock)
-"""They answer something that has arrived, so they may overtake older commands of their session."""
 
-NEEDING_NO_SPACE: Final = (
-    *OVERTAKING,
-    *(c.DeleteJob, c.Subscribe, c.FetchJobs, c.RemoveRecurring, c.PauseRecurring),
-    *(c.FetchNext, c.RenewFetched, c.AckFetched, c.RequeueFetched, c.ExpireJob),
-    *(c.Unlock, c.Heartbeat, c.RemoveServer, c.RemoveTimedOutServers),
-    *(c.ExpireHash, c.ExpireList, c.ExpireSet),
-    *(c.RemoveHash, c.RemoveSet, c.RemoveFromSet, c.RemoveFromList, c.TrimList),
-)
-"""Small, and they store nothing that stays: a nearly full disk has room for them."""
+def _at_least(urgency: c.Urgency) -> frozenset[int]:
+    return frozenset(op for op, each in c.COMMANDS.items() if urgency <= each.URGENCY)
 
-_SESSIONS: Final = (c.OpenSession, c.ReplaceSessions, c.CloseSession, c.SuspendSessions)
-_OVERTAKING_OPS: Final = frozenset(each.OP for each in OVERTAKING)
+
+_OVERTAKING_OPS: Final = _at_least(c.Urgency.REPORT)
+_URGENT_OPS: Final = _at_least(c.Urgency.SESSION)
+_NEEDING_NO_SPACE_OPS: Final = _at_least(c.Urgency.CLEANUP)
+_SMALL_OPS: Final = _NEEDING_NO_SPACE_OPS - _URGENT_OPS | _OVERTAKING_OPS
 _RENEWAL_OPS: Final = frozenset({c.KeepAlive.OP})
 _RENEWAL_BYTES_MAX: Final = 32
-_SMALL_OPS: Final = frozenset(each.OP for each in NEEDING_NO_SPACE)
-_URGENT_OPS: Final = frozenset(each.OP for each in (*OVERTAKING, *_SESSIONS))
-_NEEDING_NO_SPACE_OPS: Final = frozenset(each.OP for each in (*NEEDING_NO_SPACE, *_SESSIONS))
 
 
 def may_overtake(op: int) -> bool:
-    """Whether commands of this kind are in `OVERTAKING`."""
+    """Return whether the command may be sent ahead of older commands of its session."""
     return op in _OVERTAKING_OPS
 
 
 def needs_no_space(op: int) -> bool:
-    """Whether commands of this kind are in `NEEDING_NO_SPACE`."""
+    """Return whether the command is a cleanup or a report, which a nearly full disk accepts."""
     return op in _SMALL_OPS
 
 

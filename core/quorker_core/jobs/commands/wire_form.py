@@ -5,12 +5,13 @@ A record is a frozen dataclass or a named tuple. The type of each field is `Anno
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields
 from operator import attrgetter, call
-from typing import Any, ClassVar, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
 
-from quorker_core.jobs.commands.bounds import Check, array, refuse
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL, Check, array, decoding_level, refuse
 
 Wire: TypeAlias = list[Any]
 RecordT = TypeVar("RecordT")
@@ -18,11 +19,13 @@ _call: Any = call
 _SCALARS: Final = frozenset({str, int, bytes, float, bool, type(None)})
 
 
-class Command:
-    """A record that can stand in the log. `OP`: its number there, which never changes."""
+class FromLevel(NamedTuple):
+    """Marks a field that lower levels refuse: `Annotated[type, check, FromLevel(5)]`.
 
-    __slots__ = ()
-    OP: ClassVar[int]
+    A default value is not sent, so every level accepts a record that does not use the field.
+    """
+
+    level: int
 
 
 class Shape(NamedTuple):
@@ -37,6 +40,7 @@ class Shape(NamedTuple):
     required: int
     values: Callable[[Any], tuple[Any, ...]]
     numbers: tuple[int, ...]
+    levels: tuple[int, ...]  # the first level of each field that the first level lacks
 
 
 _shapes: Final[dict[type[Any], Shape]] = {}
@@ -60,6 +64,9 @@ def _read_shape(record_type: Any) -> Shape:
         values = _getter(list(known))
     hints = get_type_hints(record_type, include_extras=True)
     number = getattr(record_type, "OP", None) or getattr(record_type, "KIND", None)
+    levels = [_level_of(hints[name]) for name in known]
+    if levels != sorted(levels) or MISSING in [*known.values()][levels.count(FIRST_LEVEL) :]:
+        raise TypeError(f"{record_type.__name__}: fields of later levels must come last and have defaults")
     return Shape(
         getattr(record_type, "NAME", record_type.__name__),
         tuple(hints[name].__metadata__[0] for name in known),
@@ -67,7 +74,18 @@ def _read_shape(record_type: Any) -> Shape:
         sum(default is MISSING for default in known.values()),
         values,
         () if number is None else (number,),
+        tuple(level for level in levels if level > FIRST_LEVEL),
     )
+
+
+def _level_of(hint: Any) -> int:
+    return next((each.level for each in hint.__metadata__ if isinstance(each, FromLevel)), FIRST_LEVEL)
+
+
+def field_count(record_type: type[Any], level: int) -> int:
+    """Return how many fields of a record a level knows."""
+    shape = _shape_of(record_type)
+    return len(shape.checks) - len(shape.levels) + bisect_right(shape.levels, level)
 
 
 def _getter(names: list[str]) -> Callable[[Any], tuple[Any, ...]]:
@@ -80,15 +98,11 @@ def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
     """A checked record out of its fields. Raises `BadCommand`."""
     shape = _shapes.get(record_type) or _shape_of(record_type)
     checks = shape.checks
+    if shape.levels:
+        checks = checks[: field_count(record_type, decoding_level.get())]
     if not shape.required <= len(values) <= len(checks):
         refuse(shape.name, f"has {len(values)} fields, not {shape.required} to {len(checks)}")
     return record_type(*map(_call, checks, values))
-
-
-def commands_in(names: Mapping[str, Any], kind: type[Command] = Command) -> dict[int, type[Any]]:
-    """By number, the commands of this kind that a module has."""
-    found = (each for each in names.values() if isinstance(each, type) and issubclass(each, kind))
-    return {each.OP: each for each in found if hasattr(each, "OP")}
 
 
 def from_numbered(what: str, wire: Any, known: Mapping[int, type[Any]]) -> Any:
@@ -110,12 +124,12 @@ def to_wire(record: object) -> Wire:
         size -= 1
     return [
         *shape.numbers,
-        *[value if type(value) in _SCALARS else _plain(value) for value in values[:size]],
+        *[value if type(value) in _SCALARS else _nested_to_wire(value) for value in values[:size]],
     ]
 
 
-def _plain(value: Any) -> Any:
+def _nested_to_wire(value: Any) -> Any:
     if type(value) is not tuple:
         return to_wire(value)
     items: tuple[Any, ...] = value  # pyright: ignore[reportUnknownVariableType]  # of anything
-    return [item if type(item) in _SCALARS else _plain(item) for item in items]
+    return [item if type(item) in _SCALARS else _nested_to_wire(item) for item in items]

@@ -165,7 +165,8 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
     assert (commands.WriteJournal.OP, commands.SetServerPaused.OP) == (98, 99)
     assert (commands.SuspendSessions.OP, commands.EditJob.OP, commands.CompleteJobs.OP) == (100, 101, 102)
     assert (commands.EnqueueUnique.OP, commands.SetDatedRecurring.OP) == (103, 104)
-    assert {each.__name__ for each in commands.COMMANDS.values()} == {
+    # level_N.txt lists the commands of later levels.
+    assert {each.__name__ for each in commands.commands_at(4).values()} == {
         *STORAGE_API,
         *COMPOUND,
         *RECURRING,
@@ -173,8 +174,6 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
         "SuspendSessions",
         "EditJob",
         "CompleteJobs",
-        "EnqueueUnique",
-        "SetDatedRecurring",
         "ClaimDigest",
         "EnqueueBatch",
         "CancelBatch",
@@ -369,7 +368,7 @@ SHORT_FIELDS = st.sampled_from(
 def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> None:
     short = plain_jobs_in([EnqueueJobs.OP, [["t", b""], fields]])[1:]
     try:
-        long = commands.decode_narrow([EnqueueJobs.OP, [fields]], commands.COMMANDS).jobs[0]
+        long = commands.decode_at(3, [EnqueueJobs.OP, [fields]], commands.COMMANDS).jobs[0]
     except BadCommand:
         long = None
     assert short == ([long[:3]] if long and 2 <= len(fields) <= 3 else [])

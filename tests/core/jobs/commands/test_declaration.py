@@ -1,0 +1,73 @@
+"""A declaration decides which levels accept a command and its fields, and how urgent it is."""
+
+from typing import Annotated, NamedTuple
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import encode_group
+from quorker_core.jobs.commands.bounds import BadCommand, Name, Reason
+from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent, may_overtake
+
+
+@pytest.fixture
+def greet():
+    @c.declare(999, level=4)
+    class Greet(c.Command):
+        name: Name
+        reason: Annotated[Reason, c.FromLevel(5)] = ""
+
+    yield Greet
+    del c.COMMANDS[999]
+
+
+def decoded_at(level, command):
+    return c.decode_at(level, c.encode(command), c.commands_at(level))
+
+
+def test_lower_level_does_not_know_the_command(greet):
+    assert decoded_at(4, greet("ann")) == greet("ann")
+    with pytest.raises(BadCommand, match="its number is not known here"):
+        decoded_at(3, greet("ann"))
+
+
+def test_lower_level_refuses_a_later_field_as_if_it_did_not_exist(greet):
+    command = greet("ann", "why")
+    with pytest.raises(BadCommand, match="Greet: has 2 fields, not 1 to 1"):
+        decoded_at(4, command)
+    assert decoded_at(5, command) == c.decode(c.encode(command)) == command
+
+
+def test_later_field_must_come_last_and_have_a_default():
+    class Misplaced(NamedTuple):
+        later: Annotated[Name, c.FromLevel(5)] = ""
+        name: Name = ""
+
+    class Required(NamedTuple):
+        later: Annotated[Name, c.FromLevel(5)]
+
+    for record in (Misplaced(), Required("x")):
+        with pytest.raises(TypeError, match="must come last and have defaults"):
+            c.to_wire(record)
+
+
+def test_number_cannot_be_used_twice():
+    with pytest.raises(ValueError, match="Twin cannot have number 74: DeleteJob has it"):
+        c.declare(74)(type("Twin", (c.Command,), {}))
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        (c.RequeueJob("j"), (False, False, False)),
+        (c.DeleteJob("j"), (True, False, False)),
+        (c.CancelBatch("0" * 13), (True, False, False)),
+        (c.SetLimits((5,)), (True, False, False)),
+        (c.SetQueuePaused("q", False), (True, False, False)),
+        (c.CloseSession(), (True, True, False)),
+        (c.CompleteJob("j", 1), (True, True, True)),
+    ],
+)
+def test_urgency_decides_when_a_command_is_accepted(command, expected):
+    group = encode_group(1, 0, [(1, c.encode(command))])
+    assert (fits_full_disk(group), is_urgent(group), may_overtake(command.OP)) == expected

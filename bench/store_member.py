@@ -154,7 +154,7 @@ class Bench:
 
     async def _wait_freed(self) -> None:
         await wait_until(
-            lambda: not self.node.snapshots.errands.users, "old files are freed", PATIENCE_SECONDS
+            lambda: not self.node.snapshots.disk_thread.users, "old files are freed", PATIENCE_SECONDS
         )
 
     async def _snapshot(self) -> dict[str, float]:

@@ -145,7 +145,7 @@ class LocalCluster:
     async def wait_compacted(self) -> None:
         """Until no member saves a snapshot, or removes the files that one has replaced."""
         await wait_until(
-            lambda: not any(node.replica.saving or node.snapshots.errands.users for node in self.nodes),
+            lambda: not any(node.replica.saving or node.snapshots.disk_thread.users for node in self.nodes),
             "snapshots are saved and old files removed",
         )
 

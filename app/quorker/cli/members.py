@@ -41,7 +41,7 @@ from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.membership import check_change
 from quorker_transport.network.reachability import out_of_reach
-from quorker_transport.news import difference_text
+from quorker_transport.status_log import difference_text
 
 NOBODY: Final = 0
 LEADER_SECONDS: Final = 2.0

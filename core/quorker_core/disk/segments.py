@@ -37,7 +37,7 @@ class SegmentWriter:
         fs: GuardedFileSystem,
         owner: Identity,
         segment_bytes: int,
-        make_room: Callable[[], bool],
+        release_reserve: Callable[[], bool],
         headers: Sequence[SegmentHeader] = (),
         end: Position = LOG_BEGIN,
         last_batch: int = 0,
@@ -45,7 +45,7 @@ class SegmentWriter:
         self._fs = fs
         self._owner = owner
         self._segment_bytes = segment_bytes
-        self._make_room = make_room  # frees reserved space; False if none is left
+        self._release_reserve = release_reserve  # frees reserved space; False if none is left
         self.headers = list(headers)  # oldest first
         self.offset, self._chain = end.offset, end.chain
         self.last_batch = last_batch
@@ -166,7 +166,7 @@ class SegmentWriter:
         try:
             return self._allocate("next", size)
         except DiskFull:
-            if not self._make_room():
+            if not self._release_reserve():
                 raise
         return self._allocate("next", size)
 

@@ -200,10 +200,10 @@ class SnapshotWriter:
         cluster_id: bytes,
         temporary: str,
         adopt: Callable[[SnapshotRecord, Callable[[], None]], bool],
-        make_room: Callable[[], bool],
+        release_reserve: Callable[[], bool],
     ) -> None:
         self.meta = meta
-        self._make_room = make_room  # frees reserved space; False if none is left
+        self._release_reserve = release_reserve  # frees reserved space; False if none is left
         self._fs = fs
         self._temporary = temporary
         self._adopt = adopt
@@ -256,7 +256,7 @@ class SnapshotWriter:
         try:
             self._fs.pwrite(self._open_handle(), data, self._offset)
         except DiskFull:
-            if self._make_room():
+            if self._release_reserve():
                 self._write(data)
                 return
             self.abort()
@@ -273,11 +273,11 @@ class SnapshotStore:
     """The snapshot files of one directory."""
 
     def __init__(
-        self, fs: GuardedFileSystem, cluster_id: bytes, make_room: Callable[[], bool] = lambda: False
+        self, fs: GuardedFileSystem, cluster_id: bytes, release_reserve: Callable[[], bool] = lambda: False
     ) -> None:
         self._fs = fs
         self._cluster_id = cluster_id
-        self._make_room = make_room
+        self._release_reserve = release_reserve
         self._temporary_files = 0
 
     def writer(
@@ -285,7 +285,7 @@ class SnapshotStore:
     ) -> SnapshotWriter:
         self._temporary_files += 1
         temporary = f"{SNAPSHOT_DIRECTORY}/{meta.index}-{self._temporary_files}{TEMPORARY}"
-        return SnapshotWriter(self._fs, meta, self._cluster_id, temporary, adopt, self._make_room)
+        return SnapshotWriter(self._fs, meta, self._cluster_id, temporary, adopt, self._release_reserve)
 
     def chunks(self, record: SnapshotRecord) -> Iterator[bytes]:
         """The verified chunks of a file. Raises CorruptionError, also if it is missing."""

@@ -20,11 +20,11 @@ SESSIONS_MAX: Final = 1000  # of one command
 
 
 class Absences:
-    """`look_at_ms`: when the leader stops grants to the sessions that have not spoken since it was
+    """`check_at_ms`: when the leader stops grants to the sessions that have not spoken since it was
     elected, or since their member was gone."""
 
     def __init__(self, replica: Replica) -> None:
-        self.look_at_ms = NEVER
+        self.check_at_ms = NEVER
         self._replica = replica
 
     def on_gone(self, session_ids: Iterable[int]) -> None:
@@ -37,7 +37,7 @@ class Absences:
         if taking and SuspendSessions.OP in store.rules.commands:
             command = encode(SuspendSessions(tuple(taking[:SESSIONS_MAX])))
             self._replica.submit(encode_group(0, 0, [(0, command)]), self._replica.node_id)
-            self._look_later()  # the log may refuse the command, and nobody repeats it
+            self._check_later()  # the log may refuse the command, and nobody repeats it
 
     def on_member_gone(self, peer: NodeId) -> None:
         """At the leader: its clients are gone with it, until they come back through another."""
@@ -46,17 +46,17 @@ class Absences:
 
     def on_leader_changed(self) -> None:
         """The former leader may have died with its workers. Those that live speak in a moment."""
-        self.look()
-        self._look_later()  # for the sessions in entries that are not applied yet
+        self.check()
+        self._check_later()  # for the sessions in entries that are not applied yet
 
-    def _look_later(self) -> None:
+    def _check_later(self) -> None:
         replica = self._replica
-        self.look_at_ms = (
+        self.check_at_ms = (
             replica.now_ms + replica.config.raft.election_timeout if replica.is_leader else NEVER
         )
 
-    def look(self) -> None:
-        self.look_at_ms = NEVER
+    def check(self) -> None:
+        self.check_at_ms = NEVER
         if self._replica.is_leader:
             heard = self._replica.heard_through
             self.on_gone([each for each in self._replica.store.sessions if each not in heard])

@@ -21,14 +21,14 @@ from quorker_core.wire.records import group_names
 
 CLOCKS_KEY: Final = "quorker:clocks"
 """A hash: by how many ms the clock of a member is ahead of the leader's, "" if they agree."""
-LOOK_MS: Final = 5_000
+CHECK_MS: Final = 5_000
 
 
 def clock_differences(tables: Tables) -> dict[NodeId, int]:
     """Members whose clocks differ from the leader's by more than a second, in ms; above 0 if
     ahead."""
-    told = tables.collections.hashes.entries(CLOCKS_KEY) or {}
-    return {int(node): int(ms) for node, ms in told.items() if ms and _is_number(ms) and _is_number(node)}
+    stored = tables.collections.hashes.entries(CLOCKS_KEY) or {}
+    return {int(node): int(ms) for node, ms in stored.items() if ms and _is_number(ms) and _is_number(node)}
 
 
 def _is_number(text: str) -> bool:
@@ -42,18 +42,18 @@ class ClockWatch:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._look_at_ms = 0
+        self._check_at_ms = 0
         self._sent: tuple[int, int, int] | None = None  # session, sequence, wall time
         self._was_wrong = False
 
     def on_submit(self, group: bytes) -> None:
         replica = self._replica
-        if replica.now_ms < self._look_at_ms or not replica.store.follows_clock:
+        if replica.now_ms < self._check_at_ms or not replica.store.follows_clock:
             return
         session, seqs = group_names(group)
         if session and seqs:
             self._sent = session, seqs[-1], replica.wall_ms
-            self._look_at_ms = replica.now_ms + LOOK_MS
+            self._check_at_ms = replica.now_ms + CHECK_MS
 
     def on_replies(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
         if self._sent is None:
@@ -70,14 +70,14 @@ class ClockWatch:
         if abs(ahead_ms) <= CLOCK_ERROR_MS:
             ahead_ms = 0
         if ahead_ms and not self._was_wrong:
-            self._was_wrong, self._look_at_ms = True, 0
+            self._was_wrong, self._check_at_ms = True, 0
             return
         self._was_wrong = bool(ahead_ms)
         known_ms = clock_differences(self._replica.store).get(self._replica.node_id, 0)
         if bool(ahead_ms) != bool(known_ms) or abs(ahead_ms - known_ms) > CLOCK_ERROR_MS:
-            self._say(ahead_ms)
+            self._record(ahead_ms)
 
-    def _say(self, ahead_ms: int) -> None:
+    def _record(self, ahead_ms: int) -> None:
         node_id = self._replica.node_id
         command = SetRangeInHash(CLOCKS_KEY, ((f"{node_id}", f"{ahead_ms or ''}"),))
         self._replica.submit(encode_group(0, 0, [(0, encode(command))]), node_id)

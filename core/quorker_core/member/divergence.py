@@ -26,8 +26,8 @@ class Contradicted:
     claims: tuple[tuple[NodeId, bytes], ...]
 
     def __str__(self) -> str:
-        told = ", ".join(f"node {node} has {digest.hex()}" for node, digest in self.claims)
-        return f"members differ in their state at index {self.index}: {told}"
+        digests = ", ".join(f"node {node} has {digest.hex()}" for node, digest in self.claims)
+        return f"members differ in their state at index {self.index}: {digests}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,16 +76,16 @@ class DivergenceDetector:
         claims = self._claims_about(claim.at)
         claims[claim.node] = claim.digest
         own = self._own.get(claim.at)
-        hearing = ClaimResult()
+        reaction = ClaimResult()
         if len({*claims.values(), own or claim.digest}) == 1:
-            return hearing
-        hearing.alarm = self._alarm(claim.at, own)
+            return reaction
+        reaction.alarm = self._alarm(claim.at, own)
         if own is None:
-            return hearing
+            return reaction
         if self.node_id not in claims:
-            hearing.report = DigestClaim(claim.at, self.node_id, own)
-        hearing.verdict = _judge(claim.at, own, claims, voters)
-        return hearing
+            reaction.report = DigestClaim(claim.at, self.node_id, own)
+        reaction.verdict = _judge(claim.at, own, claims, voters)
+        return reaction
 
     def _alarm(self, index: int, own: bytes | None) -> Contradicted | None:
         """One alarm for each index."""

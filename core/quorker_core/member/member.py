@@ -50,15 +50,15 @@ class RouteChanged:
 
 
 ROUTE_CHANGED: Final = RouteChanged()
-Said: TypeAlias = Replies | Notices | ProposeRefused | RouteChanged
+ClientMessage: TypeAlias = Replies | Notices | ProposeRefused | RouteChanged
 
 
 @record
-class Tell(Generic[ClientT]):
+class SendToClient(Generic[ClientT]):
     """Send this to a client, in the order of these effects."""
 
     client: ClientT
-    said: Said
+    message: ClientMessage
 
 
 @record
@@ -76,7 +76,7 @@ class WaitOver:
     wait: Wait
 
 
-MemberEffect: TypeAlias = ReplicaEffect | Tell[ClientT] | RefuseForwarded | WaitOver
+MemberEffect: TypeAlias = ReplicaEffect | SendToClient[ClientT] | RefuseForwarded | WaitOver
 HANDLED: Final = (Applied, Refused, ReadReady, ReadFailed)
 """Effects that the member has handled itself. Drivers get them only to observe."""
 
@@ -98,7 +98,7 @@ class Member(Generic[ClientT]):
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
         self._offer_at_ms = 0  # when to offer the leadership again, on a full disk
         self._offers = 0
-        self._told: list[MemberEffect[ClientT]] = []
+        self._outbox: list[MemberEffect[ClientT]] = []
         self._replies: dict[ClientT, list[tuple[int, int, Reply]]] = {}  # of this drain, may grow
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             Applied: self._on_applied,
@@ -154,7 +154,9 @@ class Member(Generic[ClientT]):
         known = self._by_session if refused.session else self._by_nonce
         for key in (refused.session,) if refused.session else refused.seqs:
             if key in known:
-                self._told.append(Tell(known[key], replace(refused, leader=self.replica.raft.leader)))
+                self._outbox.append(
+                    SendToClient(known[key], replace(refused, leader=self.replica.raft.leader))
+                )
 
     def peer_connected(self, peer: NodeId, supports: int) -> None:
         """`supports`: the highest level that it can apply."""
@@ -166,7 +168,7 @@ class Member(Generic[ClientT]):
         self.upgrade.on_disconnected(peer)
         self.absences.on_member_gone(peer)
         if peer == self.replica.raft.leader:
-            self._tell_route_changed()
+            self._notify_route_changed()
 
     def hand_over(self, connected: Collection[NodeId]) -> bool:
         """Transfer leadership to the most up-to-date connected voter; False if there is none."""
@@ -189,7 +191,7 @@ class Member(Generic[ClientT]):
         if others:
             others.sort(key=lambda node: (-raft.progress[node].match_index, node))
             full = ProposeRefused(0, (), DropReason.DISK_FULL.name, raft.node_id, retry_ms)
-            self._told.append(RefuseForwarded(others[self._offers % len(others)], full))
+            self._outbox.append(RefuseForwarded(others[self._offers % len(others)], full))
             self._offers += 1
 
     @property
@@ -226,8 +228,8 @@ class Member(Generic[ClientT]):
 
     def next_deadline(self) -> int:
         """Absolute ms at which to call `replica.tick` or `drain`; far away if nothing is due."""
-        looks = self.waits.ask_at_ms, self.upgrade.look_at_ms, self.absences.look_at_ms
-        deadline, own = self.replica.next_deadline(), min(looks)
+        checks = self.waits.ask_at_ms, self.upgrade.check_at_ms, self.absences.check_at_ms
+        deadline, own = self.replica.next_deadline(), min(checks)
         if not self.replica.has_space and self._wants_successor():
             own = min(own, self._offer_at_ms)
         return own if deadline is None or own < deadline else deadline
@@ -238,52 +240,52 @@ class Member(Generic[ClientT]):
         now_ms = replica.now_ms
         if now_ms >= waits.ask_at_ms:
             waits.ask()
-        if now_ms >= self.upgrade.look_at_ms:
-            self.upgrade.look()
+        if now_ms >= self.upgrade.check_at_ms:
+            self.upgrade.check()
         if not replica.has_space and now_ms >= self._offer_at_ms and self._wants_successor():
             self._offer_leadership()
-        if now_ms >= self.absences.look_at_ms:
-            self.absences.look()
+        if now_ms >= self.absences.check_at_ms:
+            self.absences.check()
         effects: Sequence[MemberEffect[ClientT]] = replica.drain()
         for effect in effects:
             handle = self._handlers.get(type(effect))
             if handle is not None:
                 handle(effect)
         over = waits.take_over() if waits.over or waits.behind else ()
-        if self._told or over:
-            effects = [*effects, *self._told, *map(WaitOver, over)]
-            self._told.clear()
+        if self._outbox or over:
+            effects = [*effects, *self._outbox, *map(WaitOver, over)]
+            self._outbox.clear()
             self._replies.clear()
         return effects
 
     def _on_applied(self, effect: Applied) -> None:
         self.upgrade.on_applied()
         self.clocks.on_replies(effect.outcome.replies)
-        self._tell(effect.outcome)
+        self._deliver_outcome(effect.outcome)
         self.waits.on_finished(effect.outcome.finished)
 
-    def _tell(self, outcome: ApplyResult) -> None:
+    def _deliver_outcome(self, outcome: ApplyResult) -> None:
         """Replies to one client are one effect, unless a notice comes between them."""
         for session_id, replies in groupby(outcome.replies, _SESSION):
             if not session_id:
-                self._tell_opened(replies)
+                self._reply_to_openings(replies)
             elif session_id in self._by_session:
                 self._replies_to(self._by_session[session_id]).extend(replies)
         for session_id, notices in groupby(outcome.notices, _SESSION):
             client = self._by_session.get(session_id)
             if client is not None:
                 self._replies.pop(client, None)
-                self._told.append(Tell(client, Notices([*notices])))
+                self._outbox.append(SendToClient(client, Notices([*notices])))
 
     def _replies_to(self, client: ClientT) -> list[tuple[int, int, Reply]]:
         """Those that are about to be told, to which more may be added."""
         replies = self._replies.get(client)
         if replies is None:
             replies = self._replies[client] = []
-            self._told.append(Tell(client, Replies(replies)))
+            self._outbox.append(SendToClient(client, Replies(replies)))
         return replies
 
-    def _tell_opened(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
+    def _reply_to_openings(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
         """A session belongs to the client that opened it, unless that was refused."""
         for _, nonce, reply in replies:
             client = self._by_nonce.pop(nonce, None)
@@ -293,7 +295,7 @@ class Member(Generic[ClientT]):
                     self._by_session[reply[1]] = client
 
     def _repeat_missed(self, session_id: int) -> None:
-        self._tell(missed_by(self.replica.store, session_id))
+        self._deliver_outcome(missed_by(self.replica.store, session_id))
 
     def _on_refused(self, effect: Refused) -> None:
         names = group_names(effect.group)
@@ -301,14 +303,14 @@ class Member(Generic[ClientT]):
         if effect.origin == self.replica.node_id:
             self.on_refused(refused)
         else:
-            self._told.append(RefuseForwarded(effect.origin, refused))
+            self._outbox.append(RefuseForwarded(effect.origin, refused))
 
     def _on_leader_changed(self, effect: LeaderChanged) -> None:
         self.upgrade.on_leader_changed()
         self.absences.on_leader_changed()
         if effect.leader != NOBODY:
             self.waits.on_leader()
-            self._tell_route_changed()
+            self._notify_route_changed()
 
-    def _tell_route_changed(self) -> None:
-        self._told += [Tell(client, ROUTE_CHANGED) for client in self.clients]
+    def _notify_route_changed(self) -> None:
+        self._outbox += [SendToClient(client, ROUTE_CHANGED) for client in self.clients]

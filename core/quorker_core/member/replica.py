@@ -59,7 +59,7 @@ from quorker_core.raft.roles import Leader
 from quorker_core.wire.records import session_of
 
 _codec: Any = msgpack
-WALL_LOOK_MS: Final = 1_000  # how long a leader relies on its wall clock, which others may set
+WALL_CHECK_MS: Final = 1_000  # how long a leader relies on its wall clock, which others may set
 SESSIONS_SPARE: Final = 1000  # ended ones that a leader may remember
 OWN_GROUPS: Final = 0  # the session number of commands that the leader itself proposes
 
@@ -152,9 +152,9 @@ class Replica:
     def submit(self, group: bytes, origin: NodeId) -> None:
         """Take a group of commands, from this node's sessions or forwarded by member `origin`."""
         if self.is_leader:
-            self._hear_session(session_of(group), origin)
+            self._note_route(session_of(group), origin)
             self._queue(PendingGroup(group, origin))
-        elif origin == self.node_id and self._hears_leader():
+        elif origin == self.node_id and self._has_leader_contact():
             self._effects.append(Forward(self.raft.leader, group))
         else:
             self._refuse(
@@ -162,13 +162,13 @@ class Replica:
                 DropReason.NOT_LEADER if self.raft.leader else DropReason.NO_LEADER,
             )
 
-    def _hear_session(self, session_id: int, origin: NodeId) -> None:
+    def _note_route(self, session_id: int, origin: NodeId) -> None:
         heard, known = self.heard_through, self.store.sessions
         if session_id not in heard and len(heard) > 2 * len(known) + SESSIONS_SPARE:
             self.heard_through = heard = {each: node for each, node in heard.items() if each in known}
         heard[session_id] = origin
 
-    def _hears_leader(self) -> bool:
+    def _has_leader_contact(self) -> bool:
         """Whether to forward to the leader: a silent one may get our groups, but its replies fail.
 
         Then the sessions of our clients would live on, and their grants would be stuck.
@@ -326,7 +326,7 @@ class Replica:
         if due_lt is not None:
             waits.append(due_lt - self.clock.lt(self.now_ms))
         if due_wt is not None:
-            waits.append(min(due_wt - self.wall_ms, WALL_LOOK_MS))
+            waits.append(min(due_wt - self.wall_ms, WALL_CHECK_MS))
         if not waits:
             return deadline
         due = max(self._maintenance_at_ms, self.now_ms + max(0, min(waits)))
@@ -531,7 +531,7 @@ class Replica:
         self._agreement.remember(index, self.store.chain)
         self._effects.append(Applied(index, outcome))
         for claim in outcome.claims:
-            self._hear(claim)
+            self._on_claim(claim)
 
     # ------------------------------------------------------------------ comparing digests
 
@@ -549,12 +549,12 @@ class Replica:
             self._packer.pack((OWN_GROUPS, 0, [(0, encode(ClaimDigest(*claim)))])), OWN_GROUPS
         )
 
-    def _hear(self, claim: DigestClaim) -> None:
+    def _on_claim(self, claim: DigestClaim) -> None:
         """All members receive the same claims; their reaction is not replicated."""
-        hearing = self._agreement.hear(claim, self.raft.configuration.voters)
-        if hearing.report is not None:
-            self._report(self._group_of(hearing.report))
-        self._effects.extend(each for each in (hearing.alarm, hearing.verdict) if each is not None)
+        reaction = self._agreement.hear(claim, self.raft.configuration.voters)
+        if reaction.report is not None:
+            self._report(self._group_of(reaction.report))
+        self._effects.extend(each for each in (reaction.alarm, reaction.verdict) if each is not None)
 
     def _report(self, group: PendingGroup) -> None:
         """It may be lost: the leader's next claim will differ as well."""

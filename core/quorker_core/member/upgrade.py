@@ -20,7 +20,7 @@ needs no waiting time. Every version can apply such commands."""
 HOLD: Final = "hold"
 FINISH: Final = "finish"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back
-LOOK_MS: Final = 1_000
+CHECK_MS: Final = 1_000
 FIRST_ENTRY: Final = 2  # the first snapshot of a cluster is at index 1
 
 
@@ -42,42 +42,42 @@ class Upgrade:
     ) -> None:
         self.supports = supports
         self.others: dict[NodeId, int] = {}
-        self.look_at_ms = NEVER
+        self.check_at_ms = NEVER
         self._replica = replica
         self._raise_after_ms = raise_after_ms
         self._ready_since_ms: int | None = None
         self._raised: tuple[int, int] = 0, 0  # term, level
 
     def on_leader_changed(self) -> None:
-        self.look_at_ms = 0
+        self.check_at_ms = 0
         self._ready_since_ms = None
 
     def on_connected(self, peer: NodeId, supports: int) -> None:
         self.others[peer] = supports
-        self.look_at_ms = 0
+        self.check_at_ms = 0
 
     def on_disconnected(self, peer: NodeId) -> None:
         self.others.pop(peer, None)
 
     def on_applied(self) -> None:
         """Check at once, so that a new cluster is raised before its first job."""
-        if self.look_at_ms != NEVER and not self._replica.store.jobs:
-            self.look_at_ms = 0
+        if self.check_at_ms != NEVER and not self._replica.store.jobs:
+            self.check_at_ms = 0
 
-    def look(self) -> None:
-        """At the leader: raise the level when it is time. Sets `look_at_ms`."""
+    def check(self) -> None:
+        """At the leader: raise the level when it is time. Sets `check_at_ms`."""
         replica, now = self._replica, self._replica.now_ms
         if not self.is_pending:
-            self.look_at_ms = NEVER
+            self.check_at_ms = NEVER
             return
-        self.look_at_ms = now + LOOK_MS
+        self.check_at_ms = now + CHECK_MS
         if self.obstacle():
             self._ready_since_ms = None
             return
         if self._ready_since_ms is None:
             self._ready_since_ms = now
         if waits_ms := self.waits_ms():
-            self.look_at_ms = now + min(LOOK_MS, waits_ms)
+            self.check_at_ms = now + min(CHECK_MS, waits_ms)
         elif replica.raise_level(self._target):
             self._raised = replica.raft.term, self._target
 

@@ -1,6 +1,6 @@
 """A member with a job store: the real replica, and connections to clients.
 
-Twin of `quorker_transport.member.node` and `quorker_transport.member.gateway`. It knows which
+Twin of `node` and `request_handler` in `quorker_transport.member`. It knows which
 client uses which session; the core does the rest. Snapshots are written and read as bytes.
 """
 
@@ -15,10 +15,10 @@ from quorker_core.jobs.tables.limits import Limits
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LoadSnapshot, Refused, SaveSnapshot
-from quorker_core.member.goodbye import Goodbye, SessionOwner
-from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, Tell, WaitOver
+from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, SendToClient, WaitOver
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.replica import Replica, ReplicaConfig
+from quorker_core.member.shutdown import SessionOwner, Shutdown
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Persist, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId, SnapshotMeta
@@ -60,7 +60,7 @@ class ColocatedClient(SessionOwner, Protocol):
     def resume(self) -> None: ...
 
 
-GOODBYE_NS: Final = 5 * MS  # between two looks at how far a member that stops is
+SHUTDOWN_POLL_NS: Final = 5 * MS  # between two looks at how far a member that stops is
 LOOK_NS: Final = 20 * MS  # between two looks at how far a learner is
 CLAIM_EVERY: Final = 8  # entries; runs are short
 MAINTENANCE_MS: Final = 10  # as real members look for what is due
@@ -98,7 +98,7 @@ class ReplicaNode(Host):
         return {
             Forward: lambda effect: self._tell_member(effect.to, Forwarded(self.id, effect.group)),
             RefuseForwarded: lambda effect: self._tell_member(effect.to, effect.refused),
-            Tell: self._tell_client,
+            SendToClient: self._tell_client,
             WaitOver: lambda effect: effect.wait.done(),
             Applied: self._applied,
             Refused: ignore,
@@ -182,20 +182,20 @@ class ReplicaNode(Host):
 
     def stop(self, restart_after_ns: int) -> None:
         """Twin of `quorker_transport.member.start._stop`."""
-        goodbye = Goodbye(self.member, self.colocated, self.now_ms)
-        self._say_goodbye(goodbye, self.replica.is_leader, restart_after_ns)
+        shutdown = Shutdown(self.member, self.colocated, self.now_ms)
+        self._continue_shutdown(shutdown, self.replica.is_leader, restart_after_ns)
 
-    def _say_goodbye(self, goodbye: Goodbye, led: bool, restart_after_ns: int) -> None:
+    def _continue_shutdown(self, shutdown: Shutdown, led: bool, restart_after_ns: int) -> None:
         def end() -> None:
             if led and not self.replica.is_leader:
                 self.world.note("leader handed over before it stopped")
             self.crash(restart_after_ns)
 
         def look() -> None:
-            if goodbye.is_over(self.connected, self.now_ms):
+            if shutdown.is_over(self.connected, self.now_ms):
                 self._soon(0, end)
             else:
-                self._soon(GOODBYE_NS, lambda: self._do(look))
+                self._soon(SHUTDOWN_POLL_NS, lambda: self._do(look))
 
         self._do(look)
 
@@ -412,8 +412,8 @@ class ReplicaNode(Host):
 
         return resume
 
-    def _tell_client(self, effect: Tell[SimConnection]) -> None:
-        connection, said = effect.client, effect.said
+    def _tell_client(self, effect: SendToClient[SimConnection]) -> None:
+        connection, said = effect.client, effect.message
         client = connection.client
         match said:
             case Replies(replies):

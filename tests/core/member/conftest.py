@@ -12,7 +12,15 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import Applied, Forward, LoadSnapshot, Refused, SaveSnapshot
-from quorker_core.member.member import Member, RefuseForwarded, Replies, RouteChanged, Said, Tell, WaitOver
+from quorker_core.member.member import (
+    ClientMessage,
+    Member,
+    RefuseForwarded,
+    Replies,
+    RouteChanged,
+    SendToClient,
+    WaitOver,
+)
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Persist, ReadFailed, ReadReady, Send
@@ -90,7 +98,7 @@ class Cluster:
                     self.replicas[to].submit(group, node)
             case Applied():
                 self.on_applied(node, effect)
-            case Tell(_, said):
+            case SendToClient(_, said):
                 self._hear(self.sessions[node], said)
             case RefuseForwarded(to, refused):
                 self.members[to].on_refused(refused)
@@ -112,7 +120,7 @@ class Cluster:
         if not self.cut & {node, send.to}:
             self.replicas[send.to].receive(send.message)
 
-    def _hear(self, session: ClientSession, said: Said) -> None:
+    def _hear(self, session: ClientSession, said: ClientMessage) -> None:
         match said:
             case Replies(replies):
                 for session_id, seq, reply in replies:

@@ -16,9 +16,9 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.member.goodbye import STOP_MS, Goodbye
-from quorker_core.member.member import Tell
+from quorker_core.member.member import SendToClient
 from quorker_core.member.reads import UNKNOWN, Wait
+from quorker_core.member.shutdown import STOP_MS, Shutdown
 from quorker_core.raft.effects import Persist
 from tests.core.member.conftest import ELECTION_MS
 
@@ -141,9 +141,9 @@ class Owner:
 
 def _asked_until_over(cluster: Any, node: int, connected: list[int]) -> int:
     """How often a driver had to ask whether the process may end."""
-    goodbye = Goodbye(cluster.members[node], [Owner(cluster, node)], cluster.now_ms)
+    shutdown = Shutdown(cluster.members[node], [Owner(cluster, node)], cluster.now_ms)
     for asked in range(1, 1_000):
-        if goodbye.is_over(connected, cluster.now_ms):
+        if shutdown.is_over(connected, cluster.now_ms):
             return asked
         cluster.advance(10)
     return 0
@@ -174,8 +174,8 @@ def test_replies_of_one_drain_share_one_message(lone: Any) -> None:
             session.submit(IncrementCounter("c", 1), lone.now_ms, 10**9, None)
         member.submit(0, session.take_group())
     effects = [effect for _ in range(5) for effect in _performed(member)]
-    (told,) = [effect.said for effect in effects if isinstance(effect, Tell)]
-    assert len(told.replies) == 6
+    (sent,) = [effect.message for effect in effects if isinstance(effect, SendToClient)]
+    assert len(sent.replies) == 6
 
 
 def _performed(member: Any) -> list[Any]:
@@ -191,8 +191,8 @@ def test_returning_client_hears_that_its_session_was_closed(cluster: Any) -> Non
     session = cluster.sessions[1].session_id
     cluster.submit(1, CloseSession())
     cluster.members[2].attach(0, session)
-    (told,) = cluster.members[2].drain()
-    assert [notice[:2] for notice in told.said.notices] == [(session, "session_closed")]
+    (sent,) = cluster.members[2].drain()
+    assert [notice[:2] for notice in sent.message.notices] == [(session, "session_closed")]
 
 
 def test_leader_with_a_full_disk_hands_over_to_a_member_with_room(cluster: Any) -> None:
@@ -255,7 +255,7 @@ def test_leader_does_not_take_its_own_worker_for_gone(cluster: Any) -> None:
     assert leader.raise_level(NEWEST)
     leader.heard_through.clear()  # as at the begin of a term
     cluster.submit(1, Subscribe(("default",), 1))
-    cluster.members[1].absences.look()
+    cluster.members[1].absences.check()
     cluster.settle()
     assert not leader.store.sessions[session_id].suspended
 

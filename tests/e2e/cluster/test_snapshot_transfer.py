@@ -18,8 +18,8 @@ from quorker_core.wire.requests import PeerMessage, SnapshotChunk
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.directory import snapshot_sender
 from quorker_transport.directory.disk import RealFileSystem
-from quorker_transport.member.gateway import Gateway
 from quorker_transport.member.node import Node
+from quorker_transport.member.request_handler import RequestHandler
 from tests.support.calls import enqueue
 from tests.support.local_cluster import LocalCluster, local_cluster
 
@@ -159,7 +159,7 @@ async def test_receiver_with_a_full_disk_refuses_the_snapshot_and_stays_connecte
     await cluster.start(3)
     await cluster.wait_leader()
     lost: list[int] = []
-    monkeypatch.setattr(Gateway, "on_peer_down", lambda _, peer: lost.append(peer))
+    monkeypatch.setattr(RequestHandler, "on_peer_down", lambda _, peer: lost.append(peer))
     await cluster.wait_equal()
     assert not full
     assert 3 not in lost

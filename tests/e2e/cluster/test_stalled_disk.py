@@ -16,7 +16,7 @@ from quorker_core.raft.messages import InstallSnapshot, SnapshotMeta
 from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
-from quorker_transport.directory import disk, errands, snapshot_receiver
+from quorker_transport.directory import disk, disk_thread, snapshot_receiver
 from quorker_transport.directory.disk import RealFileSystem
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
@@ -114,7 +114,7 @@ async def test_leader_steps_down_and_the_others_go_on(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 async def test_member_that_stops_waits_for_the_write(tmp_path, monkeypatch):
-    monkeypatch.setattr(errands, "COPY_WRITTEN_MS", 3_600_000)
+    monkeypatch.setattr(disk_thread, "COPY_WRITTEN_MS", 3_600_000)
     async with local_cluster(tmp_path, 1) as cluster, trio.open_nursery() as nursery:
         node = await cluster.wait_leader()
         await fill(node)
@@ -144,7 +144,7 @@ async def test_fsync_that_fails_in_a_thread_stops_the_member(tmp_path, monkeypat
         assert "Input/output error" in str(failure)
 
 
-async def test_log_is_written_by_errands_until_old_files_are_freed(tmp_path, monkeypatch):
+async def test_log_is_written_in_a_thread_until_old_files_are_freed(tmp_path, monkeypatch):
     freed, free = threading.Event(), RealFileSystem._free
     monkeypatch.setattr(disk, "LARGE_BYTES", 1)
     monkeypatch.setattr(RealFileSystem, "_free", lambda *given: freed.wait() and free(*given))
@@ -164,7 +164,7 @@ async def test_log_is_written_by_errands_until_old_files_are_freed(tmp_path, mon
             assert syncs.on_loop == 0
         finally:
             freed.set()
-        await wait_until(lambda: not node.snapshots.errands.users, "the loop writes the log again")
+        await wait_until(lambda: not node.snapshots.disk_thread.users, "the loop writes the log again")
 
 
 @pytest.mark.slow
@@ -203,7 +203,7 @@ async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch
                 assert not said
                 node.snapshots.receiver.on_piece(2, SnapshotChunk(1, offset, piece))
             assert [(each.done, each.ok) for each in said] == [(True, False)]
-        await wait_until(lambda: not node.snapshots.errands.users, "the transfer is given up")
+        await wait_until(lambda: not node.snapshots.disk_thread.users, "the transfer is given up")
         assert not [*tmp_path.glob("*/snap/*.tmp")]
 
 

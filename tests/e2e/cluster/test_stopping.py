@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from quorker_core.errors import StorageFailed
-from quorker_core.member import goodbye
+from quorker_core.member import shutdown
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.node import Node
 from quorker_transport.member.start import open_node
@@ -87,7 +87,7 @@ async def test_error_of_the_block_is_raised_unwrapped(tmp_path: Path) -> None:
 async def test_members_that_stop_together_do_not_wait_for_a_majority(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(goodbye, "STOP_MS", 1_000_000)
+    monkeypatch.setattr(shutdown, "STOP_MS", 1_000_000)
     with trio.fail_after(10):
         await cluster.stop(1, 2, 3)
 
@@ -95,7 +95,7 @@ async def test_members_that_stop_together_do_not_wait_for_a_majority(
 async def test_last_member_stops_without_a_majority(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(goodbye, "STOP_MS", 1_000_000)
+    monkeypatch.setattr(shutdown, "STOP_MS", 1_000_000)
     with trio.fail_after(10):
         for number in (1, 2, 3):
             await cluster.stop(number)

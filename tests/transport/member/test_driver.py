@@ -13,12 +13,12 @@ from quorker_core.disk.filesystem import DiskFull
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import OpenSession, encode
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.member import Member, Replies, Said
+from quorker_core.member.member import ClientMessage, Member, Replies
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
-from quorker_transport.directory.errands import DiskThread
+from quorker_transport.directory.disk_thread import DiskThread
 from quorker_transport.member import driver as driver_module
 from quorker_transport.member.driver import Driver
 
@@ -51,7 +51,7 @@ class Disk:
 class Elsewhere:
     """Links and snapshots that do nothing."""
 
-    errands = DiskThread()
+    disk_thread = DiskThread()
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         return _ignore
@@ -66,8 +66,8 @@ class Owner(Elsewhere):
     def take_answered(self) -> bool:
         return False
 
-    def hear(self, said: Said) -> None:
-        self.replies += len(said.replies) if isinstance(said, Replies) else 0
+    def deliver(self, message: ClientMessage) -> None:
+        self.replies += len(message.replies) if isinstance(message, Replies) else 0
 
 
 def _ignore(*_: object, **__: object) -> None: ...

@@ -16,7 +16,7 @@ from quorker_core.jobs.snapshot import level_of
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
-from quorker_transport.directory.errands import DiskThread, run_beside
+from quorker_transport.directory.disk_thread import DiskThread, run_beside
 from quorker_transport.directory.snapshot_sender import Channel
 
 WAITING_BYTES_MAX: Final = 16 << 20  # received and not yet written; a leader sends 2 MiB ahead
@@ -55,14 +55,14 @@ class SnapshotReceiver:
         self,
         replica: Replica,
         disk: LogStorage,
-        errands: DiskThread,
+        disk_thread: DiskThread,
         channel: Channel,
         start: Callable[[Callable[[], Awaitable[None]]], None],
         wake: Callable[[], None],
     ) -> None:
         self._replica = replica
         self._disk = disk
-        self._errands = errands
+        self._disk_thread = disk_thread
         self._channel = channel
         self._start = start
         self._wake = wake
@@ -98,9 +98,9 @@ class SnapshotReceiver:
     async def _receive(self, incoming: _Incoming) -> None:
         sender, transfer, message = incoming.sender, incoming.begin.transfer, incoming.begin.message
         try:
-            async with self._errands.writing(self._disk.receive_snapshot, message.snapshot) as writer:
+            async with self._disk_thread.writing(self._disk.receive_snapshot, message.snapshot) as writer:
                 with incoming.scope:
-                    size, level = await self._write_pieces(incoming, writer)
+                    size, level = await self._write_chunks(incoming, writer)
                     await trio.lowlevel.checkpoint_if_cancelled()
                     self._channel.say(sender, SnapshotResult(transfer, True, True, size, ""))
                     self._replica.need_level(level)
@@ -111,7 +111,7 @@ class SnapshotReceiver:
         if self._incoming is incoming:
             self._incoming = None
 
-    async def _write_pieces(self, incoming: _Incoming, writer: SnapshotWriter) -> tuple[int, int]:
+    async def _write_chunks(self, incoming: _Incoming, writer: SnapshotWriter) -> tuple[int, int]:
         """The bytes of the snapshot, and the level that it needs."""
         size = confirmed = level = 0
         while isinstance(piece := await incoming.take(), SnapshotChunk):
@@ -123,7 +123,7 @@ class SnapshotReceiver:
             if size - confirmed >= CONFIRM_BYTES:
                 confirmed = size
                 self._channel.say(incoming.sender, SnapshotResult(piece.transfer, False, True, size, ""))
-        await self._errands.run(writer.finish, piece.sha256)
+        await self._disk_thread.run(writer.finish, piece.sha256)
         return size, level
 
     def forget(self, sender: NodeId) -> None:

@@ -15,8 +15,8 @@ from quorker_core.errors import InvalidInput
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot, NodeId
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult
-from quorker_transport.directory.errands import DiskThread, TimeSlice, run_beside
-from quorker_transport.news import telling_if_slow
+from quorker_transport.directory.disk_thread import DiskThread, TimeSlice, run_beside
+from quorker_transport.status_log import log_if_slow
 
 WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
 TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
@@ -46,14 +46,14 @@ class SnapshotSender:
         self,
         replica: Replica,
         disk: LogStorage,
-        errands: DiskThread,
+        disk_thread: DiskThread,
         channel: Channel,
         start: Callable[[Callable[[], Awaitable[None]]], None],
         wake: Callable[[], None],
     ) -> None:
         self._replica = replica
         self._disk = disk
-        self._errands = errands
+        self._disk_thread = disk_thread
         self._channel = channel
         self._start = start
         self._wake = wake
@@ -72,7 +72,7 @@ class SnapshotSender:
         self._outgoing[number] = outgoing
         try:
             who = self._replica.node_id, message.to
-            with telling_if_slow("node %s: sending a snapshot to node %s", *who):
+            with log_if_slow("node %s: sending a snapshot to node %s", *who):
                 arrived = await self._stream(number, outgoing, message)
             if not arrived:
                 await trio.sleep(PAUSE_SECONDS)
@@ -91,18 +91,18 @@ class SnapshotSender:
             return False
         digest, size, time_slice = hashlib.sha256(), 0, TimeSlice()
         while (chunk := await run_beside(lambda: next(chunks, None))) is not None:
-            self._errands.on_copy_sent()
-            if not await self._send_piece(outgoing, SnapshotChunk(number, size, chunk)):
+            self._disk_thread.on_copy_sent()
+            if not await self._send_chunk(outgoing, SnapshotChunk(number, size, chunk)):
                 return False
             digest.update(chunk)
             size += len(chunk)
             await time_slice.checkpoint()
-        if not await self._send_piece(outgoing, SnapshotEnd(number, size, digest.digest())):
+        if not await self._send_chunk(outgoing, SnapshotEnd(number, size, digest.digest())):
             return False
         await self._progress(outgoing, lambda: outgoing.result is not None)
         return outgoing.result is not None and outgoing.result.ok
 
-    async def _send_piece(self, outgoing: _Outgoing, record: SnapshotChunk | SnapshotEnd) -> bool:
+    async def _send_chunk(self, outgoing: _Outgoing, record: SnapshotChunk | SnapshotEnd) -> bool:
         """False if the receiver refused, disconnected or makes no progress."""
         position = record.offset if isinstance(record, SnapshotChunk) else record.size
 

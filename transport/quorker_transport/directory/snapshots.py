@@ -17,18 +17,18 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot, SnapshotMeta
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk import Disk
-from quorker_transport.directory.errands import DiskThread, TimeSlice, run_beside
+from quorker_transport.directory.disk_thread import DiskThread, TimeSlice, run_beside
 from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
 from quorker_transport.directory.snapshot_sender import Channel, SnapshotSender
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
-from quorker_transport.news import telling_if_slow
+from quorker_transport.status_log import log_if_slow
 from quorker_transport.threads import in_thread
 
 STOP_SECONDS: Final = 10.0
 SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
 COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
-ERRAND_BYTES: Final = 512 << 10  # written at once, as each errand costs two switches of threads
+WRITE_BYTES: Final = 512 << 10  # written at once, as each errand costs two switches of threads
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
 
 
@@ -55,9 +55,9 @@ class SnapshotMover:
         """`on_saved` gets its size in bytes, and the ms that it took. `follows_size`: see
         `space_out`."""
         self.save_seconds = Histogram(SLOW)
-        self.errands = DiskThread()
-        self.receiver = SnapshotReceiver(replica, disk, self.errands, channel, start, wake)
-        self.sender = SnapshotSender(replica, disk, self.errands, channel, start, wake)
+        self.disk_thread = DiskThread()
+        self.receiver = SnapshotReceiver(replica, disk, self.disk_thread, channel, start, wake)
+        self.sender = SnapshotSender(replica, disk, self.disk_thread, channel, start, wake)
         self._replica = replica
         self._disk = disk
         self._start = start
@@ -98,7 +98,7 @@ class SnapshotMover:
     async def _save(self, effect: SaveSnapshot) -> None:
         began = monotonic_ms()
         try:
-            with telling_if_slow("node %s: saving a snapshot", self._replica.node_id):
+            with log_if_slow("node %s: saving a snapshot", self._replica.node_id):
                 size = await self._write_out(effect)
         except DiskFull:
             size = 0
@@ -116,10 +116,10 @@ class SnapshotMover:
 
     async def _compact(self, keep_from: int) -> None:
         """One file at a time: removing a large one takes milliseconds."""
-        with self.errands.needed():
+        with self.disk_thread.needed():
             for start in self._disk.segment_starts:
                 await trio.sleep(COMPACT_PAUSE_SECONDS)
-                await self.errands.run(self._disk.compact, min(start, keep_from))
+                await self.disk_thread.run(self._disk.compact, min(start, keep_from))
             while self._disk.is_freeing:  # noqa: ASYNC110  # threads do it
                 await trio.sleep(POLL_SECONDS)
         self.space_out()
@@ -127,15 +127,15 @@ class SnapshotMover:
     async def _write_out(self, effect: SaveSnapshot) -> int:
         """Its bytes; 0 if there is a newer one."""
         time_slice, size, chunks = TimeSlice(), 0, list[bytes]()
-        async with self.errands.writing(self._disk.snapshot_writer, effect.meta) as writer:
+        async with self.disk_thread.writing(self._disk.snapshot_writer, effect.meta) as writer:
             for chunk in effect.view.chunks():
                 chunks.append(chunk)
                 size += len(chunk)
-                if sum(map(len, chunks)) >= ERRAND_BYTES:
+                if sum(map(len, chunks)) >= WRITE_BYTES:
                     await run_beside(_write_and_clear, chunks, writer)
                 await time_slice.checkpoint()
             await run_beside(_write_and_clear, chunks, writer)
-            return size if await self.errands.run(writer.finish) else 0
+            return size if await self.disk_thread.run(writer.finish) else 0
 
     def load(self, effect: LoadSnapshot) -> None:
         self._start(lambda: self._load(effect.meta))
@@ -143,9 +143,9 @@ class SnapshotMover:
     async def _load(self, meta: SnapshotMeta) -> None:
         """Rebuild the state machine in a thread. Nothing is applied meanwhile, but the log since
         the snapshot is written."""
-        telling = telling_if_slow("node %s: loading a snapshot", self._replica.node_id)
+        timed = log_if_slow("node %s: loading a snapshot", self._replica.node_id)
         try:
-            with self.errands.needed(), short_turns(), telling:
+            with self.disk_thread.needed(), short_turns(), timed:
                 store = await in_thread(self._rebuild, meta)
         except InvalidInput:
             if self._replica.loading == meta:

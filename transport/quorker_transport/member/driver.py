@@ -23,12 +23,12 @@ from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
 from quorker_core.member.member import (
     HANDLED,
+    ClientMessage,
     Member,
     Notices,
     RefuseForwarded,
     Replies,
-    Said,
-    Tell,
+    SendToClient,
     WaitOver,
 )
 from quorker_core.member.reads import Wait
@@ -46,7 +46,7 @@ from quorker_core.raft.log import entries_bytes
 from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
-from quorker_transport.directory.errands import POLL_SECONDS, DiskCall, DiskThread
+from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskCall, DiskThread
 from quorker_transport.member.history import SLOW_SECONDS, History
 from quorker_transport.threads import in_thread
 
@@ -55,12 +55,12 @@ log = logging.getLogger("quorker.transport.driver")
 SEAL_AFTER_MS: Final = 50
 FULL_DISK_PAUSE_SECONDS: Final = 1.0
 FULL_DISK_RETRY_MS: Final = 100
-SPACE_LOOK_MS: Final = 500
+SPACE_CHECK_MS: Final = 500
 TICK_MS_MAX: Final = 25
 PUMP_ROUNDS_MAX: Final = 8  # then other tasks run
 DEFERRED_BYTES: Final = 6_000  # more would delay the next append
 PAUSE_MS: Final = 5
-HURRY_MS: Final = 250  # whoever waits longer than this hardly notices a tick
+EAGER_COMMIT_MS: Final = 250  # whoever waits longer than this hardly notices a tick
 _SESSION: Final = attrgetter("session")
 
 
@@ -97,7 +97,7 @@ class Links(Protocol):
 class Snapshots(Protocol):
     """Moves snapshots in the background."""
 
-    errands: DiskThread
+    disk_thread: DiskThread
 
     def save(self, effect: SaveSnapshot) -> None: ...
 
@@ -130,7 +130,7 @@ class LogDisk(Protocol):
 class Client(Protocol):
     """Owns sessions: a connection, or the callers in this process."""
 
-    def hear(self, said: Said) -> None: ...
+    def deliver(self, message: ClientMessage) -> None: ...
 
 
 class Owner(Protocol):
@@ -185,31 +185,31 @@ class Driver:
         self._timed_index = 0  # the last entry of that write, 0 for none
         self._timed_at = 0.0
         self._snapshots = snapshots
-        self._errands = snapshots.errands
+        self._disk_thread = snapshots.disk_thread
         self._late: tuple[DiskCall[None], list[Persist], float] | None = None  # a write, and its start
         self._woken = False
         self._failure: Exception | None = None
         self._parked: trio.lowlevel.Task | None = None
-        self._lane: list[Persist] = []
-        self._told: list[Tell[Client]] = []
-        self._told_ms = self._written_ms = self._hurried_until_ms = 0
+        self._unwritten: list[Persist] = []
+        self._outbox: list[SendToClient[Client]] = []
+        self._sent_ms = self._written_ms = self._eager_until_ms = 0
         self._full_since_ms = self._write_at_ms = self._deferred_bytes = 0
-        self._space_looked_ms = self._segment = 0
+        self._space_checked_ms = self._segment = 0
         self._is_low = self._is_preparing = False
         self._sealed = True
-        self._told_one = self._is_reading = False
+        self._sent_one_reply = self._is_reading = False
         self._context: Context | None = None  # of `run`, while it runs
-        self._hurried: dict[NodeId, int] = {}  # followers where somebody waits, and until when
+        self._eager_peers: dict[NodeId, int] = {}  # followers where somebody waits, and until when
         self._perform = self._performers()
 
     def _performers(self) -> dict[type[Any], Callable[[Any], object]]:
         links, snapshots, owner = self.links, self._snapshots, self.owner
         return {
             Send: self._send,
-            Persist: self._lane.append,
+            Persist: self._unwritten.append,
             Forward: self._forward,
             RefuseForwarded: lambda effect: links.say(effect.to, effect.refused),
-            Tell: self._told.append,
+            SendToClient: self._outbox.append,
             WaitOver: lambda effect: effect.wait.done(),
             SaveSnapshot: snapshots.save,
             LoadSnapshot: snapshots.load,
@@ -223,7 +223,7 @@ class Driver:
             Diverged: _raise_diverged,
             Fatal: _raise_fatal,
             **dict.fromkeys(HANDLED, _ignore),
-            Applied: self._hurry_notices,
+            Applied: self._announce_notices_eagerly,
         }
 
     # ------------------------------------------------------------------ for other tasks
@@ -263,35 +263,35 @@ class Driver:
         self.member.on_state_replaced()
         self._change(None)
 
-    def hurry(self, peer: NodeId) -> None:
+    def announce_eagerly(self, peer: NodeId) -> None:
         """Callers at this member wait for what is committed next (decision 13)."""
         if peer not in (NOBODY, self.replica.node_id):
-            self._hurried[peer] = self.replica.now_ms + HURRY_MS
+            self._eager_peers[peer] = self.replica.now_ms + EAGER_COMMIT_MS
 
     def _announce_commit(self) -> None:
         """To the followers in a hurry. The others learn it at the next tick at the latest."""
-        if self._hurried:
-            for peer in self._hurried:
+        if self._eager_peers:
+            for peer in self._eager_peers:
                 self.replica.announce_commit(peer)
-            if self.replica.raft.has_news and self._perform_effects() and (self._lane or self._told):
+            if self.replica.raft.has_news and self._perform_effects() and (self._unwritten or self._outbox):
                 self.wake()
 
     def _forward(self, effect: Forward) -> None:
         if not is_renewal(effect.group):
-            self._hurried_until_ms = self.replica.now_ms + HURRY_MS
+            self._eager_until_ms = self.replica.now_ms + EAGER_COMMIT_MS
         self.links.forward(effect.to, effect.group)
 
     def _need_level(self, effect: LevelNeeded) -> None:
-        with self._errands.turn:
+        with self._disk_thread.turn:
             self.disk.need_level(effect.level)
         self.owner.on_level_needed(effect.level)
 
-    def _hurry_notices(self, effect: Applied) -> None:
+    def _announce_notices_eagerly(self, effect: Applied) -> None:
         """Followers tell their clients of grants when they learn of the commit."""
         heard_through = self.replica.heard_through
         if heard_through and effect.outcome.notices:
             for session_id in set(map(_SESSION, effect.outcome.notices)):
-                self.hurry(heard_through.get(session_id, NOBODY))
+                self.announce_eagerly(heard_through.get(session_id, NOBODY))
 
     def _change(self, effect: object) -> None:
         self.links.flush_late()  # before a removed member loses its connection
@@ -325,7 +325,7 @@ class Driver:
         if self._parked is None:
             self.wake()
             return
-        may_defer = has_entries and not self.waiting and self.replica.now_ms >= self._hurried_until_ms
+        may_defer = has_entries and not self.waiting and self.replica.now_ms >= self._eager_until_ms
         try:
             if self.pump(may_defer=may_defer):
                 self._announce_commit()
@@ -337,7 +337,7 @@ class Driver:
     def pump_for_caller(self) -> None:
         """Instead of `wake`, in the task of a caller: saves a round of the event loop. Not if
         others were just answered, whose next commands can share the entry."""
-        if self._context is not None and (self._told_one or monotonic_ms() > self._told_ms + PAUSE_MS):
+        if self._context is not None and (self._sent_one_reply or monotonic_ms() > self._sent_ms + PAUSE_MS):
             self._context.run(self.pump_now)  # not in that of a job
         else:
             self.wake()
@@ -362,7 +362,7 @@ class Driver:
             if self._failure is not None:
                 raise self._failure
             self._woken = False
-            if self.pump() and self._hurried:
+            if self.pump() and self._eager_peers:
                 await self._wait_for_callers()
             elif self._woken:
                 await trio.lowlevel.checkpoint()
@@ -396,24 +396,24 @@ class Driver:
             after = monotonic_ms()
             late = after - now - wait
             self.loop_late_ms_max = max(self.loop_late_ms_max, late)
-            self.history.look(after, late, self.fsync_seconds)
+            self.history.check(after, late, self.fsync_seconds)
             self.owner.tick(after)
-            self._hurried = {peer: until for peer, until in self._hurried.items() if until > after}
+            self._eager_peers = {peer: until for peer, until in self._eager_peers.items() if until > after}
             if self.replica.is_leader and after > self._written_ms + PAUSE_MS:  # else entries follow
                 for peer in self.replica.raft.peers:
                     self.replica.announce_commit(peer)
             self.links.flush_late()
             if not self._sealed and after - self._written_ms >= SEAL_AFTER_MS and self._late is None:
                 self._sealed = True
-                if self._errands.are_needed(after):
-                    nursery.start_soon(self._errands.run, self.disk.seal)
+                if self._disk_thread.is_needed(after):
+                    nursery.start_soon(self._disk_thread.run, self.disk.seal)
                 else:
                     self.disk.seal()
             if not self._is_preparing and self.disk.wants_prepare:
                 self._is_preparing = True
                 nursery.start_soon(self._prepare_segment)
-            if after - self._space_looked_ms >= SPACE_LOOK_MS:
-                self._look_at_space(after)
+            if after - self._space_checked_ms >= SPACE_CHECK_MS:
+                self._check_space(after)
             self.wake()
 
     async def _prepare_segment(self) -> None:
@@ -423,10 +423,10 @@ class Driver:
         except DiskFull:
             await trio.sleep(FULL_DISK_PAUSE_SECONDS)
         self._is_preparing = False
-        self._look_at_space(monotonic_ms())
+        self._check_space(monotonic_ms())
 
-    def _look_at_space(self, now_ms: int) -> None:
-        self._space_looked_ms = now_ms
+    def _check_space(self, now_ms: int) -> None:
+        self._space_checked_ms = now_ms
         low = self.disk.is_low
         if low == self._is_low:
             return
@@ -451,10 +451,10 @@ class Driver:
             if number > 1 and raft.applying_paused:  # a long log, piece by piece
                 break
             has_effects = self._perform_effects()
-            if self._told:
-                self._tell_clients()
-            written = self._lane[-1].entries if self._lane else ()
-            has_tried = bool(self._lane) and self._write_lane()
+            if self._outbox:
+                self._send_to_clients()
+            written = self._unwritten[-1].entries if self._unwritten else ()
+            has_tried = bool(self._unwritten) and self._write()
             if has_tried and may_defer and (deferred := deferred + entries_bytes(written)) < DEFERRED_BYTES:
                 self._deferred_bytes = deferred
                 return False
@@ -479,53 +479,55 @@ class Driver:
         self.links.flush()
         return True
 
-    def _tell_clients(self) -> None:
+    def _send_to_clients(self) -> None:
         """Runs after messages to other members, which are more urgent. Notices come last in an
         entry. After a pause they go first: then no caller waits to send its next command."""
-        last, before_ms, self._told_ms = self._told[-1].client, self._told_ms, self.replica.now_ms
-        if type(self._told[-1].said) is Notices:
-            self._hurried_until_ms = self._told_ms + HURRY_MS
-        if self._told[0].client is not last and self._told_ms > before_ms + PAUSE_MS:
-            self._told.sort(key=lambda effect: effect.client is not last)
-        said = self._told[0].said
-        self._told_one = len(self._told) == 1 and type(said) is Replies and len(said.replies) == 1
-        for effect in self._told:
-            effect.client.hear(effect.said)
-        self._told.clear()
+        last, before_ms, self._sent_ms = self._outbox[-1].client, self._sent_ms, self.replica.now_ms
+        if type(self._outbox[-1].message) is Notices:
+            self._eager_until_ms = self._sent_ms + EAGER_COMMIT_MS
+        if self._outbox[0].client is not last and self._sent_ms > before_ms + PAUSE_MS:
+            self._outbox.sort(key=lambda effect: effect.client is not last)
+        message = self._outbox[0].message
+        self._sent_one_reply = (
+            len(self._outbox) == 1 and type(message) is Replies and len(message.replies) == 1
+        )
+        for effect in self._outbox:
+            effect.client.deliver(effect.message)
+        self._outbox.clear()
 
-    def _write_lane(self) -> bool:
+    def _write(self) -> bool:
         """Make all writes durable with one fsync.
 
         False if the write is late, or the disk was full a moment ago. Each pump calls this: a
         replica whose writes all wait has no effects, so only the clock triggers a retry.
         """
-        now_ms, errands = self.replica.now_ms, self._errands
+        now_ms, disk_thread = self.replica.now_ms, self._disk_thread
         if now_ms < self._write_at_ms:
             return False
-        errand, lane, began = self._late or (None, self._lane[:], perf_counter())
-        if errand is None and errands.are_needed(now_ms):
-            errand = errands.begin(self.disk.write, lane)
-        if errand is not None and not errand.is_over():
-            self._late = errand, lane, began
+        call, writes, began = self._late or (None, self._unwritten[:], perf_counter())
+        if call is None and disk_thread.is_needed(now_ms):
+            call = disk_thread.begin(self.disk.write, writes)
+        if call is not None and not call.is_over():
+            self._late = call, writes, began
             self.replica.disk_latency(round((perf_counter() - began) * 1000))
             self.wake()
             return False
         self._late = None
         try:
-            if errand is None:
-                self.disk.write(lane)
+            if call is None:
+                self.disk.write(writes)
             else:
-                errand.result()
+                call.result()
         except DiskFull:
             self._on_disk_full()
             return True  # the replica may have new effects
-        self._on_written(lane, began)
+        self._on_written(writes, began)
         return True
 
-    def _on_written(self, lane: list[Persist], began: float) -> None:
+    def _on_written(self, writes: list[Persist], began: float) -> None:
         """Send what waited for these writes (rule 1 of `raft.effects`)."""
         took = perf_counter() - began
-        for persist in lane:
+        for persist in writes:
             for send in persist.then:
                 self._send(send)
         self.links.flush()
@@ -535,13 +537,13 @@ class Driver:
         is_leader = self.replica.is_leader
         if is_leader and not self._timed_index:
             self._timed_index, self._timed_at = self.replica.raft.last_index, began
-        del self._lane[: len(lane)]
+        del self._unwritten[: len(writes)]
         self._full_since_ms = 0
         if self.disk.segment != self._segment:  # a fast writer can fill a disk between two checks
             self._segment = self.disk.segment
-            self._look_at_space(self.replica.now_ms)
+            self._check_space(self.replica.now_ms)
         self._sealed, self._written_ms = False, self.replica.now_ms
-        self.replica.persisted(lane[-1].seq)
+        self.replica.persisted(writes[-1].seq)
         if is_leader:  # followers may have answered during the fsync
             self._is_reading = True
             self.owner.read_peers()
@@ -561,7 +563,7 @@ class Driver:
         self._full_since_ms = self._full_since_ms or now
         self._write_at_ms = now + FULL_DISK_RETRY_MS
         self.replica.disk_latency(now - self._full_since_ms)
-        self._look_at_space(now)
+        self._check_space(now)
 
     def _send(self, effect: Send) -> None:
         message = effect.message

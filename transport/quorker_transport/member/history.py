@@ -56,7 +56,7 @@ class History:
         self._role = Role.FOLLOWER
         self._leader = (NOBODY, 0)  # the last one, and its term
         self._contact_ms = 0
-        self._was_asked = False
+        self._was_handed_over = False
         self._minute_ms = 0
         self._writes = deque[tuple[int, ...]](maxlen=MINUTES + 1)  # counts at the end of each minute
 
@@ -68,7 +68,7 @@ class History:
     def on_role(self, changed: RoleChanged) -> None:
         former, self._role = self._role, changed.role
         if changed.role is Role.CANDIDATE:  # by itself, it first asks whether it could win
-            self._was_asked = former is Role.FOLLOWER
+            self._was_handed_over = former is Role.FOLLOWER
         why = self._why_not_leading(changed.term) if former is Role.LEADER else ""
         self.add("role", text=changed.role.value, term=changed.term, why=why)
         self.handed_over = ""
@@ -109,7 +109,9 @@ class History:
             return ""  # the change of its role says why
         if self._role is not Role.LEADER:
             return self._trouble_with(former)
-        return "handed over" if self._was_asked else self._trouble_with(former) or "connected, but silent"
+        return (
+            "handed over" if self._was_handed_over else self._trouble_with(former) or "connected, but silent"
+        )
 
     def on_members(self, changed: ConfigChanged) -> None:
         self.add("members", text=", ".join(map(str, changed.conf_state.voters)), index=changed.index)
@@ -119,7 +121,7 @@ class History:
     def on_slow_write(self, seconds: float) -> None:
         self.add("slow write", lasted_ms=round(seconds * 1000))
 
-    def look(self, now_ms: int, late_ms: int, writes: Histogram) -> None:
+    def check(self, now_ms: int, late_ms: int, writes: Histogram) -> None:
         """Call it often. `late_ms`: how much later than asked."""
         if late_ms >= SLOW_SECONDS * 1000:
             self.add("pause", lasted_ms=late_ms)

@@ -72,9 +72,9 @@ def _announced_in(cluster_id: bytes, entry: Entry) -> Iterator[PeerIdentity]:
 
 def _parties(cluster_id: bytes, fields: Iterable[tuple[str, str | None]]) -> Iterator[PeerIdentity]:
     for name, value in fields:
-        said = _VALUE.fullmatch(value or "")
-        if said and _NUMBER.fullmatch(name):
-            yield PeerIdentity(cluster_id, int(name), bytes.fromhex(said[1]), int(said[2]))
+        match = _VALUE.fullmatch(value or "")
+        if match and _NUMBER.fullmatch(name):
+            yield PeerIdentity(cluster_id, int(name), bytes.fromhex(match[1]), int(match[2]))
 
 
 def seed_roster(roster: Roster, store: JobStore) -> None:

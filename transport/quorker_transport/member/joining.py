@@ -43,7 +43,7 @@ class Joining:
         self._addresses = addresses
         self._address = address
         self._is_over = is_over
-        self._said = ""
+        self._logged = ""
 
     async def run(self) -> None:
         """Return once this node was added. Raises a final refusal."""
@@ -60,9 +60,9 @@ class Joining:
         except ConnectionRefused as error:
             self._on_refused(address, error.refusal)
         except (OSError, ConnectionLost) as error:
-            self._say(f"cannot reach {address}, retrying: {str(error) or type(error).__name__}")
+            self._log_once(f"cannot reach {address}, retrying: {str(error) or type(error).__name__}")
         else:
-            self._say(f"was added to the cluster, says node {node}, and waits for the leader")
+            self._log_once(f"was added to the cluster, says node {node}, and waits for the leader")
             return True
         return False
 
@@ -76,10 +76,10 @@ class Joining:
         if refusal.reason not in PATIENT:
             raise with_advice(refusal).to_error(str(address))
         node, where = self._party.node_id, self._address or "HOST:PORT"
-        self._say(f"is waiting to join: run `quorker member add {node}={where} --address {address}`")
+        self._log_once(f"is waiting to join: run `quorker member add {node}={where} --address {address}`")
 
-    def _say(self, what: str) -> None:
+    def _log_once(self, what: str) -> None:
         """Log a message unless it repeats the last one."""
-        if what != self._said:
+        if what != self._logged:
             log.warning("node %s %s", self._party.node_id, what)
-        self._said = what
+        self._logged = what

@@ -36,7 +36,7 @@ from quorker_transport.network.peers import PeerLinks
 
 log = logging.getLogger("quorker.transport.node")
 
-LOOK_SECONDS: Final = 0.1  # between checks whether a learner has caught up
+CHECK_SECONDS: Final = 0.1  # between checks whether a learner has caught up
 UNDER_WAY_SECONDS: Final = 1.0  # how long to wait for another change
 
 
@@ -75,11 +75,11 @@ class Membership:
         self._listener = listener
         self._leave = leave
         self._removed: frozenset[NodeId] = frozenset()
-        self._said = ""
+        self._announced = ""
         self._asked = 0
         self._answered = trio.Event()
-        roster.as_of = self._news_after
-        roster.on_news = self.on_news
+        roster.as_of = self._change_after
+        roster.on_news = self.on_newer_address
         links.introduce = self._introduce
 
     # ------------------------------------------------------------------ members
@@ -88,7 +88,7 @@ class Membership:
     def members(self) -> tuple[NodeId, ...]:
         return self._raft.configuration.members()
 
-    def _news_after(self) -> int:
+    def _change_after(self) -> int:
         """See `Roster.as_of`. A single voter ignores members of other clusters with its name."""
         alone = self._raft.configuration.voters.incoming == (self._own,)
         return INT_MAX if alone else self._raft.config_index
@@ -110,8 +110,8 @@ class Membership:
         table = table_in(self._driver.replica.store)
         self._book.settle(table)
         former, self._removed = self._removed, table.removed.difference(self.members)
-        said, self._said = self._said, self.address_of(self._own)
-        if said != self._said:  # members that know only the former address cannot answer
+        former, self._announced = self._announced, self.address_of(self._own)
+        if former != self._announced:  # members that know only the former address cannot answer
             self._links.introduce_again()
         self._connect()
         for node in self._removed - former:
@@ -120,7 +120,7 @@ class Membership:
             members = list(self.members)
             self._leave(f"node {self._own} was removed from this cluster; its members are {members}")
 
-    def on_news(self, node: NodeId, address: str, as_of: int) -> None:
+    def on_newer_address(self, node: NodeId, address: str, as_of: int) -> None:
         """A member that is ahead of this node has connected."""
         self._book.hear(node, address, as_of)
         self._connect()
@@ -142,7 +142,7 @@ class Membership:
                 continue
         return found
 
-    def tell_contradictions(self) -> None:
+    def log_contradictions(self) -> None:
         """Log where this start's settings contradict the cluster. Call it once up to date."""
         for text in self._book.contradictions():
             log.warning("%s", text)
@@ -297,8 +297,8 @@ class Membership:
         while True:
             changed = self._driver.changed
             self.refresh()
-            looks_again = self._driver.replica.is_leader and bool(self.awaiting_vote)
-            if looks_again and self._member.promote_if_due(self._view()):
+            checks_again = self._driver.replica.is_leader and bool(self.awaiting_vote)
+            if checks_again and self._member.promote_if_due(self._view()):
                 self._driver.wake()
-            with trio.move_on_after(LOOK_SECONDS if looks_again else math.inf):
+            with trio.move_on_after(CHECK_SECONDS if checks_again else math.inf):
                 await changed.wait()

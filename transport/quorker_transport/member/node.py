@@ -1,6 +1,6 @@
 """A running member as a `Connection`, with the session of its own process.
 
-`start.py` creates it, `driver.py` runs it, `gateway.py` serves clients and other members.
+`start.py` creates it, `driver.py` runs it, `handler.py` serves clients and other members.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from quorker_core.member.changes import MemberChange
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.divergence import Contradicted
 from quorker_core.member.log_rows import log_rows
-from quorker_core.member.member import Member, Notices, Replies, RouteChanged, Said
+from quorker_core.member.member import ClientMessage, Member, Notices, Replies, RouteChanged
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
@@ -44,8 +44,8 @@ from quorker_transport.member.membership import Membership
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import explained, out_of_reach
-from quorker_transport.news import ClockNews, LeaderNews
 from quorker_transport.resident_memory import resident_mib
+from quorker_transport.status_log import ClockNews, LeaderNews
 
 log = logging.getLogger("quorker.transport.node")
 
@@ -294,19 +294,19 @@ class Node:
         self.submit_kept()
         raft = self.replica.raft
         if len(raft.configuration.members()) > 1:  # else it elects itself at each start
-            self._news.look(raft.leader, raft.term, now_ms)
-            self._clock_news.look(clock_differences(self.replica.store), raft.leader)
+            self._news.check(raft.leader, raft.term, now_ms)
+            self._clock_news.check(clock_differences(self.replica.store), raft.leader)
 
-    def hear(self, said: Said) -> None:
+    def deliver(self, message: ClientMessage) -> None:
         """See `Client`."""
         session = self.own.session
-        match said:
+        match message:
             case Replies():
-                self._on_replies(said.replies)
+                self._on_replies(message.replies)
             case Notices():
-                self._on_notices(said.notices)
+                self._on_notices(message.notices)
             case ProposeRefused():
-                session.on_refused(said.seqs, said.retry_after_ms, said.reason, said.leader)
+                session.on_refused(message.seqs, message.retry_after_ms, message.reason, message.leader)
             case RouteChanged():
                 session.on_route_changed()
 

@@ -31,7 +31,7 @@ from quorker_transport.network.endpoint import UNIX_PREFIX
 log = logging.getLogger("quorker.transport.node")
 
 AGAIN_SECONDS: Final = 0.02  # between attempts to lock the directory
-GOODBYE_SECONDS: Final = 2.0
+SHUTDOWN_SECONDS: Final = 2.0
 
 OnMember = Callable[[str], None]
 
@@ -101,7 +101,7 @@ async def _inheriting(config: NodeConfig, taken: DirectoryInUse) -> AsyncGenerat
 async def _wait_for_member(client: Client) -> None:
     """Only a member can release what this process holds."""
     with suppress(QuorkerError):
-        await client.route.wait_up(GOODBYE_SECONDS)
+        await client.route.wait_up(SHUTDOWN_SECONDS)
 
 
 @asynccontextmanager

@@ -24,9 +24,9 @@ from quorker_core.errors import ConfigurationError, MemberRemoved, OperationErro
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.changes import table_in
-from quorker_core.member.goodbye import Goodbye
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.restore import is_placeholder, mark_of
+from quorker_core.member.shutdown import Shutdown
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, ConfState, DataLoss, NodeId, SnapshotMeta
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal, cluster_id_of
@@ -37,7 +37,6 @@ from quorker_transport.directory.flight_recorder import Recorder, start_recorded
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
-from quorker_transport.member.gateway import Gateway
 from quorker_transport.member.identity import (
     Refusals,
     announcement,
@@ -48,6 +47,7 @@ from quorker_transport.member.identity import (
 from quorker_transport.member.joining import Joining
 from quorker_transport.member.membership import Membership
 from quorker_transport.member.node import Node
+from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.member.sharing_terms import naming_clusters, write_terms
 from quorker_transport.memory_pauses import return_free_memory
 from quorker_transport.network.address_book import AddressBook
@@ -74,7 +74,7 @@ ANSWER_SECONDS: Final = 5.0
 KEEP_BYTES: Final = 4 << 20  # of the applied log in memory, for followers that lag
 APPLY_BYTES: Final = 128 << 10  # of a long log, before other tasks run
 INFLIGHT_BYTES: Final = 2 << 20  # for a follower that catches up, so much is encoded in one go
-GOODBYE_POLL_SECONDS: Final = 0.005
+SHUTDOWN_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
 Found: TypeAlias = list[tuple[DurableState, JobStore]]
 """One item, which is taken out: no variable may keep the log and the store of the start alive."""
@@ -106,9 +106,9 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
     addresses = [parse_endpoint(text, what="address to join") for text in config.join]
     _raise_limit()
     book = AddressBook(config.data_dir, config.members)
-    async with _observed_disk(config, book) as (disk, found, tell):
+    async with _observed_disk(config, book) as (disk, found, on_node):
         prepared = _Prepared(config, endpoint, addresses, book, disk, *found.pop())
-        tell(prepared.node)
+        on_node(prepared.node)
         try:
             async with _running(prepared) as node:
                 yield node
@@ -124,10 +124,10 @@ async def _observed_disk(
     files = lock_directory(os.fspath(config.data_dir), write_terms(config))
     disk: Disk | None = None
     try:
-        async with nullcontext(_ignore) if config.observe is None else config.observe() as tell:
+        async with nullcontext(_ignore) if config.observe is None else config.observe() as on_node:
             opened, found = await in_thread(_read, config, files, book)
             disk = opened
-            yield opened, found, tell
+            yield opened, found, on_node
     finally:
         if disk is None:
             files.leave_as_found()
@@ -146,14 +146,14 @@ def _read(config: NodeConfig, files: RealFileSystem, book: AddressBook) -> tuple
     with naming_this_side(_own_name(config)), naming_clusters(config):
         disk = Disk.read(files, _identity_of(config), settings, trust=trust)
     try:
-        _tell(config, disk)
+        _log_recovery_notes(config, disk)
         return disk, [_recover(config, disk)]
     except BaseException:
         disk.close()
         raise
 
 
-def _tell(config: NodeConfig, disk: Disk) -> None:
+def _log_recovery_notes(config: NodeConfig, disk: Disk) -> None:
     """Log what operators should know about this start."""
     for note in disk.notes:
         log.warning("node %s: %s", config.node_id, note)
@@ -309,10 +309,10 @@ class _Prepared:
         node, config = self.node, self.config
         tls = Tls(config.tls) if config.tls is not None else None
         self.credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
-        self.gateway = Gateway(node, self.start, self.on_refused)
-        self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.gateway)
+        self.handler = RequestHandler(node, self.start, self.on_refused)
+        self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.handler)
         node.disk = self.disk
-        self.gateway.mover = node.snapshots = SnapshotMover(
+        self.handler.mover = node.snapshots = SnapshotMover(
             replica,
             self.disk,
             self.links,
@@ -322,12 +322,12 @@ class _Prepared:
             node.on_snapshot_saved,
             follows_size=config.snapshots_follow_size,
         )
-        node.driver = Driver(node.member, self.disk, self.links, self.gateway.mover, node)
+        node.driver = Driver(node.member, self.disk, self.links, self.handler.mover, node)
         node.own.wake, node.own.on_alone = node.driver.wake, node.driver.pump_for_caller
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed
         self.listener = node.listener = Listener(
-            self.party, self.credentials, self.roster, self.gateway, self.links.host_of
+            self.party, self.credentials, self.roster, self.handler, self.links.host_of
         )
         node.membership = Membership(
             config, node.driver, self.book, self.roster, self.links, self.listener, self.leave
@@ -351,7 +351,7 @@ class _Prepared:
         async def answer_and_fail() -> None:
             with trio.move_on_after(ANSWER_SECONDS):
                 await self.node.membership.wait_answered()
-                await self.gateway.wait_sent()
+                await self.handler.wait_sent()
             self.fail(MemberRemoved(f"{why}. To return, it needs another id and an empty directory"))
 
         self.start(answer_and_fail)
@@ -491,24 +491,24 @@ async def _join(prepared: _Prepared) -> None:
 
 async def _announce(prepared: _Prepared) -> None:
     """Record this member's directory in the replicated state, once there is a leader."""
-    node, said = prepared.node, False
-    while not said:
+    node, is_announced = prepared.node, False
+    while not is_announced:
         await node.own.wait_open()
         try:
             await node.submit(announcement(prepared.disk.identity), timeout=ANNOUNCE_SECONDS)
-            said = True
+            is_announced = True
         except OperationError as error:
             log.info("node %s could not announce its directory yet: %s", node.node_id, error)
     seed_roster(prepared.roster, node.replica.store)
-    node.membership.tell_contradictions()
+    node.membership.log_contradictions()
     await in_thread(return_free_memory)
 
 
 async def _stop(node: Node) -> None:
     """Release jobs and locks, and hand leadership over."""
-    goodbye = Goodbye(node.member, [node.own], monotonic_ms())
-    while not node.faulted and not goodbye.is_over(node.driver.connected, monotonic_ms()):
+    shutdown = Shutdown(node.member, [node.own], monotonic_ms())
+    while not node.faulted and not shutdown.is_over(node.driver.connected, monotonic_ms()):
         node.wake()
-        await trio.sleep(GOODBYE_POLL_SECONDS)
+        await trio.sleep(SHUTDOWN_POLL_SECONDS)
     if not node.faulted:
         await node.snapshots.save_before_stop()

@@ -35,5 +35,5 @@ class Workers:
 
     def read(self, sessions: Container[int]) -> list[tuple[int, str, float]]:
         """Forgets those whose session has ended."""
-        self._known = {session: told for session, told in self._known.items() if session in sessions}
-        return [(session, *told) for session, told in self._known.items()]
+        self._known = {session: report for session, report in self._known.items() if session in sessions}
+        return [(session, *report) for session, report in self._known.items()]

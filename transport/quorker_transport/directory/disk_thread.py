@@ -18,7 +18,7 @@ from quorker_core.raft.messages import SnapshotMeta
 from quorker_transport.clock import monotonic_ms
 
 PATIENCE_SECONDS: Final = 0.005
-LOOK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
+CHECK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
 POLL_SECONDS: Final = 0.001
 SLICE_MS: Final = 2  # of work before other tasks run
 COPY_WRITTEN_MS: Final = 10_000  # a member also writes the log since its snapshot
@@ -53,7 +53,7 @@ class DiskCall(Generic[T]):
         self._over.wait(PATIENCE_SECONDS)
 
     def is_over(self) -> bool:
-        return self._over.wait(LOOK_SECONDS)
+        return self._over.wait(CHECK_SECONDS)
 
     async def wait(self) -> None:
         """Cannot be cancelled: no file may be closed during the call."""
@@ -69,7 +69,7 @@ class DiskThread:
         self.users = self._needed_until_ms = 0
         self.turn = threading.Lock()  # held by whoever changes the log while there are errands
 
-    def are_needed(self, now_ms: int) -> bool:
+    def is_needed(self, now_ms: int) -> bool:
         """Whether the log too is written by errands."""
         return self.users > 0 or now_ms < self._needed_until_ms
 
@@ -112,6 +112,6 @@ class DiskThread:
 
 async def run_beside(function: Callable[[*Arguments], T], *args: *Arguments) -> T:
     """An errand that does not touch the log, and so needs no turn."""
-    errand = DiskCall(partial(function, *args))
-    await errand.wait()
-    return errand.result()
+    call = DiskCall(partial(function, *args))
+    await call.wait()
+    return call.result()

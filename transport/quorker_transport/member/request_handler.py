@@ -17,7 +17,7 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.backup import PIECE_BYTES, log_tail_chunks
 from quorker_core.member.changes import Action, MemberChange
-from quorker_core.member.member import Notices, Replies, RouteChanged, Said
+from quorker_core.member.member import ClientMessage, Notices, Replies, RouteChanged
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.restore import is_placeholder
 from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, ForwardRead, NodeId
@@ -65,7 +65,7 @@ Start = Callable[[Callable[[], Awaitable[None]]], None]
 Copy = tuple[int, Iterator[bytes]]  # a log index, and the pieces that were not sent yet
 
 
-class Gateway:
+class RequestHandler:
     """The node's `ConnectionHandler` and `PeerEvents`. `mover` is set before anything runs."""
 
     def __init__(self, node: Node, start: Start, on_refused: Callable[[NodeId, Refusal], None]) -> None:
@@ -105,7 +105,7 @@ class Gateway:
             match message:
                 case Propose():
                     if not all(map(is_renewal, message.groups)):
-                        self._node.driver.hurry(peer)
+                        self._node.driver.announce_eagerly(peer)
                     self._node.submit_kept()
                     for group in message.groups:
                         replica.submit(group, peer)
@@ -118,7 +118,7 @@ class Gateway:
                 case SnapshotResult():
                     self.mover.sender.on_result(message)
                 case ForwardRead():
-                    self._node.driver.hurry(peer)
+                    self._node.driver.announce_eagerly(peer)
                     replica.receive(message)
                 case Heard():
                     self._broadcasts.deliver(message)
@@ -180,7 +180,7 @@ class ConnectedClient:
             case CopyStore():
                 self._begin(request.request, lambda: self._copy(request))
             case CopyLogTail(number):
-                self._begin(number, lambda: self._next_piece(number, self._log_tail_copy))
+                self._begin(number, lambda: self._next_chunk(number, self._log_tail_copy))
             case StatusRequest(number):
                 self._begin(number, lambda: self._status(number))
             case ChangeMember():
@@ -233,20 +233,20 @@ class ConnectedClient:
             why = f"node {node.node_id} did not catch up with what this client has seen within {seconds:g} s"
         raise explained(NotApplied(why), await node.out_of_reach())
 
-    async def _copy(self, asked: CopyStore) -> Answer:
+    async def _copy(self, request: CopyStore) -> Answer:
         """Send one piece per request, so a slow client uses no more memory than the copy."""
-        if asked.begins:
-            if not asked.linearizable:
+        if request.begins:
+            if not request.linearizable:
                 self._require_data()
             await self._query(  # waits and fails like any query
-                Query(asked.request, "clock", pack({}), asked.linearizable, 0, asked.timeout_ms)
+                Query(request.request, "clock", pack({}), request.linearizable, 0, request.timeout_ms)
             )
             replica = self._node.replica
             view, log = replica.store.snapshot(), replica.raft.log
-            tail = () if asked.linearizable else log.entries(replica.store_index + 1, log.last_index + 1)
+            tail = () if request.linearizable else log.entries(replica.store_index + 1, log.last_index + 1)
             self._store_copy = view.applied_index, view.chunks(PIECE_BYTES)
             self._log_tail_copy = log.last_index, log_tail_chunks(tail)
-        return await self._next_piece(asked.request, self._store_copy)
+        return await self._next_chunk(request.request, self._store_copy)
 
     def _require_data(self) -> None:
         """Refuse to copy a member that has nothing, or whose log does not continue its store."""
@@ -257,33 +257,33 @@ class ConnectedClient:
         if log.last_index <= BOOTSTRAP_INDEX or is_placeholder(replica.store):
             raise Rejected("no_data", f"{name} has not received any data yet: back up another member")
 
-    async def _next_piece(self, number: int, copy: Copy | None) -> Answer:
+    async def _next_chunk(self, number: int, copy: Copy | None) -> Answer:
         if copy is None:
             raise Rejected("copy_lost", "the connection to the member that made the copy ended: begin again")
-        index, pieces = copy
-        self._node.snapshots.errands.on_copy_sent()
-        return Answer(number, index, 0, next(pieces, b""))
+        index, chunks = copy
+        self._node.snapshots.disk_thread.on_copy_sent()
+        return Answer(number, index, 0, next(chunks, b""))
 
-    async def _broadcast(self, asked: Broadcast) -> Answer:
+    async def _broadcast(self, request: Broadcast) -> Answer:
         """A member without a leader may be cut off from the listeners, so it waits for one."""
         if self._node.replica.raft.leader == NOBODY:
-            await self._query(Query(asked.request, "clock", pack({}), True, 0, asked.timeout_ms))
-        self._broadcasts.spread(Heard(asked.topic, asked.data), self._node.links)
-        return self._done(asked.request)
+            await self._query(Query(request.request, "clock", pack({}), True, 0, request.timeout_ms))
+        self._broadcasts.spread(Heard(request.topic, request.data), self._node.links)
+        return self._done(request.request)
 
     async def _status(self, number: int) -> Answer:
         status = self._node.status_now()
         fields = {name: getattr(status, name) for name in status.__slots__}
         return Answer(number, status.applied_index, 0, pack(fields))
 
-    async def _change_member(self, asked: ChangeMember) -> Answer:
-        if asked.action not in tuple(Action):
-            raise InvalidInput(f"this version does not know membership change {asked.action}")
+    async def _change_member(self, request: ChangeMember) -> Answer:
+        if request.action not in tuple(Action):
+            raise InvalidInput(f"this version does not know membership change {request.action}")
         change = MemberChange(
-            Action(asked.action), asked.node, asked.address, asked.stays_learner, asked.force
+            Action(request.action), request.node, request.address, request.stays_learner, request.force
         )
-        await self._node.change_member(change, timeout=asked.timeout_ms / 1000)
-        return self._done(asked.request)
+        await self._node.change_member(change, timeout=request.timeout_ms / 1000)
+        return self._done(request.request)
 
     async def _wait(self, wait: requests.Wait) -> Answer:
         with trio.fail_after(wait.timeout_ms / 1000):
@@ -303,18 +303,18 @@ class ConnectedClient:
 
     # ------------------------------------------------------------------ answers
 
-    def hear(self, said: Said) -> None:
+    def deliver(self, message: ClientMessage) -> None:
         """See `Client`."""
-        match said:
+        match message:
             case Replies():
                 index = self._node.replica.store_index
-                self._link.send(requests.Reply(index, requests.pack_replies(said.replies)))
+                self._link.send(requests.Reply(index, requests.pack_replies(message.replies)))
             case Notices():
-                for notice in said.notices:
+                for notice in message.notices:
                     is_behind = self._notices or self._link.is_behind
                     (self._keep_notice if is_behind else self._send_notice)(notice)
             case ProposeRefused():
-                self._link.send(said)
+                self._link.send(message)
             case RouteChanged():
                 if self._last_submit:
                     leader = self._node.replica.raft.leader
@@ -337,5 +337,5 @@ class ConnectedClient:
 
     def _send_notice(self, notice: Notice) -> None:
         session, kind, payload = notice
-        told: Any = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
-        self._link.send(requests.Notice(session, kind, pack(told)))
+        value: Any = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
+        self._link.send(requests.Notice(session, kind, pack(value)))

@@ -27,7 +27,7 @@ class LeaderNews:
         self._gone_ms = 0  # since when there is no leader
         self._is_told = False
 
-    def look(self, leader: NodeId, term: int, now_ms: int) -> None:
+    def check(self, leader: NodeId, term: int, now_ms: int) -> None:
         """Call it often."""
         if leader == NOBODY:
             self._gone_ms = self._gone_ms or now_ms
@@ -50,7 +50,7 @@ class ClockNews:
     def __init__(self) -> None:
         self._named: dict[NodeId, int] = {}
 
-    def look(self, ahead_ms: Mapping[NodeId, int], leader: NodeId) -> None:
+    def check(self, ahead_ms: Mapping[NodeId, int], leader: NodeId) -> None:
         """`ahead_ms`: of each such member; below 0 if it is behind."""
         if leader == NOBODY or ahead_ms == self._named:
             return
@@ -71,7 +71,7 @@ def difference_text(ahead_ms: int) -> str:
 
 
 @contextmanager
-def telling_if_slow(what: str, *about: object) -> Generator[None]:
+def log_if_slow(what: str, *about: object) -> Generator[None]:
     """Log how long the block took, if that was long."""
     began = monotonic_ms()
     try:

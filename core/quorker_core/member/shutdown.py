@@ -23,7 +23,7 @@ class SessionOwner(Protocol):
         ...
 
 
-class Goodbye:
+class Shutdown:
     """Closes the sessions of this process, then hands leadership over.
 
     A driver asks `is_over` every few milliseconds until the process may end. Without a majority,

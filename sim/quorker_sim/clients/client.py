@@ -1,8 +1,8 @@
-"""A simulated client process: the real session and worker over one connection to any member.
+"""Simulates a client process: the real session and worker, with one connection to any member.
 
-Twin of `quorker_transport.client`. It can crash, freeze and lose its connection. Some of its jobs
-report after they were stopped, as those of a frozen process would. `Beliefs` receives what it
-believes to hold.
+It stands in for `quorker_transport.client`, and can crash, freeze and lose its connection. Some of
+its jobs report after they were stopped, as those of a frozen process would. It reports the jobs and
+locks that it believes to hold to the oracle `Beliefs`.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_core.worker import Worker
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
-from quorker_sim.clients.asks import OUTCOME_MS, Resolve, StoreAsks, handler_of
-from quorker_sim.clients.job_asks import JobAsks
-from quorker_sim.clients.storage_api_asks import StorageApiAsks
+from quorker_sim.clients.job_requests import JobRequests
+from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
+from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.stories.story import Kind
@@ -43,7 +43,7 @@ TICK_MS_MAX: Final = 250
 RETRY_TICK_MS: Final = 20
 IDLE_MS: Final = 100
 DIAL_AGAIN_NS: Final = 30 * MS
-GOODBYE_NS: Final = 500 * MS
+SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1  # in place of the ticket, once the lock is granted
 REBORN_NS: Final = 40 * MS
 FAIL, RELEASE = 8, 9  # ways to report a job, of ten; the others complete it
@@ -52,8 +52,8 @@ RETRIES: Final = (
     RetryPolicy(attempts=2, delays_ms=(20, 40)),
     RetryPolicy(attempts=2, base_ms=20, cap_ms=30, jitter=True),
 )
-PUT_OFF_MS: Final = (0, 0, 30)  # delays of released jobs, in turn
-PLAIN: Final = b"plain "  # how arguments of plain jobs begin
+POSTPONE_MS: Final = (0, 0, 30)  # delays of released jobs, in turn
+PLAIN: Final = b"plain "  # how arguments of jobs without options begin
 RETRY_MS: Final = (None, 0, 10)  # delays of retries, in turn
 
 
@@ -71,7 +71,7 @@ class Dialer:
 
 
 class SimClient:
-    """`home`: the member in whose process it runs. Without one it goes from member to member."""
+    """Runs one client. It lives in the process of the member `home`, or tries members in turn."""
 
     def __init__(
         self,
@@ -97,8 +97,12 @@ class SimClient:
         self.takes_jobs = False
         self.declares_tasks = False
         self.seen = 0  # the highest log index that this process knows
-        self.store_asks = StoreAsks(self, world.case)
-        self._asks = (self.store_asks, JobAsks(self, world.case), StorageApiAsks(self, world.case))
+        self.store_requests = StoreRequests(self, world.case)
+        self._requests = (
+            self.store_requests,
+            JobRequests(self, world.case),
+            StorageApiRequests(self, world.case),
+        )
         self._world = world
         self._knobs = world.case.jobs or JobsKnobs()
         self._dialer = dialer
@@ -113,13 +117,13 @@ class SimClient:
         self._ordered = 0
         self._leaving = False  # it has closed its session
         self._ends = False  # its process ends, so it opens no other session
-        self._heard_ms = 0
+        self._received_ms = 0
         self._ticks = 0
 
     # ------------------------------------------------------------------ process
 
     def start(self) -> None:
-        """A new process. Its session replaces the last one."""
+        """Start a new process, whose session replaces the previous one."""
         knobs = self._knobs
         self.alive, self.takes_jobs = True, not 0 <= knobs.clients - self.id < knobs.visitors
         self._leaving = self._ends = False
@@ -143,8 +147,8 @@ class SimClient:
         self.incarnation += 1
         for memory in (self.inbox, self._executing, self._locks, self._wanted):
             memory.clear()
-        for asks in self._asks:
-            asks.forget()
+        for requests in self._requests:
+            requests.forget()
         self._beliefs.forget(self)
         if self._world.trace.story is not None:
             self._world.trace.story.crashed(f"c{self.id}", "crashes")
@@ -161,16 +165,16 @@ class SimClient:
     def pause(self) -> None:
         self.paused = self.alive
         if self.paused and not self._crawls:
-            self._tell("is frozen", Kind.PAUSE)
+            self._narrate("is frozen", Kind.PAUSE)
 
     def resume(self) -> None:
-        """Handles what arrived while frozen, then reads the clock."""
+        """Handle what arrived while the process was frozen, and then read the clock."""
         if not self.paused:
             return
         self.paused = False
         self.waking = True
         if not self._crawls:
-            self._tell("resumes", Kind.RESUME)
+            self._narrate("resumes", Kind.RESUME)
         inbox = list(self.inbox)
         self.inbox.clear()
         incarnation = self.incarnation
@@ -193,22 +197,22 @@ class SimClient:
 
     @property
     def in_hand(self) -> Sequence[JobGrant]:
-        """The jobs that run here."""
+        """Return the jobs that run here."""
         return tuple(self._executing.values())
 
     @property
     def is_news_too_old(self) -> bool:
-        """Whether another client may already hold what the session was granted."""
+        """Return whether another client may already hold what the session was granted."""
         return self.now_ms >= self.session.lease_deadline_ms
 
     def later(self, wait_ms: int, act: Callable[[], None]) -> None:
-        """Calls `act` unless the process crashed by then; a frozen one does so when it resumes."""
+        """Call `act` unless the process crashed by then; a frozen one does so when it resumes."""
 
-        def act_and_speak() -> None:
+        def act_and_send() -> None:
             act()
-            self._speak()
+            self._send_pending()
 
-        self._after(wait_ms * MS, act_and_speak)
+        self._after(wait_ms * MS, act_and_send)
 
     def _after(self, delay_ns: int, act: Callable[[], None]) -> None:
         self._world.kernel.after(delay_ns, self._act, (self.incarnation, act))
@@ -225,12 +229,12 @@ class SimClient:
     # ------------------------------------------------------------------ the connection
 
     def _dial(self) -> None:
-        """Connects to the next member, or to its home."""
+        """Connect to the next member, or to its home."""
         members = self._dialer.members
         self._member += 1
         member = self.home or members[self._member % len(members)]
         self.connection = self._dialer.dial(self, member)
-        self._hear()
+        self._note_received()
         self.session.on_route_changed()
         if self.session.state is SessionState.OPEN:
             self.connection.to_member(member.on_attach, self.connection, self.session.session_id)
@@ -245,7 +249,7 @@ class SimClient:
         if self.connection is None:
             self._dial()
 
-    def _speak(self) -> None:
+    def _send_pending(self) -> None:
         self._flush()
         self._arm()
 
@@ -262,15 +266,15 @@ class SimClient:
     # ------------------------------------------------------------------ from the member
 
     def on_opened(self, nonce: int, session_id: int) -> None:
-        self._hear()
+        self._note_received()
         if nonce == self.session.nonce:
             self.oracles.lease_gaps.on_opened(nonce, session_id)
             self.session.on_opened(session_id)
-            self._tell(f"has session {session_id}")
+            self._narrate(f"has session {session_id}")
         self._flush()
 
     def on_reply(self, session_id: int, seq: int, reply: Any) -> None:
-        self._hear()
+        self._note_received()
         if session_id and session_id == self.session.session_id:
             self.oracles.lease_gaps.on_reply(session_id, seq, reply)
             self.session.on_reply(seq, reply)
@@ -279,7 +283,7 @@ class SimClient:
         self._flush()
 
     def on_notice(self, notice: Notice) -> None:
-        self._hear()
+        self._note_received()
         if notice.session != self.session.session_id:
             return
         match notice.payload:
@@ -288,7 +292,7 @@ class SimClient:
             case Cancelled(token, _, _):
                 self._stop(token)
             case LockGrant(resource, token, ticket):
-                self.store_asks.on_locked(ticket)
+                self.store_requests.on_locked(ticket)
                 if (
                     self._wanted.get(resource) == ticket
                 ):  # else it no longer waits; restarted members repeat this
@@ -299,28 +303,28 @@ class SimClient:
         self._flush()
 
     def on_refused(self, refused: ProposeRefused) -> None:
-        self._hear()
+        self._note_received()
         if refused.session == self.session.session_id or self.session.nonce in refused.seqs:
             self.session.on_refused(refused.seqs, refused.retry_after_ms, refused.reason, refused.leader)
             self._arm()
 
     def on_route_changed(self) -> None:
-        self._hear()
+        self._note_received()
         self.session.on_route_changed()
         self._flush()
 
     def on_answer(self, number: int, index: int, value: Any) -> None:
         del value  # judged where it was read
-        self._hear()
-        self.store_asks.on_answer(number, index)
+        self._note_received()
+        self.store_requests.on_answer(number, index)
 
-    def _hear(self) -> None:
-        self._heard_ms = self.session.now_ms = self.now_ms
+    def _note_received(self) -> None:
+        self._received_ms = self.session.now_ms = self.now_ms
 
     # ------------------------------------------------------------------ the session
 
     def _open(self) -> None:
-        """A session, and in it the wish to work."""
+        """Open a session and subscribe to jobs."""
         self._open_session()
         self.subscribe()
 
@@ -329,13 +333,13 @@ class SimClient:
         self.session.open(self.now_ms, nonce)
 
     def subscribe(self) -> None:
-        """Says how many jobs it takes, of any task."""
+        """Declare how many jobs this client takes, of any task."""
         self.declares_tasks = False
         slots = self._knobs.slots if self.takes_jobs else 0
         self.submit(c.Subscribe(QUEUES, slots), OUTCOME_MS)
 
     def _on_lost(self, reason: str) -> None:
-        self._tell(f"loses its session: {reason}")
+        self._narrate(f"loses its session: {reason}")
         self.oracles.told_ends.on_told(f"c{self.id}", self.session.session_id, reason)
         self._leaving = False
         self.session.on_lost(reason)
@@ -345,7 +349,7 @@ class SimClient:
             self._arm()
 
     def submit(self, command: c.Command, patience_ms: int, resolve: Resolve | None = None) -> None:
-        """Sends a command through the session. Its answer must respect real time."""
+        """Send a command through the session. Its answer must respect real time."""
         if self.session.state is SessionState.CLOSED:
             self._open_session()
         now, real_time = self.now_ms, self.oracles.real_time
@@ -360,7 +364,7 @@ class SimClient:
         seq = self.session.submit(command, now, now + patience_ms, resolved)
 
     def _arm(self) -> None:
-        """Schedules the next look at the clock."""
+        """Schedule the next timer tick."""
         self._ticks += 1
         now = self.now_ms
         wait = self.session.next_deadline() - now
@@ -384,9 +388,9 @@ class SimClient:
             self._give_up()
         self._flush()
         waits = self.session.unanswered > 0 or self.session.state is SessionState.OPENING
-        if self.connection is not None and waits and now - self._heard_ms >= self._knobs.stuck_ms:
+        if self.connection is not None and waits and now - self._received_ms >= self._knobs.stuck_ms:
             self.note("client gives up on a member")
-            self._heard_ms = now
+            self._received_ms = now
             self.connection.break_now()
         self._arm()
 
@@ -408,7 +412,7 @@ class SimClient:
     def _execute(self, grant: JobGrant) -> None:
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
-        self._tell(f"starts {grant.job_id} by {grant.token}")
+        self._narrate(f"starts {grant.job_id} by {grant.token}")
         word = mix(self._work_key ^ grant.token)
         work_ns = MS if self.calm else self._knobs.work_ms * MS * (word & 1023) >> 8
         if grant.timeout_ms:  # it stops in time, whatever its clock says
@@ -437,13 +441,13 @@ class SimClient:
                 retry_ms = 20  # they have no policy of their own, and the store's takes long
             command = c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", delay_ms=retry_ms)
         elif way == RELEASE:
-            command = c.ReleaseJob(grant.job_id, grant.token, PUT_OFF_MS[grant.token % len(PUT_OFF_MS)])
+            command = c.ReleaseJob(grant.job_id, grant.token, POSTPONE_MS[grant.token % len(POSTPONE_MS)])
         elif self.id % 2 and self._knows(c.CompleteJobs):
             self._completed.append(grant.token)
             self._after(MS, self._report_completed)
             return
         self.submit(command, OUTCOME_MS)
-        self._speak()
+        self._send_pending()
 
     def _knows(self, kind: type[c.Command]) -> bool:
         member = self.connection and self.connection.member
@@ -453,40 +457,40 @@ class SimClient:
         tokens, self._completed = tuple(self._completed), []
         if tokens:
             self.submit(c.CompleteJobs(tokens, (b"done",) * len(tokens)), OUTCOME_MS)
-            self._speak()
+            self._send_pending()
 
     def _stop(self, token: int) -> None:
-        """The job belongs to another client; what this process still does is unprotected."""
+        """Stop a job whose lease this client no longer holds."""
         grant = self._executing.pop(token, None)
         if grant is not None:
             self._beliefs.let_go(grant.job_id, token)
 
     def _give_up(self) -> None:
-        """Stops everything that depends on the session."""
+        """Stop everything that depends on the session."""
         for token in self.worker.give_up():
             self._stop(token)
         for resource, token in self._locks.items():
             self._beliefs.let_go(f"lock {resource}", token)
         self._locks.clear()
 
-    # ------------------------------------------------------------------ asking
+    # ------------------------------------------------------------------ requests
 
     def perform(self, op: Op) -> None:
-        """Performs an operation of the case, if the process runs."""
+        """Perform an operation of the case, if the process runs."""
         if not self.alive or self.paused:
             return
         self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, op.draw)
         if self._world.trace.story is not None:
             self._world.trace.story.enter(f"c{self.id}", Kind.OPERATION, f"is asked to {op.kind}")
         own = {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
-        way = own.get(op.kind) or handler_of(self._asks, op.kind)
+        way = own.get(op.kind) or handler_of(self._requests, op.kind)
         way(op)
-        self._speak()
+        self._send_pending()
 
     def probe(self) -> Order:
-        """Enqueues a plain job, and waits patiently."""
+        """Enqueue a job to check that the cluster makes progress."""
         order = self.enqueue(Op(0, OpKind.ENQUEUE, self.id, priority=-1))
-        self._speak()
+        self._send_pending()
         return order
 
     def enqueue(self, op: Op) -> Order:
@@ -500,7 +504,7 @@ class SimClient:
         return order
 
     def new_job(self, op: Op) -> tuple[NewJob, Order]:
-        """Its arguments name it for the oracles."""
+        """Return a new job and its order. The oracles identify the job by its arguments."""
         self._ordered += 1
         order = Order(shared=op.unique)
         payload = b"job %d.%d.%d" % (self.id, self.incarnation, self._ordered)
@@ -564,18 +568,18 @@ class SimClient:
         self._flush()
 
     def _close(self, _: Op) -> None:
-        """Closes the session. After a while the process ends, even without an answer."""
+        """Close the session. After a while the process ends, even without an answer."""
         if self.session.state is SessionState.OPEN:
-            self._say_goodbye()
-            self._world.kernel.after(GOODBYE_NS, self._leave, self.incarnation)
+            self._close_session()
+            self._world.kernel.after(SHUTDOWN_NS, self._leave, self.incarnation)
 
     def close(self) -> None:
-        """Closes the session because the process ends."""
+        """Close the session because the process ends."""
         self._ends = True
-        self._say_goodbye()
-        self._speak()
+        self._close_session()
+        self._send_pending()
 
-    def _say_goodbye(self) -> None:
+    def _close_session(self) -> None:
         self._leaving = True
         self._give_up()
         self.session.close(self.now_ms)
@@ -585,9 +589,9 @@ class SimClient:
             self.crash(0)
 
     def note(self, what: str) -> None:
-        """See `World.note`."""
+        """Record a situation for the coverage report."""
         self._world.note(what)
 
-    def _tell(self, text: str, kind: Kind = Kind.NOTE) -> None:
+    def _narrate(self, text: str, kind: Kind = Kind.NOTE) -> None:
         if self._world.trace.story is not None:
             self._world.trace.story.begin(f"c{self.id}", kind, text)

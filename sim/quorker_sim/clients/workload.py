@@ -1,4 +1,4 @@
-"""Operations on bare Raft members: proposals, reads and membership changes.
+"""Performs operations on bare Raft members: proposals, reads and membership changes.
 
 Each payload starts with its own number, so that oracles know what was promised about it.
 """
@@ -41,20 +41,20 @@ class Workload:
             self._world.kernel.after(op.at_ns, self._perform, op)
 
     def propose(self, node: SimNode, count: int = 1) -> bytes | None:
-        """Proposes entries through `node`. Returns the name of the last, or None if it is down."""
+        """Propose entries through `node`. Return the name of the last, or None if it is down."""
         items = [self._payload() for _ in range(count)]
         names = [item[:8] for item in items]
         self._contexts += 1
         self._proposed[self._contexts] = (node.id, names)
         self._note(OpKind.PROPOSE, node.id, count)
-        self._tell(node.id, f"is asked to propose {count}, proposal {self._contexts}")
+        self._narrate(node.id, f"is asked to propose {count}, proposal {self._contexts}")
         return names[-1] if node.propose(items, self._contexts) else None
 
     def read(self, node: SimNode) -> int:
-        """Requests a linearizable read through `node`. Returns its context."""
+        """Request a linearizable read through `node`. Return its context."""
         self._contexts += 1
         self._note(OpKind.READ, node.id, self._contexts)
-        self._tell(node.id, f"is asked for read {self._contexts}")
+        self._narrate(node.id, f"is asked for read {self._contexts}")
         node.read(self._contexts)
         return self._contexts
 
@@ -71,14 +71,14 @@ class Workload:
             self._change(op)
 
     def _change(self, op: Op) -> None:
-        """The leader gets membership changes: others would drop them."""
+        """Propose a membership change at the leader, because other members would drop it."""
         leader = leader_of(self._nodes)
         if leader is None:
             return
         self._contexts += 1
         self._note(op.kind, op.node, op.replaces)
         change = CHANGES[op.kind](op)
-        self._tell(leader.id, f"is asked for {change}")
+        self._narrate(leader.id, f"is asked for {change}")
         leader.propose_config(change, self._contexts)
 
     def _payload(self) -> bytes:
@@ -91,7 +91,7 @@ class Workload:
         for name in names:
             self._world.oracles.refused[name] = f"which n{node_id} had refused"
 
-    def _tell(self, node_id: NodeId, text: str) -> None:
+    def _narrate(self, node_id: NodeId, text: str) -> None:
         if self._world.trace.story is not None:
             self._world.trace.story.enter(f"n{node_id}", Kind.OPERATION, text)
 

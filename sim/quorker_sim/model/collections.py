@@ -1,4 +1,4 @@
-"""Sets, lists, hashes, counters and servers.
+"""Models the storage API's sets, lists, hashes, counters and announced workers.
 
 Counters keep their past values, to judge reads from members that were behind.
 """
@@ -16,7 +16,7 @@ TOP: Final = 2**63 - 1
 
 
 class ModelCollections:
-    """`lt`: the log time of the current entry."""
+    """Holds the collections. `lt` is the log time of the current entry."""
 
     def __init__(self) -> None:
         self.lt = 0
@@ -55,7 +55,7 @@ class ModelCollections:
         return kind in self._handlers
 
     def perform(self, op: Any) -> Any:
-        """The value of one operation."""
+        """Apply a call and return its value."""
         return self._handlers[type(op)](op)
 
     def holds(self, precondition: Any) -> bool:
@@ -70,15 +70,15 @@ class ModelCollections:
     # ------------------------------------------------------------------ the past
 
     def log(self, index: int) -> None:
-        """Keeps what the entry at `index` changed."""
+        """Keep what the entry at `index` changed."""
         for key in self._touched:
             self._past.setdefault(key, []).append((index, self.counters.get(key, 0)))
         self._touched.clear()
 
     def counter_at(self, key: str, index: int) -> int:
         past = self._past.get(key, [])
-        place = bisect_right(past, (index, TOP))
-        return past[place - 1][1] if place else 0
+        position = bisect_right(past, (index, TOP))
+        return past[position - 1][1] if position else 0
 
     # ------------------------------------------------------------------ operations
 
@@ -165,7 +165,7 @@ class ModelCollections:
     # ------------------------------------------------------------------ time
 
     def expire(self, limit: int) -> int:
-        """Drops at most `limit` expired keys, the oldest first. Returns how many."""
+        """Drop at most `limit` expired keys, the oldest first. Return how many."""
         due = sorted((at, kind, key) for (kind, key), at in self.expiries.items())[:limit]
         gone = [(kind, key) for at, kind, key in due if at <= self.lt]
         for kind, key in gone:
@@ -175,14 +175,14 @@ class ModelCollections:
     # ------------------------------------------------------------------ the end
 
     def reads(self, store: JobStore) -> Iterator[tuple[str, object, object]]:
-        """What the store says of each collection, and what it must say."""
+        """Yield the name, the actual content and the expected content of each collection."""
 
         def read(name: str, **arguments: Any) -> Any:
             return store.query(name, arguments)
 
         for key, values in self.sets.items():
-            told = [tuple(row) for row in read("set_scores", key=key, first=0, last=999)]
-            yield f"set {key}", told, sorted(values.items(), key=lambda item: (item[1], item[0]))
+            actual = [tuple(row) for row in read("set_scores", key=key, first=0, last=999)]
+            yield f"set {key}", actual, sorted(values.items(), key=lambda item: (item[1], item[0]))
         for key, items in self.lists.items():
             yield f"list {key}", read("list_items", key=key), items
         for key, fields in self.hashes.items():

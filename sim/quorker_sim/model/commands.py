@@ -1,4 +1,4 @@
-"""What the store must answer to each command.
+"""Computes the reply that the store must give to each command.
 
 `promise` names the guarantee that a different answer breaks.
 """
@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
@@ -13,11 +14,32 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_sim.model import journals
-from quorker_sim.model.batches import ModelBatch
+from quorker_sim.model.batches import (
+    finish_creating,
+    join_batch,
+    joining_refusal,
+    key_refusal,
+    parent_refusal,
+)
 from quorker_sim.model.collections import ModelCollections
-from quorker_sim.model.jobs import WAITING, ModelJob, ModelLock, ModelSession
+from quorker_sim.model.control import JOB_CHANGES, cancel_batch
+from quorker_sim.model.dispatch import give_slots, grant_job, take_next, what_forbids
+from quorker_sim.model.eviction import evict_for, fits
+from quorker_sim.model.leases import complete, end_session, fail, postpone, release, report_refusal
+from quorker_sim.model.lifecycle import decide, enter, make_available
+from quorker_sim.model.limits import is_at_limit
+from quorker_sim.model.locks import expire_lock, expire_locks, pass_on
+from quorker_sim.model.maintenance import (
+    evict_batches,
+    evict_jobs,
+    expire_keys,
+    reclaim,
+    release_due,
+    time_out,
+)
 from quorker_sim.model.recurring import ModelRecurring
-from quorker_sim.model.storage_api import ModelStore
+from quorker_sim.model.state import ModelBatch, ModelJob, ModelLock, ModelSession, ModelState
+from quorker_sim.model.storage_api import STORAGE_CALLS, perform_call
 from quorker_sim.model.strange import MALFORMED
 from quorker_sim.oracles.checks import Violation
 
@@ -31,23 +53,24 @@ FENCED_REPORTS: Final = (c.CompleteJob, c.FailJob, c.ReleaseJob)
 
 
 class ModelCommands:
-    """`told`: the store's answer to the current command, for ids and tokens that only it can
-    make."""
+    """Applies commands to the model. `actual` is the store's reply to the current command, and
+    supplies the ids and tokens that only the store can create."""
 
     def __init__(self, note: Callable[[str], None]) -> None:
-        self.state = ModelStore(note)
+        self.state = ModelState(note)
         self.collections = ModelCollections()
         self.recurring = ModelRecurring(self._make_for_slot)
         self.replies: dict[int, dict[int, Reply]] = {}  # session -> sequence -> reply
         self.acked: dict[int, int] = {}
         self.nonces: dict[int, int] = {}
         self.promise = ANY_ANSWER
-        self.told: Reply = (0, None)
+        self.actual: Reply = (0, None)
         self.limits = DEFAULT_LIMITS
         self._newest_tokens: dict[str, int] = {}
         self._session = 0
         self._seq = 0
         self._handlers: dict[type[Any], Callable[[Any], Reply]] = {
+            **{kind: partial(rule, self.state) for kind, rule in JOB_CHANGES.items()},
             c.OpenSession: self._open,
             c.ReplaceSessions: self._replace,
             c.CloseSession: self._close,
@@ -62,13 +85,9 @@ class ModelCommands:
             c.CompleteJobs: self._complete_all,
             c.FailJob: self._fail,
             c.ReleaseJob: self._release,
-            c.DeleteJob: self._delete,
-            c.RequeueJob: self._requeue,
-            c.RescheduleJob: self._reschedule,
-            c.EditJob: self._edit,
             c.AcquireLock: self._acquire,
             c.ReleaseLock: self._unlock,
-            c.ReleaseDue: lambda _: (0, self.state.release_due()),
+            c.ReleaseDue: lambda _: (0, release_due(self.state)),
             c.ExpireRecords: self._expire_records,
             c.Maintain: self._maintain,
             c.SetQueuePaused: self._pause,
@@ -84,15 +103,15 @@ class ModelCommands:
             c.EnqueueBatch: self._enqueue_batch,
             c.CancelBatch: self._cancel_batch,
             c.WriteJournal: self._write_journal,
-            c.SetServerPaused: self._pause_server,
+            c.SetServerPaused: self._pause_worker,
         }
 
     def replays(self, kind: type[Any]) -> bool:
-        return kind in self._handlers or self.state.knows(kind) or self.collections.knows(kind)
+        return kind in self._handlers or kind in STORAGE_CALLS or self.collections.knows(kind)
 
-    def answer(self, session_id: int, seq: int, wire: Any, told: Reply) -> Reply:
-        """Each sequence number of a session applies once and always has the same answer [C2]."""
-        self._session, self._seq, self.told, self.promise = session_id, seq, told, ANY_ANSWER
+    def answer(self, session_id: int, seq: int, wire: Any, actual: Reply) -> Reply:
+        """Return the expected reply. A repeated sequence number gets its first reply again [C2]."""
+        self._session, self._seq, self.actual, self.promise = session_id, seq, actual, ANY_ANSWER
         if not session_id:
             return self._perform(wire)
         if session_id not in self.state.sessions:
@@ -105,7 +124,7 @@ class ModelCommands:
             self.state.note("retry applied once")
             return known
         reply = self._perform(wire)
-        self.replies[session_id][seq] = told
+        self.replies[session_id][seq] = actual
         return reply
 
     def _perform(self, wire: Any) -> Reply:
@@ -113,45 +132,49 @@ class ModelCommands:
             self.state.note("strange command refused")
             return (1, "bad_command", "")
         command: Any = c.decode(wire)
+        level = self.state.level
+        if level < command.LEVEL or len(wire) - 1 > c.field_count(command.__class__, level):
+            return (1, "bad_command", "")
         handler = self._handlers.get(command.__class__)
         if handler is not None:
             return handler(command)
-        if self._has_no_room_for((command,), (command,)):
+        if self._lacks_capacity_for((command,), (command,)):
             return (*FULL, "")
-        return (0, self._operate(command, None if self.told[0] else self.told[1]))
+        return (0, self._operate(command, None if self.actual[0] else self.actual[1]))
 
-    def _has_no_room_for(self, ops: Sequence[Any], naming: Sequence[Any]) -> bool:
-        """Storage API calls that create jobs. `naming`: what may name jobs."""
+    def _lacks_capacity_for(self, ops: Sequence[Any], naming: Sequence[Any]) -> bool:
+        """Return whether the store is too full for the jobs that `ops` create, and evict for them
+        if it is not. Jobs that `naming` mentions are kept."""
         created = sum(isinstance(op, c.CreateJob) for op in ops)
         needed = [getattr(part, "job_id", "") for part in naming]
         is_full = created > 0 and self._is_full(created, needed)
         if created and not is_full:
-            self.state.make_room(created, needed)
+            evict_for(self.state, created, needed)
         return is_full
 
-    def _operate(self, op: Any, told: Any) -> Any:
-        """The value of a storage API call. `told`: the store's value."""
-        if not self.state.knows(op.__class__):
+    def _operate(self, op: Any, actual: Any) -> Any:
+        """Return the expected value of a storage API call, given the store's `actual` value."""
+        if op.__class__ not in STORAGE_CALLS:
             return self.collections.perform(op)
-        if isinstance(op, c.TryLock) and told:
-            self._judge_owned_lock(op.resource, told)
+        if isinstance(op, c.TryLock) and actual:
+            self._judge_owned_lock(op.resource, actual)
         if isinstance(op, c.FetchNext):
-            if self._session and self._own().name in self.state.paused_servers:
+            if self._session and self._own().name in self.state.paused_workers:
                 return None
-            if told:
-                self.promise = self.state.what_forbids(told[0]) or ANY_ANSWER
-                self.take_token("fetched jobs", told[2])
-        return self.state.perform(op, told, self._session)
+            if actual:
+                self.promise = what_forbids(self.state, actual[0]) or ANY_ANSWER
+                self.take_token("fetched jobs", actual[2])
+        return perform_call(self.state, op, actual, self._session)
 
     def _judge_owned_lock(self, resource: str, token: int) -> None:
-        """The same token again is a renewal."""
+        """Check the token of a storage API lock. A renewal keeps its token."""
         if not self._is_locked(resource):
             self.take_token(resource, token)
         elif not self.state.locks[resource].owner:
             self.promise = "one holder [J10]"
 
-    def differ(self, what: str, told: object, expected: object, promise: str = ANY_ANSWER) -> Violation:
-        return Violation(promise, f"{what} at {self.state.index} is {told}, must be {expected}")
+    def differ(self, what: str, actual: object, expected: object, promise: str = ANY_ANSWER) -> Violation:
+        return Violation(promise, f"{what} at {self.state.index} is {actual}, must be {expected}")
 
     def take_token(self, kind: str, token: int) -> int:
         """Tokens of sessions, of jobs and of each lock grow [C6]."""
@@ -168,7 +191,7 @@ class ModelCommands:
         if known in self.state.sessions:
             self.promise = "applied once [C2]"
             return (0, known)
-        session_id = self.take_token("sessions", int(self.told[1]))
+        session_id = self.take_token("sessions", int(self.actual[1]))
         self.nonces[self._seq] = session_id
         self.acked[session_id], self.replies[session_id] = 0, {}
         expires = self.state.lt + command.ttl_ms
@@ -182,20 +205,20 @@ class ModelCommands:
         own = self._own()
         older = [each for each in self.state.sessions.values() if each.id < own.id and each.name == own.name]
         for session in older:
-            self.state.end_session(session, lost=True)
+            end_session(self.state, session, lost=True)
         return (0, len(older))
 
     def _close(self, _: c.CloseSession) -> Reply:
-        self.state.end_session(self._own(), lost=False)
+        end_session(self.state, self._own(), lost=False)
         return (0, None)
 
     def _keep_alive(self, _: c.KeepAlive) -> Reply:
-        """From level 4 on: whether the session is of use."""
+        """Reply, from level 4 on, whether the session holds or waits for anything."""
         own, locks = self._own(), self.state.locks.values()
         has_lock = any(lock.session == own.id and not lock.expires for lock in locks)
         awaits_lock = any(session == own.id for lock in locks for _, session, _ in lock.waiters)
-        is_used = bool(own.asked or own.held or has_lock or awaits_lock)
-        return (0, is_used if self.state.makes_room else None)
+        is_used = bool(own.requested or own.held or has_lock or awaits_lock)
+        return (0, is_used if self.state.evicts else None)
 
     def _expire_sessions(self, command: c.ExpireSessions) -> Reply:
         """A session that expires was silent for its whole time to live [T2]."""
@@ -203,7 +226,7 @@ class ModelCommands:
         sessions = [self.state.sessions.get(session_id) for session_id in command.session_ids]
         silent = [each for each in sessions if each is not None and each.expires <= self.state.lt]
         for session in silent:
-            self.state.end_session(session, lost=True)
+            end_session(self.state, session, lost=True)
         return (0, len(silent))
 
     def _suspend(self, command: c.SuspendSessions) -> Reply:
@@ -212,27 +235,27 @@ class ModelCommands:
         taking = [session for session in sessions if session is not None and session.slots]
         for session in taking:
             session.suspended = True
-            self.state.give_slots(session)
+            give_slots(self.state, session)
         return (0, len(taking))
 
     def _subscribe(self, command: c.Subscribe) -> Reply:
         session, shares = self._own(), (command.weights, command.slots_by_queue)
         if any(each and len(each) != len(command.queues) for each in shares):
             return (1, "bad_shares", "")
-        session.queues, session.asked, session.tasks = command.queues, command.slots, command.tasks
+        session.queues, session.requested, session.tasks = command.queues, command.slots, command.tasks
         (session.weights, session.slots_by_queue), session.owed = shares, {}
-        self.state.give_slots(session)
+        give_slots(self.state, session)
         return (0, None)
 
-    def _pause_server(self, command: c.SetServerPaused) -> Reply:
-        paused = self.state.paused_servers
+    def _pause_worker(self, command: c.SetServerPaused) -> Reply:
+        paused = self.state.paused_workers
         sessions = [session for session in self.state.sessions.values() if session.name == command.name]
         changes = command.paused != (command.name in paused)
         if command.paused and changes and not sessions:
             return (1, "not_found", "")
         (paused.add if command.paused else paused.discard)(command.name)
         for session in sessions if changes else ():
-            self.state.give_slots(session)
+            give_slots(self.state, session)
         return (0, changes)
 
     def _pause(self, command: c.SetQueuePaused) -> Reply:
@@ -245,34 +268,36 @@ class ModelCommands:
 
     def _fetch(self, command: c.FetchJobs) -> Reply:
         session, state = self._own(), self.state
-        grants = [c.grant_from_wire(wire) for wire in self.told[1]]
-        if session.name in state.paused_servers:
+        grants = [c.grant_from_wire(wire) for wire in self.actual[1]]
+        if session.name in state.paused_workers:
             return (0, ())
         taken: list[str] = []
         for name in [name for name in command.queues if name not in state.paused]:
-            while len(taken) < command.limit and (job := state.take(name)) is not None:
-                told = grants[len(taken)].job_id if len(taken) < len(grants) else ""
-                if told != job.id:
-                    raise self.differ("fetched job", told, job.id, state.what_forbids(told) or ANY_ANSWER)
-                state.grant(session, job)
+            while len(taken) < command.limit and (job := take_next(state, name)) is not None:
+                actual = grants[len(taken)].job_id if len(taken) < len(grants) else ""
+                if actual != job.id:
+                    raise self.differ(
+                        "fetched job", actual, job.id, what_forbids(state, actual) or ANY_ANSWER
+                    )
+                grant_job(state, session, job)
                 self.learn(grants[len(taken)])
                 taken.append(job.id)
         if len(grants) > len(taken):
-            told = grants[len(taken)].job_id
-            raise self.differ("fetched job", told, "none", state.what_forbids(told) or ANY_ANSWER)
-        return self.told
+            actual = grants[len(taken)].job_id
+            raise self.differ("fetched job", actual, "none", what_forbids(state, actual) or ANY_ANSWER)
+        return self.actual
 
     def learn(self, grant: c.JobGrant) -> None:
-        """Takes the token of a grant that the model made, too."""
+        """Check a grant of the store against the model's job, and adopt its token."""
         job = self.state.jobs[grant.job_id]
-        told = (grant.attempt, grant.deliveries, grant.batch_id, grant.parent_id)
+        actual = (grant.attempt, grant.deliveries, grant.batch_id, grant.parent_id)
         expected = (job.failures + 1, job.deliveries, job.spec.batch_id, job.parent)
-        if told != expected:
-            raise self.differ(f"grant of {grant.job_id}", told, expected)
+        if actual != expected:
+            raise self.differ(f"grant of {grant.job_id}", actual, expected)
         job.token = self.take_token("jobs", grant.token)
 
     def _is_full(self, jobs: int, needed: Collection[str]) -> bool:
-        is_full = not self.state.fits(jobs, needed, told=self.told[:2] != FULL)
+        is_full = not fits(self.state, jobs, needed, actual=self.actual[:2] != FULL)
         if is_full:
             self.state.note("full store refused a job")
         return is_full
@@ -281,35 +306,33 @@ class ModelCommands:
         parents = [job.parent_id for job in command.jobs]
         if self._is_full(len(parents), parents):
             return (*FULL, "")
-        refusal = self.state.parent_refusal(command.jobs) or self.state.joining_refusal(command.jobs)
+        refusal = parent_refusal(self.state, command.jobs) or joining_refusal(self.state, command.jobs)
         if refusal is not None:
             return (1, refusal, "")
-        if self.told[0]:
-            raise self.differ("reply to new jobs", self.told, "made")
-        made = self._make_all(command.jobs, self.told[1])
+        if self.actual[0]:
+            raise self.differ("reply to new jobs", self.actual, "made")
+        made = self._make_all(command.jobs, self.actual[1])
         if len(self.state.queues) > MANY_QUEUES:
             self.state.note("more than 256 queues")
         return (0, made)
 
     def _enqueue_unique(self, command: c.EnqueueUnique) -> Reply:
         """From level 5 on, the reply also says which of the jobs were not created."""
-        if self.state.level < 5:
-            return (1, "bad_command", "")
-        told, known = self.told, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
-        value: Any = told[1]
-        self.told = told if told[0] else (0, value[0])
+        actual, known = self.actual, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
+        value: Any = actual[1]
+        self.actual = actual if actual[0] else (0, value[0])
         reply = self._enqueue(command)
         if reply[0]:
             return reply
         ids: Any = reply[1]
-        existed = tuple(job_id in known or job_id in ids[:place] for place, job_id in enumerate(ids))
+        existed = tuple(job_id in known or job_id in ids[:position] for position, job_id in enumerate(ids))
         if any(existed):
             self.state.note("enqueue reported an existing job")
         return (0, (ids, existed))
 
     def _make_all(self, jobs: tuple[c.NewJob, ...], ids: Any) -> tuple[str, ...]:
         made: list[str] = []
-        self.state.make_room(len(jobs), [job.parent_id for job in jobs])
+        evict_for(self.state, len(jobs), [job.parent_id for job in jobs])
         for spec, job_id in zip(jobs, ids, strict=True):
             made.append(self._make(spec, job_id, made))
         return tuple(made)
@@ -326,55 +349,55 @@ class ModelCommands:
         parent = made[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else spec.parent_id
         job = state.jobs[job_id] = ModelJob(job_id, spec, parent, state.change(), state.term, by_slot)
         job.start_by = state.rules_of(job_id).by_wt
-        job.waited = state.is_full(state.rules_of(job_id))
+        job.waited = is_at_limit(state, state.rules_of(job_id))
         if spec.unique_key:
             state.unique[spec.unique_key] = (job_id, state.lt + spec.unique_ms if spec.unique_ms > 0 else 0)
-        state.join(job)
+        join_batch(state, job)
         if not parent:
-            state.start(job)
+            make_available(state, job)
         else:
-            state.enter(job, "Awaiting")
+            enter(state, job, "Awaiting")
             parent_state = state.state_of(parent)
             if parent_state is None:  # it stood for a unique key and was evicted
-                state.enter(job, "Deleted")
+                enter(state, job, "Deleted")
             else:
-                state.decide(job, parent_state)
+                decide(state, job, parent_state)
         return job_id
 
     def _enqueue_batch(self, command: c.EnqueueBatch) -> Reply:
-        """The batch exists once all of it does, so no member's end is seen before."""
+        """Create a batch with its members and callbacks. It cannot end before all of them exist."""
         state, jobs = self.state, (*command.jobs, *command.callbacks)
         if self._is_full(len(jobs), [job.parent_id for job in jobs]):
             return (*FULL, "")
-        refusal = state.parent_refusal(jobs) or state.key_refusal(command.jobs, command.callbacks)
+        refusal = parent_refusal(state, jobs) or key_refusal(state, command.jobs, command.callbacks)
         if refusal is not None:
             state.note("batch of jobs refused")
             self.promise = "one job per key" if refusal == "key_held" else WHOLE
             return (1, refusal, "")
-        if self.told[0]:
-            raise self.differ("reply to a batch", self.told, "made")
-        batch_id, ids, callback_ids = self.told[1]
+        if self.actual[0]:
+            raise self.differ("reply to a batch", self.actual, "made")
+        batch_id, ids, callback_ids = self.actual[1]
         if (len(ids), len(callback_ids)) != (len(command.jobs), len(command.callbacks)):
             raise self.differ(f"batch {batch_id}", (ids, callback_ids), "whole", WHOLE)
         batch = state.batches[batch_id] = ModelBatch(batch_id, command.name, command.retention_ms)
         members = self._make_all(tuple([job._replace(batch_id=batch_id) for job in command.jobs]), ids)
         waiting = tuple([job._replace(parent_id=batch.reference) for job in command.callbacks])
         callbacks = self._make_all(waiting, callback_ids)
-        state.is_made(batch)
+        finish_creating(state, batch)
         return (0, (batch_id, members, callbacks))
 
     def _cancel_batch(self, command: c.CancelBatch) -> Reply:
         batch = self.state.batches.get(command.batch_id)
         if batch is None:
             return (1, "not_found", "")
-        told: Any = (0, None) if self.told[0] else self.told[1]
-        return (0, self.state.cancel(batch, command.after, told[1]))
+        actual: Any = (0, None) if self.actual[0] else self.actual[1]
+        return (0, cancel_batch(self.state, batch, command.after, actual[1]))
 
     # ------------------------------------------------------------------ reports
 
     def _report(self, command: Any, act: Callable[[ModelJob], object]) -> Reply:
         """Only the holder of a job can end it [T4], and only once [J7]."""
-        refusal = self.state.refusal(command.job_id, command.token)
+        refusal = report_refusal(self.state, command.job_id, command.token)
         if refusal is None:
             return (0, act(self.state.jobs[command.job_id]))
         if isinstance(command, FENCED_REPORTS):
@@ -384,7 +407,7 @@ class ModelCommands:
         return (1, refusal, "")
 
     def _complete(self, command: c.CompleteJob) -> Reply:
-        return self._report(command, lambda job: self.state.complete(job, command.token))
+        return self._report(command, lambda job: complete(self.state, job, command.token))
 
     def _complete_all(self, command: c.CompleteJobs) -> Reply:
         refused: list[int] = []
@@ -395,79 +418,25 @@ class ModelCommands:
         return (0, tuple(refused))
 
     def _fail(self, command: c.FailJob) -> Reply:
-        return self._report(command, lambda job: self.state.fail(job, command))
+        return self._report(command, lambda job: fail(self.state, job, command))
 
     def _release(self, command: c.ReleaseJob) -> Reply:
         if command.delay_ms:
-            return self._report(command, lambda job: self.state.put_off(job, command.delay_ms))
-        return self._report(command, self.state.give_back)
+            return self._report(command, lambda job: postpone(self.state, job, command.delay_ms))
+        return self._report(command, lambda job: release(self.state, job))
 
     def _write_journal(self, command: c.WriteJournal) -> Reply:
         return self._report(command, lambda job: journals.write(job, command))
 
-    # ------------------------------------------------------------------ changes by hand
-
-    def _moved(
-        self, command: Any, is_done: Callable[[ModelJob], bool], move: Callable[[ModelJob], None]
-    ) -> Reply:
-        job = self.state.jobs.get(command.job_id)
-        if job is None:
-            return (1, "not_found", "")
-        if command.expected_states and job.state not in command.expected_states:
-            return (1, "wrong_state", "")
-        if is_done(job):
-            return (0, False)
-        move(job)
-        return (0, True)
-
-    def _delete(self, command: c.DeleteJob) -> Reply:
-        def delete(job: ModelJob) -> None:
-            self.state.withdraw(job)
-            self.state.enter(job, "Deleted")
-
-        return self._moved(command, lambda job: job.state == "Deleted", delete)
-
-    def _requeue(self, command: c.RequeueJob) -> Reply:
-        def requeue(job: ModelJob) -> None:
-            self.state.revive(job)
-            self.state.enqueue(job)
-
-        is_there = self.state.is_queued(command.job_id)
-        return self._moved(command, lambda job: is_there and job.state == "Enqueued", requeue)
-
-    def _reschedule(self, command: c.RescheduleJob) -> Reply:
-        def reschedule(job: ModelJob) -> None:
-            self.state.revive(job)
-            if command.at_wt is None:
-                self.state.wait(job, command.delay_ms)
-            else:
-                self.state.enter(job, "Scheduled", due=max(1, command.at_wt))
-
-        return self._moved(command, lambda _: False, reschedule)
-
-    def _edit(self, command: c.EditJob) -> Reply:
-        """From level 4 on: a job that waits gets other arguments, and nothing else changes."""
-        if not self.state.makes_room:
-            return (1, "bad_command", "")
-        job = self.state.jobs.get(command.job_id)
-        if job is None:
-            return (1, "not_found", "")
-        if job.state not in WAITING or any(lent.job_id == job.id for lent in self.state.fetched.values()):
-            return (1, "wrong_state", "")
-        job.spec = job.spec._replace(args=command.args)
-        return (0, None)
-
     # ------------------------------------------------------------------ recurring jobs
 
     def _make_for_slot(self, spec: c.NewJob, job_id: str) -> tuple[str, bool]:
-        self.state.make_room(1)
+        evict_for(self.state, 1)
         count = len(self.state.jobs)
         found = self._make(spec, job_id, [], by_slot=True)
         return found, len(self.state.jobs) > count
 
     def _set_dated_recurring(self, command: c.SetDatedRecurring) -> Reply:
-        if self.state.level < 5:
-            return (1, "bad_command", "")
         if command.end_wt and command.end_wt < command.start_wt:
             return (1, "bad_schedule", "")
         return self._set_recurring(command)
@@ -482,7 +451,7 @@ class ModelCommands:
             return (1, "not_found", "")
         if self._is_full(1, ()):
             return (*FULL, "")
-        return (0, self.recurring.trigger(command.recurring_id, str(self.told[1])))
+        return (0, self.recurring.trigger(command.recurring_id, str(self.actual[1])))
 
     def _pause_recurring(self, command: c.PauseRecurring) -> Reply:
         if command.recurring_id not in self.recurring.entries:
@@ -493,8 +462,8 @@ class ModelCommands:
         """The model says which slots fire; the store gives the ids."""
         if self._session:
             return (1, "leader_only", "")
-        told: Any = self.told[1] if not self.told[0] else ()
-        job_ids = [job_id for _, _, job_id in told]
+        actual: Any = self.actual[1] if not self.actual[0] else ()
+        job_ids = [job_id for _, _, job_id in actual]
         steps = (step for step in command.steps if not step.slots or not self._is_full(len(step.slots), ()))
         fired = [self.recurring.advance(step, self.state.wt, job_ids) for step in steps]
         return (0, tuple(chain.from_iterable(fired)))
@@ -508,7 +477,7 @@ class ModelCommands:
     def _acquire(self, command: c.AcquireLock) -> Reply:
         """A lock has one holder [J10]."""
         state = self.state
-        state.expire_lock(command.resource)
+        expire_lock(state, command.resource)
         lock = state.locks.get(command.resource)
         if lock is None and state.has_all_locks:
             return (*FULL, "")
@@ -527,12 +496,12 @@ class ModelCommands:
         return (0, ("waiting", ticket))
 
     def _number(self, word: str) -> int:
-        """The token or ticket that only the store can make."""
-        match self.told:
+        """Return the token or ticket in the store's reply to a lock request."""
+        match self.actual:
             case (0, (said, int(number))) if said == word:
                 return int(number)
-            case told:
-                raise self.differ("reply to a lock", told, word, self.promise)
+            case actual:
+                raise self.differ("reply to a lock", actual, word, self.promise)
 
     def _unlock(self, command: c.ReleaseLock) -> Reply:
         lock = self.state.locks.get(command.resource)
@@ -544,30 +513,30 @@ class ModelCommands:
         if not command.token or command.token not in (lock.token, lock.ticket):  # 0 is no ticket
             self.promise = "one holder [J10]"
             return (1, "lease_lost", "")
-        self.state.pass_on(command.resource)
+        pass_on(self.state, command.resource)
         return (0, True)
 
     # ------------------------------------------------------------------ upkeep and transactions
 
     def _expire_records(self, _: c.ExpireRecords) -> Reply:
         state = self.state
-        records = sum(state.evict_jobs()) + state.expire_keys() + state.expire_locks() + state.evict_batches()
-        return (0, records + self.collections.expire(state.piece))
+        records = sum(evict_jobs(state)) + expire_keys(state) + expire_locks(state) + evict_batches(state)
+        return (0, records + self.collections.expire(state.chunk_size))
 
     def _maintain(self, command: c.Maintain) -> Reply:
-        """The count of dropped queues is the store's: an empty queue looks like a dropped one."""
+        """Run maintenance. The model cannot count dropped queues, so it copies that number."""
         state = self.state
-        evicted, orphans = state.evict_jobs()
-        state.expire_keys()
-        collections = self.collections.expire(state.piece)
-        locks = state.expire_locks()
-        reclaimed = state.reclaim(command.invisibility_ms) + state.time_out()
-        return (0, (evicted, orphans, reclaimed, locks, collections, self.told[1][5]))
+        evicted, orphans = evict_jobs(state)
+        expire_keys(state)
+        collections = self.collections.expire(state.chunk_size)
+        locks = expire_locks(state)
+        reclaimed = reclaim(state, command.invisibility_ms) + time_out(state)
+        return (0, (evicted, orphans, reclaimed, locks, collections, self.actual[1][5]))
 
     def _limit(self, command: c.SetLimits) -> Reply:
         limits = self.limits = Limits.from_values(command.values, self.limits)
         state = self.state
-        state.piece, state.history_max = limits.piece, limits.history_max
+        state.chunk_size, state.history_max = limits.piece, limits.history_max
         state.grace_ms, state.jobs_max = limits.timeout_grace_ms, limits.max_jobs
         state.locks_max = limits.max_locks
         state.untaken_ms = limits.untaken_ms or state.untaken_ms
@@ -576,15 +545,17 @@ class ModelCommands:
         return (0, None)
 
     def _transact(self, command: c.Transaction) -> Reply:
-        """All of it or nothing [J14]."""
+        """Apply all calls of a transaction, or none [J14]."""
         if not all(map(self._holds, command.preconditions)):
             return (1, "precondition_failed", "")
-        if self._has_no_room_for(command.ops, (*command.preconditions, *command.ops)):
+        if self._lacks_capacity_for(command.ops, (*command.preconditions, *command.ops)):
             return (*FULL, "")
-        told: Any = self.told[1] if not self.told[0] else ()
-        if len(told) != len(command.ops):
-            raise self.differ(f"reply to a transaction of {len(command.ops)}", self.told, "a value for each")
-        return (0, tuple([self._operate(op, value) for op, value in zip(command.ops, told, strict=True)]))
+        actual: Any = self.actual[1] if not self.actual[0] else ()
+        if len(actual) != len(command.ops):
+            raise self.differ(
+                f"reply to a transaction of {len(command.ops)}", self.actual, "a value for each"
+            )
+        return (0, tuple([self._operate(op, value) for op, value in zip(command.ops, actual, strict=True)]))
 
     def _holds(self, precondition: c.Precondition) -> bool:
         state = self.state

@@ -1,4 +1,4 @@
-"""Recurring jobs: a plain list, and whether a step of the leader still counts.
+"""Models recurring jobs, and decides whether a step that the leader proposes is still valid.
 
 `oracles/schedules` judges which slots exist.
 """
@@ -18,9 +18,12 @@ SHOWN: Final = ("revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "
 
 @dataclass
 class ModelEntry:
-    """A recurring job. `since`: when it was last declared, paused or resumed; from level 4 on also
-    up to where slots have fired or were left out. `slots`: fired ones of its cron expressions, with
-    the job that names them, or ""."""
+    """Holds one recurring job.
+
+    `since` is when it was last declared, paused or resumed. From level 4 on, it also advances with
+    the slots that fired or were skipped. `slots` maps each fired cron slot to its job id, or to an
+    empty string.
+    """
 
     declared: c.SetRecurring
     since: int
@@ -35,7 +38,7 @@ class ModelEntry:
 
     @property
     def dates(self) -> range:
-        """The instants at which it may have slots."""
+        """Return the instants at which the schedule may have slots."""
         start, end = c.dates_of(self.declared)
         return range(start, (end or INSTANT_MAX) + 1)
 
@@ -45,7 +48,7 @@ class ModelEntry:
 
 
 class ModelRecurring:
-    """`make` makes a job from a template: (job id, whether it is new)."""
+    """Holds the recurring jobs. `make` creates a job and returns its id and whether it is new."""
 
     def __init__(self, make: Callable[[c.NewJob, str], tuple[str, bool]]) -> None:
         self._make = make
@@ -77,7 +80,7 @@ class ModelRecurring:
         return self._fire(self.entries[name], job_id)[0]
 
     def advance(self, step: c.Step, wt: int, job_ids: list[str]) -> list[tuple[str, int, str]]:
-        """The slots that the step fires. Takes job ids from the front of `job_ids`."""
+        """Return the slots that a step fires, taking job ids from the front of `job_ids`."""
         entry = self.entries.get(step.recurring_id)
         if entry is None or not self.counts(entry, step, wt):
             return []
@@ -94,7 +97,7 @@ class ModelRecurring:
         return fired
 
     def counts(self, entry: ModelEntry, step: c.Step, wt: int) -> bool:
-        """Whether the step matches this entry and can be right."""
+        """Return whether the step matches this entry and can be right."""
         if entry.paused or entry.error or step.revision != entry.revision:
             return False
         if entry.ended or any(slot not in entry.dates for slot in step.slots):
@@ -116,8 +119,8 @@ class ModelRecurring:
         return ascends and is_late_enough and all(slot <= wt for slot in step.slots)
 
     def carry_over(self, jobs: Container[str], wt: int) -> None:
-        """Plans begin with the last slot from now on, or later if none is due until then. Only the
-        last slot is known to have fired, and those whose jobs are still there."""
+        """Convert the plans of level 3 to level 4. The slots known to have fired are the last one
+        and those whose jobs still exist."""
         for entry in self.entries.values():
             entry.since = max(entry.since, entry.last_slot_wt or 0, min(wt, (entry.next_wt or 0) - 1))
             known = [slot for slot, job_id in entry.slots.items() if job_id in jobs]
@@ -141,13 +144,13 @@ class ModelRecurring:
         return job_id, is_new
 
     def rows(self) -> dict[str, Any]:
-        """What the store must show of each."""
+        """Return the fields that the store must show for each recurring job."""
         return {
             name: [None if entry.ended and each == "next_wt" else getattr(entry, each) for each in SHOWN]
             for name, entry in sorted(self.entries.items())
         }
 
 
-def told_rows(rows: list[dict[str, Any]]) -> dict[str, Any]:
-    """The same from the rows of the store."""
+def actual_rows(rows: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the store's rows in the form of `ModelRecurring.rows`."""
     return {row["id"]: [row[each] for each in SHOWN] for row in rows}

@@ -24,17 +24,18 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_sim.model import journals
-from quorker_sim.model.batches import PENDING
 from quorker_sim.model.commands import ANY_ANSWER, ModelCommands
-from quorker_sim.model.jobs import DAY_MS, LOST_MAX
-from quorker_sim.model.recurring import told_rows
-from quorker_sim.model.starts import CLOCK_ERROR_MS
+from quorker_sim.model.dispatch import dispatch, give_slots, what_forbids
+from quorker_sim.model.eviction import begin_evicting, check_no_more_evicted, set_minimum_retention
+from quorker_sim.model.limits import holders_of, open_keys
+from quorker_sim.model.recurring import actual_rows
+from quorker_sim.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.world.host import ignore
 
 COUNTED_IN_ORDER: Final = (PENDING, "Succeeded", "Failed", "Deleted", "Quarantined")
 JobData: TypeAlias = tuple[str, dict[str, str | None]] | None
-"""State and parameters of a job; None if it does not exist."""
+"""Holds the state and parameters of a job, or None if it does not exist."""
 
 
 class ReferenceModel(ModelCommands):
@@ -48,7 +49,7 @@ class ReferenceModel(ModelCommands):
     # ------------------------------------------------------------------ entries
 
     def on_entry(self, index: int, batch: CommandBatch, outcome: ApplyResult, term: int = 0) -> None:
-        """Replays an entry and compares its effects."""
+        """Replay an entry, and compare its effects with the store's."""
         state = self.state
         state.index, state.term = index, term
         back_ms = state.wt + max(0, batch.lt - state.lt) - batch.wt
@@ -58,20 +59,24 @@ class ReferenceModel(ModelCommands):
             state.note("wall clock set back")
             self.recurring.set_back(back_ms, state.wt, index)
         state.begin_entry()
-        state.open_keys()
-        state.gone = iter(outcome.evicted)
+        open_keys(state)
+        state.evicted = iter(outcome.evicted)
         self.collections.lt = state.lt
         replies = iter(outcome.replies)
         for group in map(decode_group, batch.groups):
             self._renew(group.session, group.acked_below)
             for seq, wire in group.commands:
-                told = next(replies)[2]
-                reply = self.answer(group.session, seq, wire, told)
-                if brief(told) != brief(reply):
+                actual = next(replies)[2]
+                reply = self.answer(group.session, seq, wire, actual)
+                if brief(actual) != brief(reply):
                     what = f"reply to {seq} of session {group.session}"
-                    raise self._explain(outcome) or self.differ(what, brief(told), brief(reply), self.promise)
-        state.end_entry()
-        state.set_least(int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0))
+                    raise self._explain(outcome) or self.differ(
+                        what, brief(actual), brief(reply), self.promise
+                    )
+        check_no_more_evicted(state)
+        set_minimum_retention(
+            state, int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0)
+        )
         self._judge_notices(outcome)
         self._remember(index)
 
@@ -85,7 +90,7 @@ class ReferenceModel(ModelCommands):
     def _begin_level_4(self) -> None:
         state = self.state
         state.untaken_ms = DAY_MS
-        state.begin_to_make_room()
+        begin_evicting(state)
         self.limits = replace(self.limits, untaken_ms=DAY_MS)
         state.follows_clock = self.recurring.follows_clock = True
         for job in state.jobs.values():
@@ -100,59 +105,59 @@ class ReferenceModel(ModelCommands):
             self.acked[session_id] = max(self.acked[session_id], acked_below)
             if session.suspended:
                 session.suspended = False
-                self.state.give_slots(session)
+                give_slots(self.state, session)
 
     def _explain(self, outcome: ApplyResult) -> Violation | None:
-        """A start that breaks a promise says more than the reply that it led to."""
+        """Return a violation for a forbidden start, which explains more than a wrong reply does."""
         for notice in outcome.notices if self.promise == ANY_ANSWER else ():
             if isinstance(notice.payload, JobGrant) and (
-                promise := self.state.what_forbids(notice.payload.job_id)
+                promise := what_forbids(self.state, notice.payload.job_id)
             ):
                 return self.differ("start", notice.payload.job_id, "another job", promise)
         return None
 
     def _judge_notices(self, outcome: ApplyResult) -> None:
         state = self.state
-        told: dict[str, list[tuple[int, Any]]] = {"job": [], "cancel": [], "lock": [], "session_closed": []}
+        actual: dict[str, list[tuple[int, Any]]] = {"job": [], "cancel": [], "lock": [], "session_closed": []}
         for notice in outcome.notices:
-            told[notice.kind].append((notice.session, notice.payload))
-        self._judge_grants(told["job"])
-        self._agree("cancels", [(to, cancel.job_id) for to, cancel in told["cancel"]], state.cancelled)
-        self._agree("locks", [(to, lock.resource) for to, lock in told["lock"]], state.lock_granted)
-        self._agree("ends of sessions", [to for to, _ in told["session_closed"]], list(state.closed))
-        for _, lock in told["lock"]:
+            actual[notice.kind].append((notice.session, notice.payload))
+        self._judge_grants(actual["job"])
+        self._agree("cancels", [(to, cancel.job_id) for to, cancel in actual["cancel"]], state.cancelled)
+        self._agree("locks", [(to, lock.resource) for to, lock in actual["lock"]], state.lock_granted)
+        self._agree("ends of sessions", [to for to, _ in actual["session_closed"]], list(state.closed))
+        for _, lock in actual["lock"]:
             held = state.locks.get(lock.resource)
             if held is not None and held.ticket == lock.ticket:  # else it was lost at once
                 held.token = self.take_token(lock.resource, lock.token)
 
-    def _judge_grants(self, told: list[tuple[int, JobGrant]]) -> None:
-        """The store gives the same jobs to the same sessions, in the same order."""
-        given = iter(told)
-        for session, job in self.state.dispatch():
+    def _judge_grants(self, actual: list[tuple[int, JobGrant]]) -> None:
+        """Check that the store gives the same jobs to the same sessions, in the same order."""
+        given = iter(actual)
+        for session, job in dispatch(self.state):
             to, grant = next(given, (0, None))
             if grant is None or (to, grant.job_id) != (session.id, job.id):
                 raise self._wrong_grant(to, grant, (session.id, job.id))
         for to, grant in given:
             raise self._wrong_grant(to, grant, None)
-        for _, grant in told:
+        for _, grant in actual:
             self.learn(grant)
 
     def _wrong_grant(self, to: int, grant: JobGrant | None, expected: tuple[int, str] | None) -> Violation:
         state = self.state
-        promise = state.what_forbids(grant.job_id) if grant is not None else ""
+        promise = what_forbids(state, grant.job_id) if grant is not None else ""
         if grant is None and expected and state.is_callback(state.jobs[expected[1]]):
             promise = "callbacks come [J20]"
-        told = None if grant is None else (to, grant.job_id)
-        return self.differ("grants", told, expected, promise or ANY_ANSWER)
+        actual = None if grant is None else (to, grant.job_id)
+        return self.differ("grants", actual, expected, promise or ANY_ANSWER)
 
-    def _agree(self, what: str, told: object, expected: object) -> None:
-        if told != expected:
-            raise self.differ(what, told, expected)
+    def _agree(self, what: str, actual: object, expected: object) -> None:
+        if actual != expected:
+            raise self.differ(what, actual, expected)
 
     # ------------------------------------------------------------------ reads
 
     def _remember(self, index: int) -> None:
-        """Keeps what the entry changed, for reads of older states."""
+        """Keep what the entry changed, for reads of older states."""
         self.collections.log(index)
         for job_id in self.state.touched:
             job = self.state.jobs.get(job_id)
@@ -160,7 +165,7 @@ class ReferenceModel(ModelCommands):
             self._past.setdefault(job_id, []).append((index, data))
 
     def on_read(self, name: str, about: str, index: int, value: Any) -> None:
-        """Checks a read that reflects the log up to `index`."""
+        """Check a read that reflects the log up to `index`."""
         if name == "counter":
             expected: object = self.collections.counter_at(about, index)
         elif name == "job":
@@ -170,8 +175,8 @@ class ReferenceModel(ModelCommands):
             expected = (self._data_at(about, index) or ("",))[0]
             value = "" if value is None else value["name"]
         if value != expected:
-            told = f"{name} of {about} at {index} is read as {value!r}, must be {expected!r}"
-            raise Violation(ANY_ANSWER, told)
+            actual = f"{name} of {about} at {index} is read as {value!r}, must be {expected!r}"
+            raise Violation(ANY_ANSWER, actual)
 
     def _data_at(self, job_id: str, index: int) -> JobData:
         past = [data for at, data in self._past.get(job_id, []) if at <= index]
@@ -180,7 +185,7 @@ class ReferenceModel(ModelCommands):
     # ------------------------------------------------------------------ the end
 
     def compare(self, store: JobStore) -> None:
-        """The store holds what the model holds, and nothing else."""
+        """Check that the store holds what the model holds, and nothing else."""
         self._agree("place in the log", store.applied_index, self.state.index)
         self._compare_jobs(store)
         self._compare_holders(store)
@@ -192,9 +197,9 @@ class ReferenceModel(ModelCommands):
             self._agree(f"counts of batch {batch_id}", (kept.state, *kept[4:9]), (batch.state(), *counts))
             self._agree(f"end of batch {batch_id}", kept.expires_lt, batch.expires)
         rows: Any = store.query("recurring:list", {"limit": 1000})
-        self._agree("recurring jobs", told_rows(rows), self.recurring.rows())
-        for what, told, expected in self.collections.reads(store):
-            self._agree(what, told, expected)
+        self._agree("recurring jobs", actual_rows(rows), self.recurring.rows())
+        for what, actual, expected in self.collections.reads(store):
+            self._agree(what, actual, expected)
 
     def _compare_jobs(self, store: JobStore) -> None:
         self._agree("jobs", sorted(store.jobs), sorted(self.state.jobs))
@@ -207,11 +212,13 @@ class ReferenceModel(ModelCommands):
             history = [(record.name, record.log_index) for record in kept.history]
             self._agree(f"history of {job_id}", history, job.history)
             self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
-            told: Any = store.query("job_journal", {"job_id": job_id})
-            lines = [(line["number"], line["attempt"], line["text"]) for line in told["lines"]]
+            actual: Any = store.query("job_journal", {"job_id": job_id})
+            lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
             self._agree(f"lines of {job_id}", lines, journals.kept(job))
-            self._agree(f"lines of {job_id} that are gone", told["dropped"], len(job.said) - len(lines))
-            progress = told["progress"] and tuple(told["progress"].values())[:4]
+            self._agree(
+                f"lines of {job_id} that are gone", actual["dropped"], len(job.log_lines) - len(lines)
+            )
+            progress = actual["progress"] and tuple(actual["progress"].values())[:4]
             self._agree(f"progress of {job_id}", progress, job.progress)
         for name, places in self.state.queues.items():
             page: Any = store.query("enqueued_jobs", {"queue": name, "count": 1000})
@@ -231,8 +238,8 @@ class ReferenceModel(ModelCommands):
         self._agree("locks", sorted(store.locks), sorted(state.locks))
         for name, lock in state.locks.items():
             own, tickets = store.locks[name], [ticket for ticket, _, _ in lock.waiters]
-            told = (own.session, own.token, own.owner, own.expires_lt, list(own.waiters))
-            self._agree(f"lock {name}", told, (lock.session, lock.token, lock.owner, lock.expires, tickets))
+            actual = (own.session, own.token, own.owner, own.expires_lt, list(own.waiters))
+            self._agree(f"lock {name}", actual, (lock.session, lock.token, lock.owner, lock.expires, tickets))
         keys = {key: unique.job_id for key, unique in store.unique_keys.items()}
         self._agree("unique keys", keys, {key: job_id for key, (job_id, _) in state.unique.items()})
 
@@ -242,22 +249,22 @@ class ReferenceModel(ModelCommands):
         waiting = Counter(state.rules_of(job_id).key for job_id in queued)
         keys = {state.rules_of(job_id).key for job_id in state.jobs} | set(state.wakes)
         expected = [
-            (key, state.holders_of(key), waiting[key], state.wakes[key] if key in state.shut else 0)
+            (key, holders_of(state, key), waiting[key], state.wakes[key] if key in state.shut else 0)
             for key in sorted(keys - {""})
-            if state.holders_of(key) or waiting[key] or key in state.wakes
+            if holders_of(state, key) or waiting[key] or key in state.wakes
         ]
         rows: Any = store.query("limits", {"count": 1000})
-        told = [(row["key"], row["holders"], row["waiting"], row["next_lt"]) for row in rows]
-        self._agree("limits", told, expected)
+        actual = [(row["key"], row["holders"], row["waiting"], row["next_lt"]) for row in rows]
+        self._agree("limits", actual, expected)
         late = {job.id: job.start_by for job in state.jobs.values() if job.start_by}
         self._agree("what may be too late", store.start_by, late)
 
 
 def brief(reply: Any) -> Any:
-    """A reply without its text for people."""
+    """Return a reply without the detail text of a refusal."""
     return (1, reply[1]) if reply[0] else (0, as_tuple(reply[1]))
 
 
 def as_tuple(value: Any) -> Any:
-    """Lists as tuples, at any depth."""
+    """Return the value with tuples instead of lists, at any depth."""
     return tuple(map(as_tuple, value)) if value.__class__ in (list, tuple) else value

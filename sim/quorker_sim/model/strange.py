@@ -1,4 +1,4 @@
-"""Commands that no client sends, and how members must answer them.
+"""Lists commands that no real client sends, and how members must answer them.
 
 They are listed, not computed, so the list shares no rule with the store. `MALFORMED` commands are
 refused as `bad_command`. `EXTREME` ones are valid, with numbers at their bounds that must not
@@ -37,7 +37,7 @@ MALFORMED: Final[tuple[list[Any], ...]] = (
     [c.Transaction.OP, [], [[UNKNOWN_OP]]],
     [c.Transaction.OP, [[UNKNOWN_OP]], []],
 )
-"""In wire form. Each is refused without an effect."""
+"""Each of these wire forms is refused without an effect."""
 
 EXTREME: Final[tuple[c.Command, ...]] = (
     c.IncrementCounter("edge", TOP),

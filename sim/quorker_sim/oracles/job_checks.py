@@ -24,10 +24,8 @@ from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, NodeId
 from quorker_core.wire.records import session_of
-from quorker_sim.model.batches import BATCH
-from quorker_sim.model.jobs import LOST_MAX, ModelJob
 from quorker_sim.model.reference_model import ReferenceModel
-from quorker_sim.model.starts import CLOCK_ERROR_MS
+from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.oracles.absent import AbsentSessions
 from quorker_sim.oracles.answers import Ages, RealTime, ToldEnds
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation

@@ -15,8 +15,9 @@ from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.model.jobs import DAY_MS, ENDED
+from quorker_sim.model.eviction import all_held
 from quorker_sim.model.reference_model import ReferenceModel
+from quorker_sim.model.state import DAY_MS, ENDED
 
 FIRST_WT = 1_800_000_000_000
 STATES = (*ENDED, "Enqueued", "Scheduled", "Processing", "Awaiting")
@@ -124,7 +125,7 @@ class StoreMachine(RuleBasedStateMachine):
         return (
             any(session.expires <= lt for session in state.sessions.values())
             or any(0 < job.due_wt <= wt for job in state.jobs.values())
-            or any(0 < job.expires <= lt and job.id not in state.all_held() for job in state.jobs.values())
+            or any(0 < job.expires <= lt and job.id not in all_held(state) for job in state.jobs.values())
             or any(0 < lock.expires <= lt for lock in state.locks.values())
             or any(0 < expires <= lt for _, expires in state.unique.values())
         )

@@ -6,7 +6,7 @@ import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob, StartRules
 from quorker_sim.campaign.coverage import SITUATIONS
-from quorker_sim.model.jobs import ModelJob
+from quorker_sim.model.state import ModelJob
 from quorker_sim.oracles.job_checks import MEETINGS, meetings_of
 
 LIMITED = StartRules("k", 1)

@@ -20,9 +20,9 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.scenario import load
-from quorker_sim.clients.asks import StoreAsks, handler_of
 from quorker_sim.clients.client import SimClient
-from quorker_sim.clients.job_asks import STRANGE, record_of
+from quorker_sim.clients.job_requests import STRANGE, record_of
+from quorker_sim.clients.requests import StoreRequests, handler_of
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.strange import EXTREME, MALFORMED
 from quorker_sim.oracles.checks import Violation
@@ -64,9 +64,9 @@ class Thinking:
         self.notes.append(what)
 
 
-def asked(kind: OpKind) -> tuple[Thinking, StoreAsks]:
+def asked(kind: OpKind) -> tuple[Thinking, StoreRequests]:
     client = Thinking()
-    asks = StoreAsks(client, Case(1))
+    asks = StoreRequests(client, Case(1))
     handler_of([asks], kind)(Op(0, kind, 1))
     return client, asks
 
@@ -103,7 +103,7 @@ def test_waiter_leaves_even_after_a_late_grant() -> None:
 
 @pytest.mark.slow
 def test_lock_that_stays_with_a_former_waiter_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(StoreAsks, "_leave", ignore)
+    monkeypatch.setattr(StoreRequests, "_leave", ignore)
     violation = run_case(CANCELLING).violation
     assert violation is not None
     assert violation.oracle == "liveness"

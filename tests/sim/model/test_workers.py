@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.model.jobs import DAY_MS
+from quorker_sim.model.state import DAY_MS
 from tests.support.store_and_model import pair, rejects, says
 
 __all__ = ["pair"]  # the fixture

@@ -11,7 +11,7 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import Command, ExpireSessions, KeepAlive, encode
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
-from quorker_sim.model.jobs import ModelSession
+from quorker_sim.model.state import ModelSession
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.late_ends import LateEnds, Leadership, Pace, pace_of, slowest_ppm
 from quorker_sim.world.kernel import MS

@@ -12,7 +12,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
-from quorker_sim.clients.job_asks import spread_ms
+from quorker_sim.clients.job_requests import spread_ms
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.schedules import Schedules
 

@@ -1,4 +1,4 @@
-"""Operations about jobs: chains, batches, limits, recurring jobs and malformed commands."""
+"""Sends requests about jobs: chains, batches, limits, recurring jobs and malformed commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.clients.asks import Asks, Made
+from quorker_sim.clients.requests import Made, Requests
 from quorker_sim.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.oracles.job_checks import EDITED
 from quorker_sim.world.randomness import Stream
@@ -27,7 +27,7 @@ MANY_QUEUES: Final = 300
 SMALL: Final = 1 << 12  # below this, a job's number means little patience
 ONCE: Final = c.RetryPolicy(attempts=0)
 LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
-"""Keys of limits, shared by all clients."""
+"""All clients share these limit keys."""
 ONE_AT_A_TIME: Final = c.StartRules("mutex", 1)
 RETRIES: Final = c.RetryPolicy(attempts=2, delays_ms=(20, 40))
 CAUGHT_UP_MAX: Final = 100  # missed slots that `misfire="all"` may have to fire
@@ -37,8 +37,8 @@ JUMPS: Final = (
 )  # fmt: skip
 
 
-class JobAsks(Asks):
-    """`_batches`: the newest that it made."""
+class JobRequests(Requests):
+    """Creates and changes jobs. `_batches` has the ids of this client's newest batches."""
 
     def __init__(self, client: SimClient, case: Case) -> None:
         super().__init__(client, case)
@@ -54,11 +54,11 @@ class JobAsks(Asks):
             self.enqueue(self.client.new_job(op))
 
     def spread(self, op: Op) -> None:
-        """More queues than a byte can count. It pulls from the last ones, which ends their jobs."""
+        """Enqueue into more than 256 queues, and fetch from some of the last ones."""
         queues = [f"tenant-{number}" for number in range(MANY_QUEUES)]
         made = [self.client.new_job(replace(op, kind=OpKind.SEND, queue=queue)) for queue in queues]
         self.enqueue(*made)
-        self.client.store_asks.pull_from(tuple(self.draw(op, "asks, spread").sample(queues[-60:], 20)), 3)
+        self.client.store_requests.pull_from(tuple(self.draw(op, "asks, spread").sample(queues[-60:], 20)), 3)
 
     def delete(self, op: Op) -> None:
         if job_id := self.known_job(op.job):
@@ -69,8 +69,8 @@ class JobAsks(Asks):
             self.submit(c.RequeueJob(job_id), None, 400)
 
     def edit(self, op: Op) -> None:
-        """The new arguments still name the job for the oracles. So jobs that stand for several
-        orders, with one unique key, are left alone."""
+        """Edit a job so that its arguments still identify it. A unique job that belongs to several
+        orders is left alone."""
         job_id = self.known_job(op.job)
         names = [name for name, order in self.client.oracles.orders.items() if job_id in order.ids]
         if job_id and len(names) == 1:
@@ -82,19 +82,19 @@ class JobAsks(Asks):
             self.submit(c.RescheduleJob(job_id, delay_ms=op.draw & 127, expected_states=states))
 
     def chain(self, op: Op) -> None:
-        """Three jobs in one command. The second waits for the first or an older one, the third for
-        either."""
+        """Enqueue three jobs in one command. The second waits for the first or an older one, the
+        third for either."""
         draw = self.draw(op, "asks")
         first, *rest = (self.job(draw.below(1 << 16) | 1) for _ in range(3))
         older = [*self.client.known_jobs[-4:], "#0"]
         made = [first]
-        for place, (job, order) in enumerate(rest):
-            parent = draw.choice(older) if not place else f"#{draw.below(2)}"
+        for position, (job, order) in enumerate(rest):
+            parent = draw.choice(older) if not position else f"#{draw.below(2)}"
             made.append((job._replace(parent_id=parent, on=draw.choice(OF_CHAINS)), order))
         self.enqueue(*made)
 
     def brief(self, op: Op) -> None:
-        """A job that is evicted soon after its end, perhaps scheduled by the client's wall
+        """Enqueue a job that is evicted soon after its end, perhaps scheduled by the client's wall
         clock."""
         number = op.draw
         job, order = self.job(number | 1)
@@ -115,27 +115,27 @@ class JobAsks(Asks):
     # ------------------------------------------------------------------ batches
 
     def batch(self, op: Op) -> None:
-        """Up to four members and three callbacks. Some members wait for another one or another
-        batch."""
+        """Enqueue a batch of up to four members and three callbacks. Some members wait for another
+        one or another batch."""
         draw = self.draw(op, "asks in batches", "make")
-        members = [self._member(draw, place) for place in range(draw.below(5))]
+        members = [self._member(draw, position) for position in range(draw.below(5))]
         callbacks = [self.job(draw.below(SMALL) | 1) for _ in range(draw.between(0, 3))]
         self._enqueue_batch(draw, members, callbacks)
 
     def medley(self, op: Op) -> None:
-        """The same under limits: members share a key, callbacks have their own."""
+        """Enqueue a batch whose members share a limit key, and whose callbacks have their own."""
         draw = self.draw(op, "asks in batches", "medley")
 
         def limited(made: Made, among: Sequence[str]) -> Made:
             return made[0]._replace(start=self._rules(draw, among)), made[1]
 
         shared = (draw.choice(LIMITS),)
-        members = [limited(self._member(draw, place), shared) for place in range(draw.between(2, 4))]
+        members = [limited(self._member(draw, position), shared) for position in range(draw.between(2, 4))]
         callbacks = [limited(self.job(draw.below(SMALL) | 1), LIMITS) for _ in range(draw.between(1, 2))]
         self._enqueue_batch(draw, members, callbacks)
 
     def join(self, op: Op) -> None:
-        """Adds a member to a batch."""
+        """Add a member to a batch."""
         if self._batches:
             draw = self.draw(op, "asks in batches", "join")
             job, order = self._member(draw, 0)
@@ -169,7 +169,7 @@ class JobAsks(Asks):
 
         self.submit(c.EnqueueBatch(f"batch of c{self.client.id}", jobs, waiting, retention_ms), on_answer)
 
-    def _member(self, draw: Stream, place: int) -> Made:
+    def _member(self, draw: Stream, position: int) -> Made:
         job, order = self.job(draw.below(SMALL) | 1)
         if draw.chance(300_000):
             job = job._replace(retry=ONCE)
@@ -180,18 +180,18 @@ class JobAsks(Asks):
             order.brief = True
             job = job._replace(retention_ms=BRIEF_MS)
         if draw.chance(200_000):
-            job = job._replace(parent_id=self._before(draw, place), on=draw.choice(OF_BATCHES))
+            job = job._replace(parent_id=self._before(draw, position), on=draw.choice(OF_BATCHES))
         return job, order
 
-    def _before(self, draw: Stream, place: int) -> str:
-        """Another member, an older batch, or nothing."""
-        options = [f"#{draw.below(place)}"] if place else [""]
+    def _before(self, draw: Stream, position: int) -> str:
+        """Return a parent for a member: an earlier member, an older batch, or none."""
+        options = [f"#{draw.below(position)}"] if position else [""]
         return draw.choice([*options, *[f"batch#{batch_id}" for batch_id in self._batches]])
 
     # ------------------------------------------------------------------ limits
 
     def limited(self, op: Op) -> None:
-        """One to three limited jobs in one command."""
+        """Enqueue one to three limited jobs in one command."""
         draw = self.draw(op, "asks, limited")
         self.enqueue(*[self._limited(draw) for _ in range(draw.between(1, 3))])
 
@@ -203,7 +203,7 @@ class JobAsks(Asks):
         return job._replace(start=rules), order
 
     def _rules(self, draw: Stream, among: Sequence[str]) -> c.StartRules:
-        """Limits under one of these keys, perhaps with an expiry."""
+        """Return limits under one of these keys, perhaps with an expiry."""
         key = draw.choice(among)
         within_ms, by_wt = 0, 0
         if not key or draw.chance(250_000):
@@ -212,7 +212,7 @@ class JobAsks(Asks):
         return self._rules_of(draw, key)._replace(within_ms=within_ms, by_wt=by_wt)
 
     def _rules_of(self, draw: Stream, key: str) -> c.StartRules:
-        """The limits that the run's seed gives to this key. Jobs of "mixed" all differ."""
+        """Return the limits that the run's seed gives to this key. Jobs of "mixed" all differ."""
         if key != "mixed":
             draw = Stream(self.case.seed, "rules of a key", key)
         limit, rate, rate_ms = draw.between(2, 3), draw.between(1, 5), draw.between(20, 150)
@@ -230,7 +230,7 @@ class JobAsks(Asks):
     # ------------------------------------------------------------------ recurring jobs
 
     def recur(self, op: Op) -> None:
-        """All clients declare the same two, as processes do at their start."""
+        """Declare or change one of the two recurring jobs that all clients share."""
         match op.act:
             case "pause" | "resume":
                 self.submit(c.PauseRecurring(op.name, op.act == "pause", "maintenance", "somebody"))
@@ -258,11 +258,12 @@ class JobAsks(Asks):
     # ------------------------------------------------------------------ odd commands
 
     def strange(self, op: Op) -> None:
-        """Sends the next command of the list. The last is a job that may take 34 years."""
-        place = (op.draw + self._strange) % (len(STRANGE) + 1)
+        """Send the next malformed or extreme command, or a job with the longest possible
+        timeout."""
+        position = (op.draw + self._strange) % (len(STRANGE) + 1)
         self._strange += 1
-        if place < len(STRANGE):
-            self.submit(STRANGE[place])
+        if position < len(STRANGE):
+            self.submit(STRANGE[position])
             return
         job, order = self.job(1)
         job = job._replace(priority=100, delay_ms=0, timeout_ms=DURATION_MAX, retention_ms=DURATION_MAX)
@@ -270,7 +271,7 @@ class JobAsks(Asks):
 
 
 def spread_ms(case: Case) -> int:
-    """The largest difference between two wall clocks of a case."""
+    """Return the largest difference between two wall clocks of a case."""
     offsets = [0, *(clock.wall_offset_ms for clock in case.clocks)]
     jumps = sum(abs(fault.amount) for fault in case.plan if fault.kind in JUMPS)
     return max(offsets) - min(offsets) + jumps
@@ -281,9 +282,9 @@ def unchecked(value: Any) -> Any:
 
 
 def record_of(wire: Sequence[Any]) -> Command:
-    """A command with this wire form, even if no such command exists."""
+    """Return a command with this wire form, even if no such command exists."""
     number, *values = wire
-    fields = [(f"value_{place}", Annotated[Any, unchecked]) for place in range(len(values))]
+    fields = [(f"value_{position}", Annotated[Any, unchecked]) for position in range(len(values))]
     kind: Any = make_dataclass("Strange", fields, namespace={"OP": number})
     made: Command = kind(*map(_frozen, values))
     return made

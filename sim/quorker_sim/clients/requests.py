@@ -1,4 +1,4 @@
-"""Operations about queues, collections, locks, reads and the client's own work.
+"""Sends requests about queues, collections, locks, reads and the client's running jobs.
 
 The method named after an operation's kind performs it. Its details are given, or drawn from a
 number of the case. Oracles judge the answers.
@@ -31,21 +31,21 @@ PRECONDITIONS: Final[tuple[c.Precondition, ...]] = (
     c.JobMissing("nobody"),
 )
 TASKS: Final = (("mail.send", "report"), ("report", "task"), ("task",))
-"""What workers claim to run. Most jobs are a "task", and a worker runs whatever it gets."""
+"""Workers declare one of these task lists. Most jobs are a "task", and a worker runs any job."""
 
 Made: TypeAlias = tuple[c.NewJob, Order]
 Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
 
 
-class Asks:
-    """Some kinds of operations of one client."""
+class Requests:
+    """Performs a group of operations for one client."""
 
     def __init__(self, client: SimClient, case: Case) -> None:
         self.client = client
         self.case = case
 
     def forget(self) -> None:
-        """The process crashed."""
+        """Forget what the process knew, because it crashed."""
 
     def submit(
         self, command: Command, resolve: Resolve | None = None, patience_ms: int = PATIENCE_MS
@@ -53,37 +53,37 @@ class Asks:
         self.client.submit(command, patience_ms, resolve)
 
     def draw(self, op: Op, *purpose: str) -> Stream:
-        """Draws the details of an operation."""
+        """Return the random stream for the details of an operation."""
         return Stream(self.case.seed, *purpose, self.client.id, op.draw)
 
     def job(self, number: int) -> Made:
-        """The job with the options of this number."""
+        """Return a new job whose options are chosen by the bits of `number`."""
         return self.client.new_job(dealt(0, OpKind.ENQUEUE, 0, number))
 
     def enqueue(self, *made: Made) -> None:
-        """Enqueues all or none."""
+        """Enqueue jobs in one command."""
         orders = [order for _, order in made]
         command = c.EnqueueJobs(tuple([job for job, _ in made]))
         self.submit(command, lambda value, error: self.client.on_enqueued(orders, value, error))
 
     def known_job(self, number: int) -> str | None:
-        """One of the jobs that this client made."""
+        """Return one of the jobs that this client made."""
         known = self.client.known_jobs
         return known[number % len(known)] if known else None
 
 
 @dataclass(slots=True)
-class Wish:
-    """A requested lock. `number`: its token, or the ticket of a waiter; 0 before the answer."""
+class LockRequest:
+    """Tracks a requested lock. `number` is its token or ticket, or 0 before the reply."""
 
     resource: str
     number: int = 0
     given_up: bool = False
 
 
-class StoreAsks(Asks):
-    """`_reported`: the last job that wrote a journal. It may write again after another worker got
-    it."""
+class StoreRequests(Requests):
+    """Performs the operations that create no jobs. `_reported` is the last job that wrote to its
+    log, and may write again after another worker got it."""
 
     def __init__(self, client: SimClient, case: Case) -> None:
         super().__init__(client, case)
@@ -112,7 +112,7 @@ class StoreAsks(Asks):
             self.client.on_grant(c.grant_from_wire(wire))
 
     def collect(self, op: Op) -> None:
-        """A few storage API calls in one transaction, sometimes with a precondition."""
+        """Send a few storage API calls in one transaction, sometimes with a precondition."""
         draw = self.draw(op, "asks")
         ops = tuple(self._operation(draw) for _ in range(draw.between(1, 4)))
         conditions: tuple[c.Precondition, ...] = ()
@@ -151,7 +151,7 @@ class StoreAsks(Asks):
     # ------------------------------------------------------------------ locks and cancellations
 
     def leased_lock(self, op: Op) -> None:
-        """A lock that expires unless it is released before."""
+        """Acquire a lock that expires unless it is released before."""
         resource = f"leased {op.resource}"
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
@@ -161,7 +161,7 @@ class StoreAsks(Asks):
         self.submit(c.AcquireLock(resource, ttl_ms=op.ttl_ms, wait=op.wait), on_answer)
 
     def cancel_fetch(self, op: Op) -> None:
-        """Requests a job and stops taking jobs before the answer."""
+        """Request a job, and stop taking jobs before the reply."""
         if self.client.takes_jobs:
             self.submit(c.FetchJobs(("default",), 1), self._on_fetched, OUTCOME_MS)
             self._take_jobs(wanted=False)
@@ -172,33 +172,32 @@ class StoreAsks(Asks):
         self.client.subscribe()
 
     def cancel_lock(self, op: Op) -> None:
-        """Waits for a lock, then gives up whatever the answer was."""
-        wish = Wish(f"resource {op.resource}")
+        """Wait for a lock, and then give up whatever the reply was."""
+        request = LockRequest(f"resource {op.resource}")
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
             if error is None:
-                state, wish.number = value
-                if wish.given_up:
+                state, request.number = value
+                if request.given_up:
                     if state == "granted":
                         self.client.note("lock granted to one who had given up")
-                    self._leave(wish)
+                    self._leave(request)
 
         def give_up() -> None:
-            wish.given_up = True
-            if wish.number:
-                self._leave(wish)
+            request.given_up = True
+            if request.number:
+                self._leave(request)
 
-        self.submit(c.AcquireLock(wish.resource, wait=True), on_answer, OUTCOME_MS)
+        self.submit(c.AcquireLock(request.resource, wait=True), on_answer, OUTCOME_MS)
         self.client.later(op.after_ms, give_up)
 
-    def _leave(self, wish: Wish) -> None:
-        """Releases by ticket or token; if the lock was granted meanwhile, the next waiter gets
-        it."""
-        self._given_up.add(wish.number)
-        self.submit(c.ReleaseLock(wish.resource, wish.number), None, OUTCOME_MS)
+    def _leave(self, request: LockRequest) -> None:
+        """Release the lock, or stop waiting for it."""
+        self._given_up.add(request.number)
+        self.submit(c.ReleaseLock(request.resource, request.number), None, OUTCOME_MS)
 
     def on_locked(self, ticket: int) -> None:
-        """A waiter got the lock, perhaps after it gave up."""
+        """Record for coverage if a lock was granted after this client gave up."""
         if ticket in self._given_up:
             self.client.note("lock granted to one who had given up")
 
@@ -228,7 +227,7 @@ class StoreAsks(Asks):
         connection.to_member(connection.member.on_query, connection, query)
 
     def on_answer(self, number: int, index: int) -> None:
-        """Checks how old the answer may be. The member checked its value."""
+        """Check that a read is recent enough. Its value was checked at the member."""
         if number in self._reads:
             query, floor = self._reads.pop(number)
             self.client.oracles.real_time.on_read(index, floor, linearizable=query.linearizable)
@@ -237,7 +236,7 @@ class StoreAsks(Asks):
     # ------------------------------------------------------------------ its work
 
     def journal(self, op: Op) -> None:
-        """Writes progress and log lines of a job that it runs or ran."""
+        """Write progress and log lines for a job that this client runs or ran."""
         draw, running = self.draw(op, "asks, of workers"), self.client.in_hand
         grant = draw.choice(running) if running and not draw.chance(200_000) else self._reported
         if grant is None:
@@ -249,7 +248,7 @@ class StoreAsks(Asks):
         self.submit(c.WriteJournal(grant.job_id, grant.token, progress, lines, dropped))
 
     def divide(self, op: Op) -> None:
-        """Divides its slots among its queues, until its next session."""
+        """Divide the client's slots among its queues, until its next session."""
         if not self.client.takes_jobs:
             return
         draw = self.draw(op, "asks, divided")
@@ -260,13 +259,13 @@ class StoreAsks(Asks):
         self.client.declares_tasks = bool(tasks)
 
     def pause_server(self, op: Op) -> None:
-        """Pauses itself or the next server; resumes two times of three."""
+        """Pause or resume this worker or the next one."""
         name = f"c{self.client.id + (op.draw & 1)}"
         self.submit(c.SetServerPaused(name, op.draw % 3 == 0, "maintenance", f"c{self.client.id}"))
 
 
-def handler_of(groups: Sequence[Asks], kind: OpKind) -> Callable[[Op], object]:
-    """The method that performs this kind of operation."""
+def handler_of(groups: Sequence[Requests], kind: OpKind) -> Callable[[Op], object]:
+    """Return the method that performs this kind of operation."""
     name = kind.name.lower()
     handler: Callable[[Op], object] = next(getattr(each, name) for each in groups if hasattr(each, name))
     return handler

@@ -1,4 +1,4 @@
-"""Storage API calls: jobs with their own lifecycle, fetched jobs and owned locks.
+"""Sends storage API calls: jobs with their own lifecycle, fetched jobs and owned locks.
 
 The client works as a Hangfire worker does, in many commands with crashes between them. It also
 sends random calls.
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.clients.asks import Asks
+from quorker_sim.clients.requests import Requests
 from quorker_sim.world.randomness import Stream
 
 if TYPE_CHECKING:
@@ -29,8 +29,8 @@ RESOURCES: Final = ("owned", "leased 0", "leased 1")
 OWNERS: Final = ("one", "two")
 
 
-class StorageApiAsks(Asks):
-    """`_tokens`: fetched. `_lock_tokens`: locked. `_made`: job ids."""
+class StorageApiRequests(Requests):
+    """Sends storage API calls, and remembers its newest lease tokens, lock tokens and job ids."""
 
     def __init__(self, client: SimClient, case: Case) -> None:
         super().__init__(client, case)
@@ -43,7 +43,7 @@ class StorageApiAsks(Asks):
             known.clear()
 
     def _do(self, op: Any, then: Callable[[Any], object]) -> None:
-        """Sends the call, and hands its value to `then`."""
+        """Send a call, and pass its value to `then`."""
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
             if error is None:
@@ -53,13 +53,13 @@ class StorageApiAsks(Asks):
         self.submit(op, on_answer)
 
     def read_job(self, op: Op) -> None:
-        """Reads the data and parameters of a job."""
-        self.client.store_asks.query("job", self._some_job(op.draw >> 1), linearizable=bool(op.draw & 1))
+        """Read the data and parameters of a job."""
+        self.client.store_requests.query("job", self._some_job(op.draw >> 1), linearizable=bool(op.draw & 1))
 
     # ------------------------------------------------------------------ as Hangfire does
 
     def offer(self, op: Op) -> None:
-        """Creates a job that would expire, then enqueues it in a transaction."""
+        """Create a job that would expire, and then enqueue it in a transaction."""
         draw = self.draw(op, "asks by contract", "offer")
         queue, expire_ms = draw.choice(QUEUES), draw.between(200, 3_000)
 
@@ -71,7 +71,7 @@ class StorageApiAsks(Asks):
         self._do(c.CreateJob("", "task", b"contract", queue, (("culture", "de"),), expire_ms), enqueue)
 
     def fetch(self, op: Op) -> None:
-        """Fetches the next job and works on it for a while."""
+        """Fetch the next job and work on it for a while."""
         draw = self.draw(op, "asks by contract", "fetch")
 
         def work(fetched: tuple[str, Any, int] | None) -> None:
@@ -88,7 +88,7 @@ class StorageApiAsks(Asks):
         self._do(c.FetchNext(draw.choice(OF_A_WORKER)), work)
 
     def _go_on(self, draw: Stream, job_id: str, token: int) -> None:
-        """Half of the jobs succeed. Others are renewed, requeued or forgotten."""
+        """Complete, renew, requeue or forget a fetched job, at random."""
         way = draw.below(10)
         if way < 5:
             done = (
@@ -104,7 +104,7 @@ class StorageApiAsks(Asks):
             self.submit(c.RequeueFetched(token))
 
     def mix_up(self, op: Op) -> None:
-        """Reports a granted job as a fetched one, and a fetched job as a granted one."""
+        """Report a granted job as a fetched one, and a fetched job as a granted one."""
         draw = self.draw(op, "asks by contract", "mix up")
 
         def report(fetched: tuple[str, Any, int] | None) -> None:
@@ -126,7 +126,7 @@ class StorageApiAsks(Asks):
         self._do(c.FetchNext(draw.choice(OF_A_WORKER)), report)
 
     def owned_lock(self, op: Op) -> None:
-        """Takes or renews a lock, and mostly releases it before it expires."""
+        """Acquire or renew a lock, and usually release it before it expires."""
         draw = self.draw(op, "asks by contract", "owned lock")
         resource, owner = draw.choice(RESOURCES), draw.choice(OWNERS)
 
@@ -139,7 +139,7 @@ class StorageApiAsks(Asks):
     # ------------------------------------------------------------------ random calls
 
     def contract(self, op: Op) -> None:
-        """A few random calls in one transaction, sometimes with a precondition."""
+        """Send a few random calls in one transaction, sometimes with a precondition."""
         draw = self.draw(op, "asks by contract", "contract")
         ops = tuple(self._operation(draw) for _ in range(draw.between(1, 4)))
         conditions = (self._condition(draw),) if draw.chance(300_000) else ()
@@ -192,17 +192,17 @@ class StorageApiAsks(Asks):
         return draw.choice(options)
 
     def _job(self, draw: Stream) -> str:
-        """Mostly one of its own; sometimes one of the store's own lifecycle."""
+        """Return a job id, usually of a job that storage API calls created."""
         meddles, number = draw.chance(150_000), draw.below(1 << 16)
         return (self.known_job(number) if meddles else None) or self._some_job(number)
 
     def _some_job(self, number: int) -> str:
-        """One that it may have made."""
+        """Return the id of a job that this client may have created."""
         known = (*OWN_IDS, *self._made)
         return known[number % len(known)]
 
     def _learn(self, ops: Sequence[Any], values: Sequence[Any]) -> None:
-        """Keeps ids and tokens from answers."""
+        """Keep ids and tokens from answers."""
         for op, value in zip(ops, values, strict=True):
             if isinstance(op, c.CreateJob) and not op.job_id:
                 self._made = [*self._made, value][-KEPT:]

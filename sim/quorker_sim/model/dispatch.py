@@ -1,0 +1,157 @@
+"""Models which session gets which job."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from quorker_sim.model.lifecycle import enter, expire_if_late, remove_from_queues, resolve, schedule_in
+from quorker_sim.model.limits import count_start, first_startable, has_capacity, is_at_limit
+from quorker_sim.model.state import RUNNABLE, ModelJob, ModelSession, ModelState
+
+
+def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
+    """Yield the grants at the end of an entry. The caller checks each before it is applied."""
+    resolve(state, state.chunk_size)
+    while (offer := next_offer(state)) is not None:
+        session, queue = offer
+        job = take_next(state, queue)
+        if job is None:
+            continue
+        able = session_with_task(state, session, queue, job.spec.task)
+        if able is None:
+            defer(state, job)
+            continue
+        session = able
+        yield session, job
+        state.turns.remove(session.id)
+        session.dispatched.append(job.id)
+        grant_job(state, session, job)
+        offer_slot(state, session)
+
+
+def take_next(state: ModelState, queue: str) -> ModelJob | None:
+    """Remove and return the first job that can run, dropping stale entries before it."""
+    while (entry := first_startable(state, queue)) is not None:
+        state.queues[queue].remove(entry)
+        job = state.jobs.get(entry[2])
+        if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
+            continue
+        if not expire_if_late(state, job):
+            job.taken_from = queue
+            return job
+    return None
+
+
+def session_with_task(state: ModelState, session: ModelSession, queue: str, task: str) -> ModelSession | None:
+    """Return the session that gets a job of this task, or None if no worker has the task."""
+    if session.tasks == () or task in session.tasks:
+        return session
+    free = [state.sessions[session_id] for session_id in state.turns]
+    takers = [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
+    able = next((each for each in takers if task in each.tasks), None)
+    serving = [each for each in state.sessions.values() if each.requested and queue in each.queues]
+    may_be_had = any(each.tasks == () or task in each.tasks for each in serving)
+    return able or (session if may_be_had or not state.untaken_ms else None)
+
+
+def defer(state: ModelState, job: ModelJob) -> None:
+    """Schedule a job whose task no worker has. Repeated offers leave no trace in its history."""
+    index, since = job.deferred
+    if index and job.history[-2:-1] == [("Scheduled", index)]:
+        job.history = job.history[:-2]
+    else:
+        since = state.lt
+    remove_from_queues(state, job.id)
+    waited = state.lt - since
+    if waited >= state.untaken_ms:
+        enter(state, job, "Quarantined")
+        return
+    schedule_in(state, job, min(max(waited, 1000), 30_000))
+    job.deferred = state.index, since
+
+
+def next_offer(state: ModelState) -> tuple[ModelSession, str] | None:
+    for session in [state.sessions[session_id] for session_id in state.turns]:
+        queues = [
+            queue
+            for queue in session.queues
+            if queue not in state.paused
+            and first_startable(state, queue) is not None
+            and has_slot_for(state, session, queue)
+        ]
+        if queues:
+            return session, choose_queue(state, session, queues)
+    return None
+
+
+def has_slot_for(state: ModelState, session: ModelSession, queue: str) -> bool:
+    if not session.slots_by_queue:
+        return True
+    running = [job_id for job_id in session.dispatched if state.jobs[job_id].taken_from == queue]
+    return len(running) < session.slots_by_queue[session.queues.index(queue)]
+
+
+def choose_queue(state: ModelState, session: ModelSession, queues: list[str]) -> str:
+    """Return the queue to serve next, by strict order or by smooth weighted round robin."""
+    if not session.weights:
+        return queues[0]
+    weight = dict(zip(session.queues, session.weights, strict=True))
+    for queue in queues:
+        session.owed[queue] = session.owed.get(queue, 0) + weight[queue]
+    chosen = max(queues, key=lambda queue: session.owed[queue])
+    session.owed[chosen] -= sum(weight[queue] for queue in queues)
+    return chosen
+
+
+def offer_slot(state: ModelState, session: ModelSession) -> None:
+    if session.slots_by_queue and session.id in state.turns and len(session.dispatched) < session.slots:
+        state.turns.remove(session.id)  # it may have room for another queue
+    if session.id not in state.turns and len(session.dispatched) < session.slots:
+        state.turns.append(session.id)
+
+
+def give_slots(state: ModelState, session: ModelSession) -> None:
+    """Give a session the slots that it requested, or none while it is paused or suspended."""
+    is_idle = session.suspended or session.name in state.paused_workers
+    session.slots = 0 if is_idle else session.requested
+    if session.id in state.turns:
+        state.turns.remove(session.id)
+    offer_slot(state, session)
+
+
+def grant_job(state: ModelState, session: ModelSession, job: ModelJob) -> None:
+    has_key = job.spec.unique_ms < 0 and state.unique.get(job.spec.unique_key) == (job.id, 0)
+    job.gave_up = (job.start_by, has_key)
+    enter(state, job, "Processing")
+    job.deliveries += 1
+    session.held.append(job.id)
+    if job.spec.timeout_ms:
+        state.deadlines[job.id] = state.lt + job.spec.timeout_ms + state.grace_ms
+    if state.is_callback(job):
+        state.note("callback of a batch granted")
+        batch = state.batch_of(job.parent)
+        if job.spec.on == "success" and batch is not None and batch.has_failed:
+            state.note("batch succeeded after it had failed")
+    count_start(state, job)
+    if is_at_limit(state, state.rules_of(job.id)):
+        state.note("limit of a key reached")
+
+
+def what_forbids(state: ModelState, job_id: str) -> str:
+    """Return the promise that starting this job would break, or ""."""
+    job, rules = state.jobs.get(job_id), state.rules_of(job_id)
+    if job_id in state.too_late or (job is not None and 0 < job.start_by <= state.wt):
+        return "not too late [J23]"
+    if job is None:
+        return ""
+    if state.holder(job_id) is not None:
+        return "one holder [J3]"
+    if job.due_wt > state.wt and not 0 < job.due_lt <= state.lt:
+        return "not before it is due [T6]"
+    if state.is_callback(job) and job.state not in ("Enqueued", "Scheduled"):
+        return "callbacks come last [J20]"
+    if job.state == "Succeeded":
+        return "completed once [J7]"
+    if is_at_limit(state, rules):
+        return "within its limit [J21]"
+    return "" if has_capacity(state, rules) else "within its rate [J22]"

@@ -1,0 +1,233 @@
+"""Holds the model's jobs, sessions, batches and locks in lists that are scanned and sorted."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from quorker_core.jobs.commands.catalogue import NewJob, StartRules
+from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
+
+DAY_MS: Final = 24 * 3600 * 1000
+LOST_MAX: Final = 10
+ENDED: Final = ("Succeeded", "Deleted", "Failed", "Quarantined")
+WAITING: Final = ("Awaiting", "Scheduled", "Enqueued")
+RUNNABLE: Final = ("Enqueued", "Scheduled", "Processing")  # dispatch skips other queued jobs
+RELEASES: Final = {
+    "success": ("Succeeded",),
+    "failure": ("Failed", "Quarantined"),
+    "deleted": ("Deleted",),
+    "any": ENDED,
+}
+BATCH: Final = "batch#"
+PENDING: Final = "Pending"
+CLOCK_ERROR_MS: Final = 1000  # the clocks of healthy members may differ by this much
+
+
+@dataclass
+class ModelJob:
+    id: str
+    spec: NewJob
+    parent: str
+    created: int
+    term: int = 0  # of the leader that made it
+    by_slot: bool = False  # a recurring job made it
+    state: str = ""
+    entered: int = 0
+    entered_lt: int = 0
+    failures: int = 0
+    deliveries: int = 0
+    lost: int = 0
+    due_wt: int = 0
+    due_lt: int = 0  # the end of its delay, from level 4 on
+    expires: int = 0
+    token: int = 0  # of the lease, while Processing
+    reported: int = 0  # the token that reported the current state
+    start_by: int = 0  # latest wall time of its first start
+    waited: bool = False  # its key was full when it was made
+    gave_up: tuple[int, bool] = (0, False)  # by its last start: `start_by`, whether it had its unique key
+    taken_from: str = ""  # the queue that it was last granted from
+    deferred: tuple[int, int] = (0, 0)  # log index and time since when no worker has its task
+    history: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
+    parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
+    progress: tuple[int | float | str | None, ...] | None = None
+    log_lines: list[tuple[int, str | None]] = field(default_factory=list[tuple[int, str | None]])
+
+
+@dataclass
+class ModelSession:
+    id: int
+    ttl: int
+    expires: int
+    name: str = ""
+    queues: tuple[str, ...] = ()
+    slots: int = 0
+    requested: int = 0  # its own number of slots, while a pause sets it to 0
+    suspended: bool = False  # its connection is gone
+    weights: tuple[int, ...] = ()  # by queue; without them, the first queue with jobs
+    slots_by_queue: tuple[int, ...] = ()
+    tasks: tuple[str, ...] = ()
+    owed: dict[str, int] = field(default_factory=dict[str, int])  # by queue, of those with weights
+    dispatched: list[str] = field(default_factory=list[str])  # job ids that take a slot
+    held: list[str | int] = field(default_factory=list[str | int])
+    """Lists the granted job ids and fetched tokens, in order."""
+    had_leases: bool = False  # when it ended
+
+
+@dataclass
+class ModelLock:
+    session: int
+    token: int
+    ticket: int
+    expires: int
+    granted: int
+    waiters: list[tuple[int, int, int]] = field(default_factory=list[tuple[int, int, int]])
+    """Lists the ticket, the session and the time to live of each waiter."""
+    owner: str = ""  # of a storage API lock
+
+
+@dataclass
+class Fetched:
+    """Holds a job that `FetchNext` returned. `session` is 0 for a caller without a session."""
+
+    job_id: str
+    queue: str
+    session: int
+    renewed: int
+    limit_key: str
+
+
+def counted(state: str) -> str:
+    return state if state in ENDED else PENDING
+
+
+@dataclass
+class ModelBatch:
+    """Holds one batch.
+
+    `making` is true while its jobs are being created. `fates` has the last states of evicted
+    members. `cuts` maps each cursor of `CancelBatch` to the last member before it. `has_failed`
+    stays true even if members are retried.
+    """
+
+    id: str
+    name: str
+    retention: int = 0
+    members: list[ModelJob] = field(default_factory=list[ModelJob])
+    making: bool = True
+    fates: dict[str, str] = field(default_factory=dict[str, str])
+    expires: int = 0
+    cuts: dict[int, int] = field(default_factory=dict[int, int])
+    has_failed: bool = False
+
+    @property
+    def reference(self) -> str:
+        return BATCH + self.id
+
+    def states(self) -> list[str]:
+        return [self.fates.get(job.id, counted(job.state)) for job in self.members]
+
+    def state(self) -> str:
+        states = self.states()
+        if PENDING in states or self.making:
+            return PENDING
+        return "Succeeded" if all(state == "Succeeded" for state in states) else "Failed"
+
+
+class ModelState:
+    """Holds the data that the rules in the other modules change, and answers simple lookups."""
+
+    def __init__(self, note: Callable[[str], None]) -> None:
+        self.note = note  # reports situations, for coverage
+        self.lt = self.wt = self.index = self.term = 0  # of the current entry
+        self.level = 3
+        self.follows_clock = False  # the leader's, also backwards
+        self.lost_max = LOST_MAX
+        self.history_max = 50
+        self.chunk_size, self.grace_ms = (
+            500,
+            30_000,
+        )  # records for each maintenance command; delay of a report
+        self.untaken_ms = 0  # without it, workers also get jobs whose task they lack
+        self.changes = 0
+        self.jobs: dict[str, ModelJob] = {}
+        self.queues: dict[str, list[tuple[int, int, str]]] = defaultdict(list)  # -priority, place, job
+        self.paused: set[str] = set()
+        self.paused_workers: set[str] = set()
+        self.sessions: dict[int, ModelSession] = {}
+        self.turns: list[int] = []  # sessions with a free slot, the next first
+        self.unique: dict[str, tuple[str, int]] = {}
+        self.locks: dict[str, ModelLock] = {}
+        self.deadlines: dict[str, int] = {}
+        self.unresolved: list[str] = []  # ended jobs and batches with undecided continuations
+        self.stats = {"succeeded": 0, "failed": 0, "deleted": 0}
+        self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}  # by default
+        self.batches: dict[str, ModelBatch] = {}
+        self.used_until: dict[str, int] = {}  # by key: when its rate has covered all starts, in µs
+        self.shut: set[str] = set()  # keys whose rate blocks starts
+        self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
+        self.too_late: set[str] = set()  # jobs that ended unstarted
+        self.evicts = False
+        self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
+        self.least_ms = self.least_since = 0  # the minimum retention, and since when it applies
+        self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
+        self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
+        self.foreign: dict[str, None] = {}  # jobs that storage API calls moved
+        self.call_value: Any = None  # the store's value of the current call
+        self.caller = 0
+        self.begin_entry()
+
+    def begin_entry(self) -> None:
+        """Clear what belongs to one entry: notices and changed jobs."""
+        self.cancelled: list[tuple[int, str]] = []
+        self.lock_granted: list[tuple[int, str]] = []
+        self.closed: dict[int, ModelSession] = {}
+        self.touched: dict[str, None] = {}
+
+    def change(self) -> int:
+        self.changes += 1
+        return self.changes
+
+    def is_queued(self, job_id: str) -> bool:
+        return any(entry[2] == job_id for entries in self.queues.values() for entry in entries)
+
+    def state_of(self, parent_id: str) -> str | None:
+        if not parent_id.startswith(BATCH):
+            return self.jobs[parent_id].state if parent_id in self.jobs else None
+        batch = self.batch_of(parent_id)
+        return None if batch is None else batch.state()
+
+    def children(self, parent_id: str) -> list[ModelJob]:
+        waiting = [job for job in self.jobs.values() if job.state == "Awaiting" and job.parent == parent_id]
+        return sorted(waiting, key=lambda job: job.entered)
+
+    def leave_unresolved(self, parent_id: str) -> None:
+        if parent_id not in self.unresolved:
+            self.unresolved.append(parent_id)
+
+    def holder(self, job_id: str) -> ModelSession | None:
+        return next((session for session in self.sessions.values() if job_id in session.held), None)
+
+    def token_of(self, held: str | int) -> int:
+        return self.jobs[held].token if isinstance(held, str) else held
+
+    def batch_of(self, reference: str) -> ModelBatch | None:
+        return self.batches.get(reference.removeprefix(BATCH))
+
+    def is_callback(self, job: ModelJob) -> bool:
+        return job.parent.startswith(BATCH)
+
+    def key_holder(self, key: str) -> str:
+        """Return the id of the job that holds a unique key, or an empty string."""
+        holder, until = self.unique.get(key, ("", 0))
+        return "" if 0 < until <= self.lt else holder
+
+    def rules_of(self, job_id: str) -> StartRules:
+        job = self.jobs.get(job_id)
+        return StartRules() if job is None or job.spec.start is None else job.spec.start
+
+    @property
+    def has_all_locks(self) -> bool:
+        return len(self.locks) >= self.locks_max

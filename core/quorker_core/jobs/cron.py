@@ -1,5 +1,4 @@
-"""When a cron expression is due: instants in ms since the epoch, evaluated in a time zone by
-cronsim.
+"""Computes the slots of a cron expression in a time zone, in milliseconds since the epoch.
 
 Used only by the leader when it proposes, and to check what a user wrote. The result depends on the
 time zone data of the machine, so nothing that is applied may use this module.
@@ -52,18 +51,18 @@ FIELDS: Final = {
     "month": (1, 12),
     "day of week": (0, 6),
 }
-"""The first and the last value of each."""
+"""Has the lowest and the highest value of each cron field."""
 _PERIODS: Final = dict(zip(FIELDS, ("minute", "hour", "day", "month", "year", "week"), strict=True))
 _RANGE: Final = re.compile(r"([0-9]{1,2}|[A-Z]{3})-([0-9]{1,2}|[A-Z]{3})(?:/([0-9]{1,2}))?")
 _NEAR_A_DAY: Final = re.compile(r"L-[0-9]+W?|[0-9]+W")
 
 
 class BadSchedule(InvalidInput):
-    """The expression or the zone is not valid, or the schedule has no next instant. Says why."""
+    """The expression or the time zone is invalid, or the schedule has no next slot."""
 
 
 def check(cron: str, zone: str) -> None:
-    """Raises `BadSchedule` for what cannot be evaluated here, or never happens."""
+    """Raise `BadSchedule` if a schedule cannot be evaluated on this machine, or is never due."""
     next_slot(cron, zone, 0)
 
 
@@ -99,7 +98,7 @@ def _count_values(name: str, values: str) -> int:
 
 
 def next_slot(cron: str, zone: str, after_wt: int) -> int:
-    """The first slot after that instant. Raises `BadSchedule`."""
+    """Return the first slot after `after_wt`, or raise `BadSchedule`."""
     found = next(_slots(cron, zone, after_wt), None)
     if found is None:
         raise BadSchedule(f"cron {cron!r}: it never happens after {_shown(after_wt)}")
@@ -107,7 +106,7 @@ def next_slot(cron: str, zone: str, after_wt: int) -> int:
 
 
 def slots(cron: str, zone: str, after_wt: int, until_wt: int, limit: int) -> list[int]:
-    """Up to `limit` slots in (after_wt, until_wt], ascending. Raises `BadSchedule`."""
+    """Return up to `limit` slots in (after_wt, until_wt], ascending. Raises `BadSchedule`."""
     found: list[int] = []
     for slot in islice(_slots(cron, zone, after_wt), limit):
         if slot > until_wt:
@@ -117,16 +116,16 @@ def slots(cron: str, zone: str, after_wt: int, until_wt: int, limit: int) -> lis
 
 
 def explain(cron: str) -> str:
-    """In words: `At 02:30 every day`. Raises `BadSchedule`."""
+    """Describe an expression in words: `At 02:30 every day`. Raises `BadSchedule`."""
     try:
-        return CronSim(_plain(cron), EPOCH).explain()
+        return CronSim(_normalized(cron), EPOCH).explain()
     except CronSimError as error:
         raise BadSchedule(f"cron {cron!r}: {error}") from error
 
 
 def next_clock_change(zone: str, after_wt: int, until_wt: int) -> tuple[int, int] | None:
-    """(when, ms that the clock moves forward) of the first change in that time. Raises
-    `BadSchedule`."""
+    """Return when the zone's offset first changes in this period and by how many milliseconds, or
+    None. Raises `BadSchedule`."""
     clock = zone_of(zone)
     after, until = (
         EPOCH + timedelta(milliseconds=wall_ms // 1000 * 1000) for wall_ms in (after_wt, until_wt)
@@ -140,7 +139,7 @@ def next_clock_change(zone: str, after_wt: int, until_wt: int) -> tuple[int, int
 
 
 def _slots(cron: str, zone: str, after_wt: int) -> Iterator[int]:
-    """Strictly ascending whatever the clocks do, and independent of where counting begins."""
+    """Yield the slots after `after_wt` in strictly ascending order, also across clock changes."""
     last = after_wt
     try:
         for instant in _instants(cron, zone_of(zone), after_wt):
@@ -161,8 +160,8 @@ def _slots(cron: str, zone: str, after_wt: int) -> Iterator[int]:
 
 
 def _instants(cron: str, zone: tzinfo, after_wt: int) -> Iterator[datetime]:
-    """In UTC, from that second on; may repeat, or begin a little before it."""
-    expression = _plain(cron)
+    """Yield matching times in UTC. They may repeat, or begin shortly before `after_wt`."""
+    expression = _normalized(cron)
     start = EPOCH + timedelta(seconds=after_wt // 1000)
     if zone is UTC:
         yield from CronSim(expression, start)
@@ -197,7 +196,7 @@ def _every_showing(expression: str, zone: tzinfo, start: datetime) -> Iterator[d
 
 
 def _first_change(zone: tzinfo, after: datetime, until: datetime, offset: timedelta) -> datetime | None:
-    """The first second in (after, until] at which the clock has another offset."""
+    """Return the first second in (after, until] at which the clock has another offset."""
     low, high = after, min(after + _DAY, until)
     while low < until and _offset(zone, high) == offset:
         low, high = high, min(high + _DAY, until)
@@ -220,21 +219,21 @@ def _shown_by(zone: tzinfo, instant: datetime) -> datetime:
     return instant.astimezone(zone).replace(tzinfo=None)
 
 
-def _plain(cron: str) -> str:
-    """What cronsim understands: no macro, no `?`, and no range that goes over the end."""
+def _normalized(cron: str) -> str:
+    """Rewrite an expression for cronsim, without macros, `?` and ranges that wrap around."""
     if not cron.startswith("@"):
         parts = cron.upper().split()
         if len(parts) not in (5, 6):
             return cron  # cronsim refuses it
         names = list(FIELDS)[-len(parts) :]
-        return " ".join(_plain_field(cron, *field) for field in zip(names, parts, strict=True))
+        return " ".join(_normalized_field(cron, *field) for field in zip(names, parts, strict=True))
     expression = MACROS.get(cron.lower())
     if expression is None:
         raise BadSchedule(f"cron {cron!r}: the macros are {', '.join(MACROS)}")
     return expression
 
 
-def _plain_field(cron: str, name: str, part: str) -> str:
+def _normalized_field(cron: str, name: str, part: str) -> str:
     if part == "?" and name.startswith("day"):
         return "*"
     terms = part.split(",")
@@ -244,11 +243,11 @@ def _plain_field(cron: str, name: str, part: str) -> str:
                 f"cron {cron!r}: {term} is not supported as day of month; L is the last day and LW the last "
                 "weekday of a month"
             )
-    return ",".join(_plain_term(name, term) for term in terms)
+    return ",".join(_normalized_term(name, term) for term in terms)
 
 
-def _plain_term(name: str, term: str) -> str:
-    """`22-2` as `22,23,0,1,2`."""
+def _normalized_term(name: str, term: str) -> str:
+    """Expand a range that wraps around: `22-2` becomes `22,23,0,1,2`."""
     found = _RANGE.fullmatch(term)
     if found is None:
         return term
@@ -262,13 +261,14 @@ def _plain_term(name: str, term: str) -> str:
 
 
 def _has_star(expression: str, *fields: str) -> bool:
-    """Whether one of these begins with `*`."""
+    """Return whether one of the given fields begins with `*`."""
     parts = dict(zip(reversed(FIELDS), reversed(expression.split()), strict=False))
     return any(parts.get(name, "").startswith("*") for name in fields)
 
 
 def _first_showing(shown: datetime, zone: tzinfo) -> datetime:
-    """The first instant at which the clock shows that time or, when it skips it, the next."""
+    """Return the first instant at which the clock shows that time or, when it skips it, the
+    next."""
     instant = _as_shown(shown, zone)
     if _shown_by(zone, instant) == shown:
         return instant
@@ -310,7 +310,7 @@ def _spelled_correctly(name: str) -> str:
 
 @lru_cache(maxsize=64)
 def zone_of(zone: str) -> tzinfo:
-    """The zone of a name. Raises `BadSchedule` for one that this machine does not know."""
+    """Return the zone of a name. Raises `BadSchedule` for one that this machine does not know."""
     if zone == "UTC":
         return UTC
     try:

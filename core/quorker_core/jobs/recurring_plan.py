@@ -1,4 +1,4 @@
-"""Which slots of recurring jobs are due, in bounded steps, by the leader's wall clock.
+"""Finds which slots of recurring jobs are due, in bounded steps, by the leader's wall clock.
 
 Schedules are evaluated here, so nothing that is applied may use this module: members compare the
 numbers of a step. A recurring job without a plan is planned first; a slot fires when its instant
@@ -24,7 +24,7 @@ EVALUATIONS_MAX: Final = 200  # at a time; each may take 0.1 ms of the leader's 
 SLOTS_PER_STEP_MAX: Final = 50
 
 After: TypeAlias = Callable[[int], int]
-"""The first slot after an instant."""
+"""Returns the first slot after an instant."""
 
 
 class _Clock:
@@ -44,7 +44,8 @@ class _Clock:
 
 
 def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
-    """Slots are whole intervals from the anchor. It can be ahead of a clock that was set back."""
+    """Return the first slot after `instant`. Slots are whole intervals before or after the
+    anchor."""
     found = anchor_wt + ((instant - anchor_wt) // every_ms + 1) * every_ms
     if found > INSTANT_MAX:
         raise BadSchedule(f"every {every_ms} ms: the next one is beyond the end of time")
@@ -52,8 +53,8 @@ def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
 
 
 def next_slot_due(tables: Tables) -> int | None:
-    """The earliest wall time at which `due_steps` has something, or None. A recurring job without
-    room for its jobs waits for a change of the store, not for a time."""
+    """Return the earliest wall time at which a step is due, or None. A slot whose job does not fit
+    into the store waits for the store to change instead."""
     is_full = tables.recurring_plan.head is not None and no_room(tables, 1) is not None
     for next_wt, recurring_id in tables.recurring_plan:
         if next_wt == NOT_PLANNED:
@@ -66,7 +67,7 @@ def next_slot_due(tables: Tables) -> int | None:
 
 
 def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
-    """What the leader should propose at this wall time, the entry that waits longest first."""
+    """Return the steps that the leader should propose at this wall time, the most overdue first."""
     first = tables.recurring_plan.head
     if first is None or first[0] > wt:
         return ()
@@ -89,7 +90,7 @@ def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
 
 
 def _room(tables: Tables) -> int:
-    """How many jobs one command may make now."""
+    """Return how many jobs one command may make now."""
     most = min(tables.limits.piece, SLOTS_MAX)
     free = tables.limits.max_jobs - len(tables.jobs)
     return next((jobs for jobs in (most, free, 1) if 0 < jobs <= most and not no_room(tables, jobs)), 0)
@@ -106,7 +107,7 @@ def _step(entry: Recurring, wt: int, limit: int, after: After, fired: Stretches)
 def _due(
     entry: Recurring, wt: int, limit: int, after: After, fired: Stretches
 ) -> tuple[tuple[int, ...], int]:
-    """The slots to fire, and the next one to plan."""
+    """Return the slots to fire, and the next one to plan."""
 
     def unfired(instant: int) -> int:
         slot = after(instant)
@@ -128,8 +129,7 @@ def _due(
 
 
 def _latest(first: int, wt: int, after: After) -> int:
-    """The last due slot stands for all. Halving finds it in about 25 steps for a year of
-    seconds."""
+    """Return the last due slot. Bisection finds it in about 25 steps for a year of seconds."""
     following = after(first)
     if following > wt:
         return first

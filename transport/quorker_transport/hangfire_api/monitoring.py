@@ -1,4 +1,4 @@
-"""The reads of the storage API for a dashboard.
+"""Provides the reads of the storage API for a dashboard.
 
 Rows are the dicts of `quorker_core.jobs.queries`. An entry of a queue or schedule whose job was
 removed is (id, None).
@@ -20,7 +20,7 @@ HOURS: int = 24
 
 
 class MonitoringApi:
-    """Pages begin at rank `start` and have `count` rows."""
+    """Lists and counts jobs. A page begins at position `start` and has up to `count` rows."""
 
     def __init__(self, read: Read) -> None:
         self._read = read
@@ -29,7 +29,7 @@ class MonitoringApi:
         return dict(await self._read("statistics"))
 
     async def queues(self) -> list[Row]:
-        """By name: length, fetched, paused, and the first five entries."""
+        """Return the queues by name, each with its counts and its first five entries."""
         rows = await self._read("queues", count=10_000)
         return [row | {"first": _entries(row["first"])} for row in rows]
 
@@ -37,42 +37,43 @@ class MonitoringApi:
         return list(await self._read("servers"))
 
     async def job_details(self, job_id: str) -> Row | None:
-        """All data of a job, its history newest first; None if it is missing."""
+        """Return all data of a job, its history newest first; None if it is missing."""
         row: Row | None = await self._read("job_details", job_id=job_id)
         return row
 
     # ------------------------------------------------------------------ pages
 
     async def enqueued_jobs(self, queue: str, start: int, count: int) -> list[Entry]:
-        """From the head of the queue; `in_state`: the job is still Enqueued."""
+        """Return a queue's entries from its head. `in_state` says if the job is still Enqueued."""
         return _entries(await self._read("enqueued_jobs", queue=queue, start=start, count=count))
 
     async def fetched_jobs(self, queue: str, start: int, count: int) -> list[Entry]:
-        """Fetched and not acknowledged, with their `lease`."""
+        """Return the jobs that were fetched and not acknowledged, with their `lease`."""
         return _entries(await self._read("fetched_jobs", queue=queue, start=start, count=count))
 
     async def scheduled_jobs(self, start: int, count: int) -> list[Entry]:
-        """Soonest first."""
+        """Return scheduled jobs, the soonest first."""
         return _entries(await self._read("scheduled_jobs", start=start, count=count))
 
     async def processing_jobs(self, start: int, count: int) -> list[Row]:
-        """Longest running first."""
+        """Return running jobs, the longest running first."""
         return await self._page(PROCESSING, start, count, newest_first=False)
 
     async def awaiting_jobs(self, start: int, count: int) -> list[Row]:
-        """Longest waiting first, each with its `parent` and the parent's state."""
+        """Return continuations, the longest waiting first, each with its `parent` and the parent's
+        state."""
         return await self._page(AWAITING, start, count, newest_first=False)
 
     async def succeeded_jobs(self, start: int, count: int) -> list[Row]:
-        """Newest first."""
+        """Return succeeded jobs, the newest first."""
         return await self._page(SUCCEEDED, start, count, newest_first=True)
 
     async def failed_jobs(self, start: int, count: int) -> list[Row]:
-        """Newest first."""
+        """Return failed jobs, the newest first."""
         return await self._page(FAILED, start, count, newest_first=True)
 
     async def deleted_jobs(self, start: int, count: int) -> list[Row]:
-        """Newest first."""
+        """Return deleted jobs, the newest first."""
         return await self._page(DELETED, start, count, newest_first=True)
 
     # ------------------------------------------------------------------ counts
@@ -102,11 +103,12 @@ class MonitoringApi:
         return await self._count(AWAITING)
 
     async def counts_by_date(self, what: str) -> dict[str, int]:
-        """`succeeded`, `failed` or `deleted` on each of the last 7 UTC days, today first."""
+        """Count the jobs that `succeeded`, `failed` or `deleted` on each of the last 7 UTC days,
+        today first."""
         return dict(await self._read("history", what=what, unit="day", count=DAYS))
 
     async def counts_by_hour(self, what: str) -> dict[str, int]:
-        """As by date, for the last 24 hours, the current one first."""
+        """Count like `counts_by_date`, for each of the last 24 hours, the current hour first."""
         return dict(await self._read("history", what=what, unit="hour", count=HOURS))
 
     # ------------------------------------------------------------------ inside

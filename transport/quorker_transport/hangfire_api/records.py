@@ -1,4 +1,4 @@
-"""The records and errors of the storage API, and the checks of its arguments.
+"""Defines the records and errors of the storage API, and the checks of its arguments.
 
     Rejected
     └── ServerGone               heartbeat of an unknown server: announce it again
@@ -21,7 +21,7 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Command, decode, encode
 
 NO_EXPIRY_MS: Final = -1
-"""The time to live of a missing key, or of one that does not expire."""
+"""This is the time to live of a missing key, or of one that does not expire."""
 
 
 class DistributedLockTimeout(NotApplied):
@@ -36,7 +36,7 @@ class DistributedLockTimeout(NotApplied):
 
 
 class ServerGone(Rejected):
-    """The server was removed, or never announced."""
+    """The worker was removed, or never announced."""
 
     def __init__(self, server_id: str) -> None:
         super().__init__("server_gone", server_id)
@@ -48,7 +48,7 @@ class TransactionClosed(InvalidInput):
 
 
 class StateFields(Mapping[str, str | None]):
-    """The data of a state. Names ignore case; the last of several equal ones wins."""
+    """Holds the data of a state. Names ignore case; the last of several equal ones wins."""
 
     __slots__ = ("_by_fold",)
 
@@ -70,7 +70,7 @@ class StateFields(Mapping[str, str | None]):
 
 @dataclass(frozen=True, slots=True)
 class Invocation:
-    """The call of a job. `args` are opaque bytes, never decoded here."""
+    """Describes the call of a job. `args` are opaque bytes, never decoded here."""
 
     task: str
     args: bytes = b""
@@ -79,7 +79,7 @@ class Invocation:
 
 @dataclass(frozen=True, slots=True)
 class JobData:
-    """A job. `state` is None before the first one."""
+    """Describes a job. `state` is None until its first state is set."""
 
     job_id: str
     invocation: Invocation
@@ -90,7 +90,7 @@ class JobData:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """A state of a job."""
+    """Describes a state of a job."""
 
     name: str
     reason: str = ""
@@ -99,7 +99,7 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class ServerContext:
-    """What a server announces."""
+    """Describes the capacity and the queues that a worker announces."""
 
     worker_count: int
     queues: tuple[str, ...]
@@ -109,7 +109,8 @@ CommandT = TypeVar("CommandT", bound=Command)
 
 
 def checked(command: CommandT) -> CommandT:
-    """The command, as the store decodes it. Raises `InvalidInput` if the store would refuse it."""
+    """Return the command, as the store decodes it. Raises `InvalidInput` if the store would refuse
+    it."""
     try:
         return cast("CommandT", decode(encode(command)))
     except BadCommand as error:
@@ -117,7 +118,7 @@ def checked(command: CommandT) -> CommandT:
 
 
 def pairs(what: str, values: Mapping[str, str | None]) -> tuple[tuple[str, str | None], ...]:
-    """The pairs of a mapping. Raises `InvalidInput` for other types."""
+    """Return the pairs of a mapping. Raises `InvalidInput` for other types."""
     try:
         return tuple(values.items())
     except AttributeError:

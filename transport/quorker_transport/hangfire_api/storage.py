@@ -1,4 +1,4 @@
-"""Hangfire's storage API, async, over any connection: a member, a client, or a store in memory.
+"""Implements Hangfire's storage API over a member, a client, or a store in memory.
 
 The caller manages states, retries and continuations. Wrong arguments raise `InvalidInput` before
 anything is sent.
@@ -48,7 +48,7 @@ from quorker_transport.hangfire_api.transaction import (
     DistributedLock,
     FetchedJob,
     WriteTransaction,
-    give_back_lock,
+    release_lock,
 )
 
 POLL_S: Final = 0.05  # for a connection without `wait_applied`
@@ -58,7 +58,7 @@ MAINTENANCE_COUNTS: Final = ("jobs", "orphans", "leases", "locks", "collections"
 
 @runtime_checkable
 class WakesOnApply(Protocol):
-    """A connection that reports changes of its replica; others are polled."""
+    """Such a connection reports changes of its replica. Other connections are polled."""
 
     async def wait_applied(self, index: int) -> None:
         """Wait until everything up to `index` is applied."""
@@ -66,9 +66,9 @@ class WakesOnApply(Protocol):
 
 
 class StorageConnection:
-    """The storage API. Tasks of one trio loop can share it.
+    """Provides the storage API. The tasks of one trio loop can share an instance.
 
-    `consistency` is that of all reads. Their clock is that of the last applied entry.
+    `consistency` applies to all reads, which use the time of the last applied entry.
     """
 
     def __init__(self, connection: Connection, consistency: Consistency = "local") -> None:
@@ -93,16 +93,16 @@ class StorageConnection:
         return str(await self._submit(command))
 
     async def set_job_parameter(self, job_id: str, name: str, value: str | None) -> None:
-        """Set or replace, outside of transactions. Ignores an unknown job."""
+        """Set or replace a parameter of a job. An unknown job is ignored."""
         await self._submit(SetJobParameter(job_id, name, value))
 
     async def get_job_parameter(self, job_id: str, name: str) -> str | None:
-        """None if the job, the name or the value is missing."""
+        """Return a parameter's value, or none if the job, the name or the value is missing."""
         value: str | None = await self._read("job_parameter", job_id=job_id, name=name)
         return value
 
     async def get_job_data(self, job_id: str) -> JobData | None:
-        """The job with its parameters, or None."""
+        """Return the job with its parameters, or None."""
         row = await self._read("job", job_id=job_id)
         if row is None:
             return None
@@ -110,7 +110,7 @@ class StorageConnection:
         return JobData(job_id, invocation, row["state"], row["created_wt"], row["parameters"])
 
     async def get_state_data(self, job_id: str) -> State | None:
-        """The current state; None if the job is missing or has none."""
+        """Return the current state; None if the job is missing or has none."""
         row = await self._read("state", job_id=job_id)
         return None if row is None else State(row["name"], row["reason"], StateFields(row["data"]))
 
@@ -152,16 +152,16 @@ class StorageConnection:
         require(timeout >= 0, "timeout: must not be negative (0 tries once)")
         command = checked(AcquireLock(resource, 0, timeout > 0))
         deadline = trio.current_time() + timeout
-        kind, number = await self._join_line(command)
+        kind, number = await self._request_lock(command)
         try:
             await trio.lowlevel.checkpoint_if_cancelled()
             token = number if kind == "granted" else await self._wait_lock(resource, number, deadline)
         except trio.Cancelled:
-            await give_back_lock(self.connection, resource, number)
+            await release_lock(self.connection, resource, number)
             raise
         return DistributedLock(self.connection, resource, token)
 
-    async def _join_line(self, command: AcquireLock) -> tuple[str, int]:
+    async def _request_lock(self, command: AcquireLock) -> tuple[str, int]:
         try:
             kind, number = await self._submit_shielded(command)
         except Rejected as refusal:
@@ -180,7 +180,7 @@ class StorageConnection:
                     break
                 await self._wait_change(answer.applied_index)
         if ticket:
-            await give_back_lock(self.connection, resource, ticket)
+            await release_lock(self.connection, resource, ticket)
         raise DistributedLockTimeout(resource)
 
     async def try_lock(self, resource: str, owner: str, lease_ms: int) -> int:
@@ -194,20 +194,20 @@ class StorageConnection:
     # ------------------------------------------------------------------ servers
 
     async def announce_server(self, server_id: str, context: ServerContext) -> None:
-        """Add or replace a server. Counts as a heartbeat."""
+        """Register or replace a worker. This counts as a heartbeat."""
         await self._submit(AnnounceServer(server_id, context.worker_count, context.queues))
 
     async def remove_server(self, server_id: str) -> None:
-        """Ignores an unknown server."""
+        """Remove a worker's registration, if it has one."""
         await self._submit(RemoveServer(server_id))
 
     async def heartbeat(self, server_id: str) -> None:
-        """Raises `ServerGone` for an unknown server."""
+        """Record that a worker is alive. Raises `ServerGone` if it is not registered."""
         if not await self._submit(Heartbeat(server_id)):
             raise ServerGone(server_id)
 
     async def remove_timed_out_servers(self, timeout_ms: int) -> int:
-        """Remove servers whose last heartbeat is older; returns their number."""
+        """Remove the workers without a heartbeat for `timeout_ms`, and return how many."""
         return int(await self._submit(RemoveTimedOutServers(timeout_ms)))
 
     # ------------------------------------------------------------------ sets
@@ -216,12 +216,13 @@ class StorageConnection:
         return set(await self._read("set_items", key=key))
 
     async def get_first_by_lowest_score_from_set(self, key: str, low: float, high: float) -> str | None:
-        """The value with the lowest score from `low` to `high`, or None."""
+        """Return the value with the lowest score from `low` to `high`, or None."""
         found = await self.get_lowest_scores_from_set(key, low, high, 1)
         return found[0] if found else None
 
     async def get_lowest_scores_from_set(self, key: str, low: float, high: float, limit: int) -> list[str]:
-        """Up to `limit` values with a score from `low` to `high`, by score, then by value."""
+        """Return up to `limit` values with a score from `low` to `high`, by score, then by
+        value."""
         require(low <= high, "low: must not be above high")
         require(limit > 0, "limit: must be above 0")
         return list(await self._read("set_lowest", key=key, low=low, high=high, limit=limit))
@@ -230,7 +231,7 @@ class StorageConnection:
         return int(await self._read("set_count", key=key))
 
     async def get_set_count_limited(self, keys: Iterable[str], limit: int) -> int:
-        """The sum of the sizes, at most `limit`."""
+        """Return the total size of these sets, but at most `limit`."""
         require(limit >= 0, "limit: must not be negative")
         return int(await self._read("set_count_limited", keys=list(keys), limit=limit))
 
@@ -238,11 +239,11 @@ class StorageConnection:
         return bool(await self._read("set_contains", key=key, value=value))
 
     async def get_range_from_set(self, key: str, first: int, last: int) -> list[str]:
-        """The values of ranks `first` to `last`, inclusive, by score."""
+        """Return the values of ranks `first` to `last`, inclusive, by score."""
         return list(await self._read("set_range", key=key, first=first, last=last))
 
     async def get_set_ttl(self, key: str) -> int:
-        """Milliseconds; negative if the key is missing or does not expire."""
+        """Return the milliseconds until a set expires; negative if it is missing or permanent."""
         return int(await self._read("set_ttl", key=key))
 
     # ------------------------------------------------------------------ hashes
@@ -252,7 +253,7 @@ class StorageConnection:
         await self._submit(SetRangeInHash(key, pairs("fields", fields)))
 
     async def get_all_entries_from_hash(self, key: str) -> dict[str, str | None] | None:
-        """None if the key is missing."""
+        """Return all fields of a hash, or none if the key is missing."""
         entries = await self._read("hash_entries", key=key)
         return None if entries is None else dict(entries)
 
@@ -264,34 +265,34 @@ class StorageConnection:
         return int(await self._read("hash_count", key=key))
 
     async def get_hash_ttl(self, key: str) -> int:
-        """As for a set."""
+        """Return the milliseconds until a hash expires; negative if it is missing or permanent."""
         return int(await self._read("hash_ttl", key=key))
 
     # ------------------------------------------------------------------ lists
 
     async def get_all_items_from_list(self, key: str) -> list[str]:
-        """Newest first."""
+        """Return all items of a list, the newest first."""
         return list(await self._read("list_items", key=key))
 
     async def get_range_from_list(self, key: str, first: int, last: int) -> list[str]:
-        """Newest first, `last` inclusive; a negative `first` is 0."""
+        """Return the items from `first` to `last` inclusive, counted from the newest."""
         return list(await self._read("list_range", key=key, first=first, last=last))
 
     async def get_list_count(self, key: str) -> int:
         return int(await self._read("list_count", key=key))
 
     async def get_list_ttl(self, key: str) -> int:
-        """As for a set."""
+        """Return the milliseconds until a list expires; negative if it is missing or permanent."""
         return int(await self._read("list_ttl", key=key))
 
     # ------------------------------------------------------------------ counters, clock, the rest
 
     async def get_counter(self, key: str) -> int:
-        """0 if it is missing."""
+        """Return a counter's value, or 0 if it is missing."""
         return int(await self._read("counter", key=key))
 
     async def get_utc_datetime(self) -> datetime:
-        """The store's wall clock, which never goes back. Costs one log entry."""
+        """Return the store's wall time. This writes one log entry."""
         await self.connection.submit(KeepAlive())
         clock = await self._read("clock")
         return datetime.fromtimestamp(clock["wt"] / 1000, UTC)
@@ -310,7 +311,7 @@ class StorageConnection:
         return await self.connection.submit(checked(command))
 
     async def _submit_shielded(self, command: Command) -> Any:
-        """A cancelled task must not lose what this acquires."""
+        """Submit a command despite cancellation, so that an acquired job or lock is not lost."""
         with trio.CancelScope(shield=True):
             return await self.connection.submit(command)
 

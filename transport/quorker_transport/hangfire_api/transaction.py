@@ -1,4 +1,5 @@
-"""Fetched jobs, distributed locks, and the write transactions that can depend on them."""
+"""Implements fetched jobs, distributed locks, and the write transactions that can depend on
+them."""
 
 from __future__ import annotations
 
@@ -49,7 +50,8 @@ from quorker_transport.hangfire_api.records import Invocation, State, Transactio
 
 
 class FetchedJob:
-    """A leased job. Its block requeues it at the end, unless `remove_from_queue` was called."""
+    """Holds a leased job. Leaving its `async with` block requeues it, unless it was
+    acknowledged."""
 
     __slots__ = ("_connection", "_settled", "job_id", "queue", "token")
 
@@ -65,11 +67,11 @@ class FetchedJob:
         return await self._settle(AckFetched(self.token))
 
     async def requeue(self) -> bool:
-        """Return the job to the head of its queue. False as for `remove_from_queue`."""
+        """Put the job back at the head of its queue. Return False if it is no longer leased."""
         return await self._settle(RequeueFetched(self.token))
 
     async def renew(self) -> bool:
-        """Renew the lease. False: it is lost, and the job may run elsewhere."""
+        """Renew the lease. Return False if it was lost, so that the job may run elsewhere."""
         return bool(await self._connection.submit(RenewFetched(self.token)))
 
     def settled(self) -> None:
@@ -101,7 +103,7 @@ class FetchedJob:
 
 
 class DistributedLock:
-    """A lock on `resource`, held by the session. `token` is its fencing token."""
+    """Represents a lock on `resource`, held by the session. `token` is its fencing token."""
 
     __slots__ = ("_connection", "_released", "resource", "token")
 
@@ -116,7 +118,7 @@ class DistributedLock:
         if self._released:
             return
         self._released = True
-        await give_back_lock(self._connection, self.resource, self.token)
+        await release_lock(self._connection, self.resource, self.token)
 
     async def __aenter__(self) -> Self:
         return self
@@ -131,7 +133,7 @@ Acquire: TypeAlias = Callable[[str, float], Awaitable[DistributedLock]]
 """Acquires a lock within a number of seconds, or raises `DistributedLockTimeout`."""
 
 
-async def give_back_lock(connection: Connection, resource: str, token: int) -> None:
+async def release_lock(connection: Connection, resource: str, token: int) -> None:
     """Release a lock, or stop waiting for it. Ignores errors: the session expires."""
     with trio.CancelScope(shield=True):
         try:
@@ -160,7 +162,7 @@ class WriteTransaction:
     def create_job(
         self, invocation: Invocation, parameters: Mapping[str, str | None], expire_in_ms: int
     ) -> str:
-        """Returns the id. The job exists after the commit."""
+        """Return the id of a new job, which exists after the commit."""
         job_id = token_hex(16)
         self._add(
             CreateJob(
@@ -188,7 +190,7 @@ class WriteTransaction:
         self._add(SetJobState(job_id, state.name, state.reason, pairs("state data", state.data)))
 
     def add_job_state(self, job_id: str, state: State) -> None:
-        """Append to the history only."""
+        """Add a state to a job's history without making it current."""
         self._add(AddJobState(job_id, state.name, state.reason, pairs("state data", state.data)))
 
     def add_to_queue(self, queue: str, job_id: str) -> None:

@@ -1,5 +1,7 @@
-"""The bytes of a log entry: msgpack `[lt, wt, groups]`; a group is msgpack `[session, acked_below,
-[[seq, command], ...]]`.
+"""Encodes and decodes log entries.
+
+An entry is msgpack `[lt, wt, groups]`, with its log time and wall time. Each group is msgpack
+`[session, acked_below, [[seq, command], ...]]`.
 
 `encode_*` is what members propose; `decode_*` raises only `BadEntry`. Commands in a group stay in
 wire form, so that a bad one does not affect the others.
@@ -19,11 +21,11 @@ _codec: Any = msgpack
 
 
 class BadEntry(ValueError):
-    """Meaningless bytes of a log entry, or of a group in it. They have no effect on any member."""
+    """A log entry or one of its groups cannot be decoded. It has no effect on any member."""
 
 
 class CommandBatch(NamedTuple):
-    """One batch. Groups are still packed."""
+    """Holds the log time, the wall time and the still encoded groups of one entry."""
 
     lt: int
     wt: int
@@ -31,7 +33,7 @@ class CommandBatch(NamedTuple):
 
 
 class CommandGroup(NamedTuple):
-    """(sequence, wire form) of each command. Replies below `acked_below` are no longer needed."""
+    """Holds the numbered commands of one session, which has all replies below `acked_below`."""
 
     session: int
     acked_below: int
@@ -49,8 +51,7 @@ def encode_group(session: int, acked_below: int, commands: Sequence[tuple[int, A
 
 
 def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
-    """Two whole numbers and an array. Not a `match`, which takes ten times as long as the
-    unpacking."""
+    """Unpack two integers and an array. A `match` would take ten times as long as the unpacking."""
     try:
         found: Any = _codec.unpackb(data, strict_map_key=False)
     except (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException) as error:
@@ -64,7 +65,7 @@ def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
 
 
 def decode_entry(data: bytes) -> CommandBatch:
-    """The batch in the data of one entry."""
+    """Return the batch in the data of one entry."""
     lt, wt, groups = _numbers_and_array(data, "[lt, wt, groups]")
     if not (0 <= lt <= INSTANT_MAX and 0 <= wt <= INSTANT_MAX):
         raise BadEntry("times out of bounds")
@@ -76,7 +77,7 @@ def decode_entry(data: bytes) -> CommandBatch:
 
 
 def decode_group(data: bytes) -> CommandGroup:
-    """The commands of one session."""
+    """Return the commands of one session."""
     session, acked_below, commands = _numbers_and_array(data, "[session, acked_below, commands]")
     if not (0 <= session <= INT64_MAX and 0 <= acked_below <= SEQUENCE_MAX):
         raise BadEntry("session or sequence out of bounds")
@@ -85,7 +86,7 @@ def decode_group(data: bytes) -> CommandGroup:
 
 
 def decode_numbered(commands: list[Any]) -> list[Any]:
-    """The checked [sequence, wire form] pairs of a group."""
+    """Return the checked [sequence, wire form] pairs of a group."""
     item: Any
     for item in commands:
         if type(item) is not list or len(item) != 2:  # pyright: ignore[reportUnknownArgumentType]  # any list

@@ -1,4 +1,4 @@
-"""The bounds of every value in a command, as checks and as types of fields.
+"""Defines the bounds of every value in a command, as checks and as types of fields.
 
 A check takes one wire value and returns it, or raises `BadCommand`. Four bounds are wider than at
 the first level: see `widened`.
@@ -59,7 +59,7 @@ decoding_level: Final = ContextVar("decoding_level", default=INT64_MAX)
 
 
 class BadCommand(ValueError):
-    """The wire form is no command, or a value is out of bounds. `reason` says which and why."""
+    """A wire form is not a command, or a value is out of bounds. `reason` has the details."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -71,7 +71,7 @@ def refuse(what: str, why: str) -> NoReturn:
 
 
 def whole(what: str, low: int, high: int) -> Check[int]:
-    """An int (never a bool) within low..high, both included."""
+    """Return a check for an integer from `low` to `high`. It refuses booleans."""
 
     def check(value: Any) -> int:
         if type(value) is not int or not low <= value <= high:
@@ -91,7 +91,8 @@ def flag(what: str) -> Check[bool]:
 
 
 def real(what: str) -> Check[float]:
-    """A double, but not NaN, which has no place in an order. -0.0 becomes 0.0."""
+    """Return a check for a float. It refuses NaN, which cannot be sorted, and turns -0.0 into
+    0.0."""
 
     def check(value: Any) -> float:
         if type(value) is int and -(2**53) <= value <= 2**53:
@@ -104,7 +105,8 @@ def real(what: str) -> Check[float]:
 
 
 def text(what: str, low: int, high: int) -> Check[str]:
-    """A string of low..high characters that can be encoded (no lone surrogates)."""
+    """Return a check for a string of low..high characters that can be encoded (no lone
+    surrogates)."""
 
     def check(value: Any) -> str:
         if type(value) is not str or not low <= len(value) <= high:
@@ -124,8 +126,8 @@ def encodable(what: str, value: str) -> None:
 
 
 def matching(what: str, pattern: str, high: int, low: int = 1) -> Check[str]:
-    """Text of low..high characters out of one class, such as `[a-z0-9_-]`. Results are cached, as
-    names repeat."""
+    """Return a check for text of low..high characters out of one class, such as `[a-z0-9_-]`.
+    Results are cached, as names repeat."""
     matches = _remembering(pattern, low, high)
 
     def check(value: Any) -> str:
@@ -157,12 +159,12 @@ def binary(what: str, high: int) -> Check[bytes]:
 
 
 def widened(narrow: Check[T], wide: Check[T]) -> Check[T]:
-    """`wide`, but `narrow` at the first level, whose refusals are in the chain word for word."""
+    """Return a check that uses `narrow` at the first level, and `wide` at later levels."""
     return lambda value: narrow(value) if decoding_level.get() == FIRST_LEVEL else wide(value)
 
 
 def maybe(check_value: Check[T]) -> Check[T | None]:
-    """None, or what `check_value` accepts."""
+    """Return a check that also accepts None."""
 
     def check(value: Any) -> T | None:
         return None if value is None else check_value(value)
@@ -171,14 +173,14 @@ def maybe(check_value: Check[T]) -> Check[T | None]:
 
 
 def array(what: str, value: Any) -> Any:
-    """A list or tuple of anything."""
+    """Return the value if it is a list or a tuple, and refuse it otherwise."""
     if type(value) is not list and type(value) is not tuple:
         refuse(what, "must be an array")
     return value  # pyright: ignore[reportUnknownVariableType]  # of anything
 
 
 def many(what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T, ...]]:
-    """An array of low..high items, each of which passes `check_item`."""
+    """Return a check for an array of low..high items, each of which passes `check_item`."""
 
     def check(value: Any) -> tuple[T, ...]:
         items = array(what, value)
@@ -200,7 +202,7 @@ def pair(what: str, check_name: Check[str], check_value: Check[T]) -> Check[tupl
 
 
 def word(what: str, kind: Any) -> Check[Any]:
-    """One of the words of a `Literal`."""
+    """Return a check for one of the words of a `Literal`."""
     known: tuple[str, ...] = get_args(kind)
     why = f"must be {', '.join(known[:-1])} or {known[-1]}"
 
@@ -238,7 +240,7 @@ MAYBE_JOB_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64, low=0)
 
 
 def job_id(value: Any) -> str:
-    """An id: one of the store's own (13 letters and digits), or a caller's."""
+    """Check a job id that the store generated or a caller chose."""
     if type(value) is str and len(value) == 13 and value.isalnum() and value.isascii():
         return value
     return _ANY_ID(value)
@@ -276,7 +278,7 @@ _TASKS: Final = many("tasks", TASK, 0, TASK_NAMES_MAX)
 
 
 def task_names(value: Any) -> tuple[str, ...]:
-    """Names of the tasks that a worker has, as many as are kept with its session."""
+    """Check the task names that a worker declares, including their total length."""
     names = _TASKS(value)
     if sum(map(len, names)) > TASK_NAMES_CHARS_MAX:
         refuse("tasks", f"must have at most {TASK_NAMES_CHARS_MAX} characters together")
@@ -284,7 +286,7 @@ def task_names(value: Any) -> tuple[str, ...]:
 
 
 def tokens(value: Any) -> tuple[int, ...]:
-    """Like `many`, without a call for each item."""
+    """Check an array of tokens, without a function call for each item."""
     items = array("tokens", value)
     if len(items) > JOBS_PER_COMMAND_MAX or {*map(type, items)} != {int}:
         refuse("tokens", f"must be 1 to {JOBS_PER_COMMAND_MAX} whole numbers")

@@ -1,4 +1,4 @@
-"""Every command by its number, and its wire form. Import all records of commands from here.
+"""Encodes and decodes commands, and exports all their records.
 
 The wire form is `[OP, *fields]`, fields in the order of the record. Trailing fields that equal
 their default are left out, so that fields can be added later. `decode` lets nothing out of bounds
@@ -21,7 +21,7 @@ from quorker_core.jobs.commands.wire_form import *
 
 
 def encode(command: Command) -> Wire:
-    """The wire form of a command: `[OP, *fields]` of plain values that msgpack can pack."""
+    """Return the wire form of a command: `[OP, *fields]`, as values that msgpack can pack."""
     if type(command) is EnqueueJobs:
         jobs = [*map(plain_to_wire, command.jobs)]
         if all(jobs):
@@ -32,7 +32,7 @@ def encode(command: Command) -> Wire:
 
 
 def decode(wire: Any, known: Mapping[int, type[Command]] = COMMANDS) -> Command:
-    """The command of a wire form. Raises only `BadCommand`, with the reason."""
+    """Return the command of a wire form. Raises only `BadCommand`, with the reason."""
     command: Command = from_numbered("command", wire, known)
     return command
 

@@ -1,4 +1,4 @@
-"""The store's own commands, numbers 64 and up: sessions, jobs, batches, locks, queues, maintenance.
+"""Declares the store's own commands for sessions, jobs, batches, locks, queues and maintenance.
 
 Units: `*_ms` is a duration in milliseconds, `*_wt` an instant in milliseconds since the epoch.
 """
@@ -67,11 +67,11 @@ def _callback(wire: Any) -> NewJob:
 
 @declare(64, urgency=Urgency.SESSION, makes_tokens=True)
 class OpenSession(Command):
-    """Value: the session id. Sent in session 0 with a random sequence, so that a retry finds its
-    session.
+    """Open a session and return its id.
 
-    A late copy, after that session has ended, opens one that is never used; so it must not affect
-    others.
+    It is sent in session 0 with a random sequence number, by which a retry finds the same session.
+    A copy that arrives after the session has ended opens an unused one, so opening a session must
+    not affect other sessions.
     """
 
     name: Name
@@ -91,15 +91,15 @@ class KeepAlive(Command):
 
 @declare(67)
 class ExpireSessions(Command):
-    """End those of the sessions that are past their time. Value: how many ended."""
+    """End the listed sessions whose time to live has passed, and return how many ended."""
 
     session_ids: Annotated[tuple[int, ...], bounds.many("sessions", bounds.TOKEN, 0, 1000)]
 
 
 @declare(100, level=4, urgency=Urgency.SESSION)
 class SuspendSessions(Command):
-    """Grant these sessions no more jobs until they send a command: their connections are gone.
-    Value: how many were granted jobs."""
+    """Grant disconnected sessions no more jobs until they send a command. Return how many of them
+    were taking jobs."""
 
     session_ids: Annotated[tuple[int, ...], bounds.many("sessions", bounds.TOKEN, 0, 1000)]
 
@@ -125,19 +125,19 @@ class Subscribe(Command):
 
 
 class SlotAllocation(NamedTuple):
-    """As `Subscribe` carries it: one number for each queue, or none at all."""
+    """Divides a worker's slots. Each field has one number for each queue, or is empty."""
 
     weights: tuple[int, ...] = ()
     slots_by_queue: tuple[int, ...] = ()
 
 
 STRICT_ORDER: Final = SlotAllocation()
-"""The first queue that has something is served first."""
+"""Serves the first queue that has a job."""
 
 
 @declare(69, urgency=Urgency.CLEANUP, makes_tokens=True)
 class FetchJobs(Command):
-    """Take up to `limit` jobs now. Value: a tuple of grants in the wire form of `grant_to_wire`.
+    """Take up to `limit` jobs now. Return a tuple of grants in the wire form of `grant_to_wire`.
 
     They reach a client in one frame: keep `limit` times the largest arguments below 16 MiB.
     """
@@ -148,7 +148,7 @@ class FetchJobs(Command):
 
 @declare(70, makes_tokens=True)
 class EnqueueJobs(Command):
-    """Enqueue jobs, all or none. Value: their ids, in order."""
+    """Enqueue jobs, all or none. Return their ids, in order."""
 
     jobs: Annotated[
         tuple[NewJob, ...], bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
@@ -157,7 +157,7 @@ class EnqueueJobs(Command):
 
 @declare(103, level=5, makes_tokens=True)
 class EnqueueUnique(EnqueueJobs):
-    """Enqueue jobs like `EnqueueJobs`. Value: their ids, and for each job whether its unique key
+    """Enqueue jobs like `EnqueueJobs`. Return their ids, and for each job whether its unique key
     was taken, so that the id is that of an existing job."""
 
 
@@ -170,8 +170,8 @@ class CompleteJob(Command):
 
 @declare(102, level=4, urgency=Urgency.REPORT)
 class CompleteJobs(Command):
-    """`CompleteJob` for each token, with the result in its place. Value: the tokens for which that
-    was refused."""
+    """Complete the job of each token with the result at the same index. Return the refused
+    tokens."""
 
     tokens: Annotated[tuple[int, ...], bounds.tokens]
     results: Annotated[tuple[bytes, ...], bounds.small_results]
@@ -179,7 +179,7 @@ class CompleteJobs(Command):
 
 @declare(72, urgency=Urgency.REPORT)
 class FailJob(Command):
-    """Report a failure; the job's policy decides what follows. Value: the name of the new state.
+    """Report a failure; the job's policy decides what follows. Return the name of the new state.
 
     `final`: the error must not be retried. `delay_ms`: when to retry, instead of what the policy
     says.
@@ -206,7 +206,8 @@ class ReleaseJob(Command):
 
 @declare(74, urgency=Urgency.CLEANUP)
 class DeleteJob(Command):
-    """Value: did it change. `expected_states`: refuse in any other state; empty means any."""
+    """Delete a job, and return whether it changed. If `expected_states` is not empty, a job in any
+    other state is refused."""
 
     job_id: JobId
     expected_states: StateNames = ()
@@ -214,7 +215,8 @@ class DeleteJob(Command):
 
 @declare(75)
 class RequeueJob(Command):
-    """Put the job at the tail of its queue with all attempts before it. Value: did it change."""
+    """Put a job at the tail of its queue, and return whether it changed. An ended job gets all its
+    attempts back."""
 
     job_id: JobId
     expected_states: StateNames = ()
@@ -222,7 +224,7 @@ class RequeueJob(Command):
 
 @declare(76)
 class RescheduleJob(Command):
-    """Run it not before `at_wt`, or after `delay_ms` when that is None. Value: did it change."""
+    """Schedule a job for `at_wt`, or for `delay_ms` from now if that is None. Return True."""
 
     job_id: JobId
     at_wt: MaybeInstant = None
@@ -232,7 +234,8 @@ class RescheduleJob(Command):
 
 @declare(101, level=4)
 class EditJob(Command):
-    """Give a job that waits other arguments. Everything else about it stays."""
+    """Replace the arguments of a waiting job, or from level 5 on of a failed or quarantined one.
+    Its state does not change."""
 
     job_id: JobId
     args: Args
@@ -240,7 +243,7 @@ class EditJob(Command):
 
 @declare(77, makes_tokens=True)
 class AcquireLock(Command):
-    """Take a lock, or wait for it. Value: ("granted", token) or ("waiting", ticket).
+    """Take a lock, or wait for it. Return ("granted", token) or ("waiting", ticket).
 
     `ttl_ms`: the longest time it is held; 0 binds it to the session. A waiter gets a "lock" notice
     (resource, token, ticket) when it is granted. A lock is never re-entrant.
@@ -253,7 +256,8 @@ class AcquireLock(Command):
 
 @declare(78, urgency=Urgency.REPORT)
 class ReleaseLock(Command):
-    """Release by token, or stop waiting by ticket; releases if the ticket was granted meanwhile."""
+    """Release a lock by its token, or stop waiting by ticket. A ticket that was granted meanwhile
+    releases the lock."""
 
     resource: Key
     token: Token
@@ -261,19 +265,18 @@ class ReleaseLock(Command):
 
 @declare(79)
 class ReleaseDue(Command):
-    """Enqueue scheduled jobs that are due, delete late ones, resolve continuations. Value: how
+    """Enqueue scheduled jobs that are due, delete late ones, resolve continuations. Return how
     many."""
 
 
 @declare(80)
 class ExpireRecords(Command):
-    """Evict expired jobs, unique keys, collections and locks, a piece at a time. Value: how
-    many."""
+    """Evict a chunk of the expired jobs, unique keys, collections and locks. Return how many."""
 
 
 @declare(81, makes_tokens=True)
 class Transaction(Command):
-    """Storage API calls, all or none. Value: the value of each.
+    """Apply storage API calls atomically, and return the value of each.
 
     A failed precondition refuses the transaction with `precondition_failed` and its position (from
     0).
@@ -286,7 +289,7 @@ class Transaction(Command):
 
 @declare(82, urgency=Urgency.CLEANUP)
 class SetQueuePaused(Command):
-    """While a queue is paused, nothing is taken from it; running jobs continue."""
+    """Pause or resume a queue, and return whether it changed. Running jobs continue."""
 
     queue: QueueName
     paused: Flag
@@ -306,9 +309,9 @@ class SetLimits(Command):
 
 @declare(89, makes_tokens=True)
 class EnqueueBatch(Command):
-    """Make a batch: members, and callbacks that wait for its end as their `on` says, all or none.
+    """Create a batch atomically, with its members and the callbacks that wait for its end.
 
-    Value: (batch id, ids of the members, ids of the callbacks). A batch without members has
+    Return (batch id, ids of the members, ids of the callbacks). A batch without members has
     succeeded. `EnqueueJobs` can add members until it has ended. `retention_ms`: how long to keep it
     after its end; 0 means as long as jobs.
     """
@@ -325,9 +328,9 @@ class EnqueueBatch(Command):
 
 @declare(90, urgency=Urgency.CLEANUP)
 class CancelBatch(Command):
-    """Delete the unfinished members, a piece at a time, in order of creation.
+    """Delete the next chunk of a batch's unfinished members, in order of creation.
 
-    Value: (how many were deleted, `after` of the next piece or None). `after` is 0 at first.
+    Return how many were deleted, and `after` for the next chunk or None. `after` starts at 0.
     """
 
     batch_id: BatchId
@@ -337,7 +340,7 @@ class CancelBatch(Command):
 @declare(96, urgency=Urgency.SESSION)
 class ReplaceSessions(Command):
     """End the older sessions of this session's name: their process is gone and has lost its jobs.
-    Value: how many ended.
+    Return how many ended.
 
     It belongs to the new session, so that a late copy ends with it and cannot end a newer session.
     """
@@ -345,8 +348,8 @@ class ReplaceSessions(Command):
 
 @declare(97)
 class ClaimDigest(Command):
-    """The chain of this member at `index`, for all members to compare with their own. It changes
-    nothing. The leader claims its own regularly, other members when theirs differs."""
+    """Publish a member's digest at `index`, so that all members compare it with their own. The
+    leader does so regularly, and other members when their digest differs."""
 
     index: Token
     node: Token
@@ -355,8 +358,8 @@ class ClaimDigest(Command):
 
 @declare(99, urgency=Urgency.CLEANUP)
 class SetServerPaused(Command):
-    """While a server is paused, sessions of its name take no jobs; running ones continue. Value:
-    did it change.
+    """Pause or resume the worker of this name, and return whether it changed. Its running jobs
+    continue.
 
     The pause survives restarts of the process, until it is resumed.
     """

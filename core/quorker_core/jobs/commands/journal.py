@@ -1,5 +1,4 @@
-"""The journal of a running job: its progress and its newest log lines, one bounded record for each
-job."""
+"""Defines the job log: one bounded record with a job's progress and its newest log lines."""
 
 from __future__ import annotations
 
@@ -12,7 +11,7 @@ from quorker_core.jobs.commands.declaration import Command, declare
 
 Amount: TypeAlias = int | float
 Told: TypeAlias = tuple[Amount, Amount | None, str]
-"""How much is done, of how much (None: unknown), and what is being done."""
+"""Holds the amount done, the total or None if it is unknown, and a message."""
 
 LINES_MAX: Final = 200
 CHARS_MAX: Final = 32 * 1024  # of all lines of a job together
@@ -24,8 +23,7 @@ LINE_BYTES: Final = 200  # without its text
 
 
 class JobProgress(NamedTuple):
-    """`attempt` counts from 1. Progress of an earlier attempt says nothing about the present
-    one."""
+    """Holds the progress that one attempt reported. `attempt` counts from 1."""
 
     done: Amount
     total: Amount | None
@@ -41,8 +39,8 @@ class JournalLine(NamedTuple):
 
 
 class Journal(NamedTuple):
-    """`lines`: the newest, oldest first. `dropped`: how many came before them. `chars`: of all
-    lines."""
+    """Holds a job's progress and newest log lines, oldest first. `dropped` counts the lines before
+    them, and `chars` is their total length."""
 
     progress: JobProgress | None = None
     lines: tuple[JournalLine, ...] = ()
@@ -51,7 +49,7 @@ class Journal(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes that count against the limits."""
+        """Return the bytes that count against the limits."""
         return JOURNAL_BYTES + LINE_BYTES * len(self.lines) + self.chars
 
 
@@ -59,11 +57,11 @@ EMPTY: Final = Journal()
 
 
 def written(
-    journal: Journal, told: Told | None, texts: tuple[str, ...], dropped: int, attempt: int, wt: int
+    journal: Journal, report: Told | None, texts: tuple[str, ...], dropped: int, attempt: int, wt: int
 ) -> Journal:
-    """The journal with new progress, if any, and more lines, before which `dropped` were left
-    out."""
-    progress = journal.progress if told is None else JobProgress(*told, attempt, wt)
+    """Return the log with new progress and lines. The worker skipped `dropped` lines before
+    them."""
+    progress = journal.progress if report is None else JobProgress(*report, attempt, wt)
     if not texts and not dropped:
         return journal._replace(progress=progress)
     older = journal.lines
@@ -85,7 +83,7 @@ _MESSAGE: Final = bounds.text("message", 0, PROGRESS_CHARS_MAX)
 
 
 def amount(value: Any) -> Amount:
-    """A whole number of 64 bits, or a finite one with a fraction."""
+    """Check that an amount of progress is a 64-bit integer or a finite float."""
     is_whole = type(value) is int and abs(value) <= bounds.INT64_MAX
     if not is_whole and not (type(value) is float and isfinite(value)):
         refuse("progress", "must be a finite number")
@@ -97,7 +95,7 @@ _MAYBE_AMOUNT: Final = bounds.maybe(amount)
 
 
 def progress_from_wire(value: Any) -> Told | None:
-    """(done, total or None, message), or None for nothing new."""
+    """Return the checked (done, total, message), or None if no progress is reported."""
     if value is None:
         return None
     items = bounds.array("progress", value)
@@ -108,8 +106,8 @@ def progress_from_wire(value: Any) -> Told | None:
 
 @declare(98)
 class WriteJournal(Command):
-    """Add to the journal of a running job; `dropped`: how many lines were left out before `lines`.
-    Refused unless `token` is that of its worker."""
+    """Add progress and lines to the log of the job that is leased under `token`. `dropped` counts
+    the lines that the worker skipped before `lines`."""
 
     job_id: JobId
     token: Token

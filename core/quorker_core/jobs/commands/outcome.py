@@ -1,6 +1,6 @@
-"""What applying one log entry leads to: replies and notices. Nothing here survives the apply.
+"""Defines the replies and notices that applying one log entry produces.
 
-Every member computes the same outcome and uses of it what concerns the sessions it hosts.
+Every member computes the same outcome, and delivers the parts for the sessions that it hosts.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeAlias
 from quorker_core.jobs.commands.new_job import JobGrant
 
 Value: TypeAlias = Any
-"""What msgpack can pack, with tuples for arrays."""
+"""A value is anything that msgpack can pack, with tuples for arrays."""
 
 Reply: TypeAlias = tuple[Literal[0], Value] | tuple[Literal[1], str, str]
-"""(0, value): done. (1, reason, detail): refused without any effect; `reason` is a stable word."""
+"""A reply is (0, value), or (1, reason, detail) for a refusal, which has no effect."""
 
 OK: Final[Reply] = (0, None)
 YES: Final[Reply] = (0, True)
@@ -24,7 +24,7 @@ NoticeKind: TypeAlias = Literal["job", "lock", "cancel", "session_closed"]
 
 
 class LockGrant(NamedTuple):
-    """`ticket` is the place in the line that this grant belongs to."""
+    """Notifies the waiter with this `ticket` that it holds the lock."""
 
     resource: str
     token: int
@@ -40,8 +40,8 @@ class Cancelled(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """To the member that hosts `session`. Payload: job: JobGrant, lock: LockGrant, cancel:
-    Cancelled, session_closed: the reason."""
+    """Carries an event to a session: a granted job or lock, a cancelled job, or the reason why the
+    session ended."""
 
     session: int
     kind: NoticeKind
@@ -49,7 +49,7 @@ class Notice(NamedTuple):
 
 
 class DigestClaim(NamedTuple):
-    """The chain of `node` after the entry `at`."""
+    """Holds the digest that member `node` had after the entry `at`."""
 
     at: int
     node: int
@@ -57,7 +57,7 @@ class DigestClaim(NamedTuple):
 
 
 class _Unrecorded:
-    """What recordings of 0.1.0 lack."""
+    """Holds the fields of `ApplyResult` that flight recordings leave out."""
 
     __slots__ = ("evicted",)
     evicted: list[str]
@@ -65,9 +65,11 @@ class _Unrecorded:
 
 @dataclass(slots=True, init=False)
 class ApplyResult(_Unrecorded):
-    """`finished`: jobs that succeeded, failed, were deleted or quarantined. `faults`: what was not
-    understood and had no effect. `claims`: digests that members claim. `evicted`: ended jobs that
-    made room for new ones."""
+    """Collects the outcome of one log entry.
+
+    `finished` lists the jobs that ended, and `evicted` the jobs that were removed for new ones.
+    `faults` describes input that could not be applied. `claims` has the digests to compare.
+    """
 
     NAME: ClassVar[str] = "Outcome"  # in recordings
     replies: list[tuple[int, int, Reply]]

@@ -1,5 +1,4 @@
-"""The commands for recurring jobs, numbers 84 to 88 and 104: declare, remove, trigger, pause, and
-advance plans.
+"""Declares the commands that set, remove, trigger, pause and advance recurring jobs.
 
 A recurring job is a template with a schedule: a cron expression in a time zone, or an interval.
 Only the leader evaluates schedules, when it proposes, because time zone data may differ between
@@ -17,16 +16,16 @@ from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire
 from quorker_core.jobs.commands.wire_form import from_wire
 
 RECURRING_HEADER: Final = "quorker-recurring"
-"""On every job made from an entry: its id."""
+"""This header names the recurring job that created a job."""
 SLOT_HEADER: Final = "quorker-slot"
-"""On every job made for a slot: the slot's instant, in ms since the epoch."""
+"""This header has the time of a job's slot, in milliseconds since the epoch."""
 
 OWN_HEADERS: Final = (RECURRING_HEADER, SLOT_HEADER)
 CRON_CHARS_MAX: Final = 200
 EVERY_MIN_MS: Final = 10
 STEPS_MAX: Final = 500
 SLOTS_MAX: Final = 1000
-"""Jobs that one command may make for slots."""
+"""One command creates at most this many jobs for slots."""
 
 RECURRING_ID: Final = bounds.matching("recurring id", "[A-Za-z0-9_.:-]", 200)
 ZONE: Final = bounds.matching("zone", "[A-Za-z0-9_+/-]", 64)
@@ -34,14 +33,14 @@ RecurringId: TypeAlias = Annotated[str, RECURRING_ID]
 
 
 def _every(value: Any) -> int:
-    """0: the schedule is a cron expression."""
+    """Check an interval, which is 0 if the schedule is a cron expression."""
     if type(value) is int and value == 0:
         return value
     return bounds.whole("every", EVERY_MIN_MS, bounds.DURATION_MAX)(value)
 
 
 def _template(value: Any) -> NewJob:
-    """The template of a recurring job: the schedule says when it runs, and it waits for nothing."""
+    """Check the template of a recurring job, which may have no delay, parent or batch."""
     job = new_job_from_wire(value)
     if job.start is not None and job.start.by_wt:
         refuse("job", "a recurring job has no instant at which it is too late: say how long after its slot")
@@ -58,7 +57,7 @@ def _template(value: Any) -> NewJob:
 
 
 class Step(NamedTuple):
-    """The next step of one plan: `slots` are due and become jobs, `next_wt` is the slot after them.
+    """Advances one schedule: `slots` are due and become jobs, and `next_wt` is the next slot.
 
     Valid only for the `revision` that the leader saw, planned for `from_wt` (0: not planned yet).
     `error`: why the schedule has no next instant; then `next_wt` is 0 and no more slots fire.
@@ -73,7 +72,7 @@ class Step(NamedTuple):
 
 
 def step_from_wire(value: Any) -> Step:
-    """A `Step` out of its array. Raises `BadCommand`."""
+    """Decode a `Step`, or raise `BadCommand`."""
     return from_wire(Step, bounds.array("step", value))
 
 
@@ -83,8 +82,7 @@ class RecurringCommand(Command):
 
 @declare(84)
 class SetRecurring(RecurringCommand):
-    """Declare a recurring job, or change it. Value: did it change. Needs one of `cron` and
-    `every_ms`.
+    """Declare a recurring job with either `cron` or `every_ms`, and return whether it changed.
 
     The same declaration changes nothing, except after an error: then the schedule is tried again. A
     change starts a new revision, planned from now on; history and pause stay. `misfire`: for slots
@@ -117,22 +115,21 @@ def dates_of(command: SetRecurring) -> tuple[int, int]:
 
 @declare(85, urgency=Urgency.CLEANUP)
 class RemoveRecurring(RecurringCommand):
-    """Value: was it there. Jobs that it has made stay."""
+    """Remove a recurring job, and return whether it existed. The jobs that it created stay."""
 
     recurring_id: RecurringId
 
 
 @declare(86, makes_tokens=True)
 class TriggerRecurring(RecurringCommand):
-    """Make its job now, whatever the schedule says, even while it is paused. Value: the job's
-    id."""
+    """Create a job from a recurring job now, even while it is paused. Return the job's id."""
 
     recurring_id: RecurringId
 
 
 @declare(87, urgency=Urgency.CLEANUP)
 class PauseRecurring(RecurringCommand):
-    """While paused no slot fires, and those that pass are skipped. Value: did it change."""
+    """Pause or resume a recurring job, and return whether it changed. Paused slots are skipped."""
 
     recurring_id: RecurringId
     paused: Annotated[bool, bounds.flag("paused")]
@@ -142,9 +139,9 @@ class PauseRecurring(RecurringCommand):
 
 @declare(88, makes_tokens=True)
 class AdvanceRecurring(RecurringCommand):
-    """What the leader found to be due. Value: (recurring id, slot, job id) of each slot that fired.
+    """Fire the slots that the leader found due. Return (recurring id, slot, job id) for each.
 
-    A step that came second has no effect.
+    A step that was already applied has no effect.
     """
 
     steps: Annotated[tuple[Step, ...], bounds.many("steps", step_from_wire, 1, STEPS_MAX)]

@@ -1,4 +1,5 @@
-"""Calls of Hangfire's storage API, numbers 1 to 34, and the preconditions of a transaction.
+"""Declares the calls of Hangfire's storage API, numbers 1 to 34, and the preconditions of a
+transaction.
 
 Units: `*_ms` is a duration in milliseconds of log time, counted from the moment of the call.
 """
@@ -37,14 +38,14 @@ from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 
 
 class StorageCall(Command):
-    """One that a transaction may have: any but `Maintain`."""
+    """A storage call can be sent alone or as part of a `Transaction`."""
 
     __slots__ = ()
 
 
 @declare(1, makes_tokens=True)
 class CreateJob(StorageCall):
-    """Store a job without a state. Value: its id. An existing job of that id is replaced."""
+    """Store a job without a state. Return its id. An existing job of that id is replaced."""
 
     job_id: MaybeJobId  # "" lets the store make one
     task: TaskName
@@ -56,7 +57,7 @@ class CreateJob(StorageCall):
 
 @declare(2)
 class SetJobParameter(StorageCall):
-    """Upsert; nothing for an unknown job."""
+    """Set or replace a parameter of a job. An unknown job is ignored."""
 
     job_id: JobId
     name: Name
@@ -65,8 +66,7 @@ class SetJobParameter(StorageCall):
 
 @declare(3)
 class SetJobState(StorageCall):
-    """Append to the history and make current. Keys of `data` that differ only by case are one
-    key."""
+    """Set a job's state and add it to its history. The keys of `data` ignore case."""
 
     job_id: JobId
     state: StateName
@@ -76,7 +76,7 @@ class SetJobState(StorageCall):
 
 @declare(4)
 class AddJobState(StorageCall):
-    """Append to the history only."""
+    """Add a state to a job's history without making it current."""
 
     job_id: JobId
     state: StateName
@@ -86,8 +86,8 @@ class AddJobState(StorageCall):
 
 @declare(5, urgency=Urgency.CLEANUP)
 class ExpireJob(StorageCall):
-    """None: as long as the job or the store says for its present state; forever if that is no
-    end."""
+    """Set when a job is evicted. None means the usual retention of its state, and no expiry for a
+    job that has not ended."""
 
     job_id: JobId
     expire_in_ms: MaybeDuration
@@ -100,7 +100,7 @@ class PersistJob(StorageCall):
 
 @declare(7)
 class AddToQueue(StorageCall):
-    """Append a job id at the tail; no existence check, duplicates allowed."""
+    """Append a job id to a queue, even if the job is unknown or already queued."""
 
     queue: QueueName
     job_id: JobId
@@ -108,28 +108,29 @@ class AddToQueue(StorageCall):
 
 @declare(8, urgency=Urgency.CLEANUP, makes_tokens=True)
 class FetchNext(StorageCall):
-    """Take the next job id of the first non-empty queue. Value: (job id, queue, token), or None."""
+    """Take the next job id of the first non-empty queue. Return (job id, queue, token), or None."""
 
     queues: SomeQueueNames
 
 
 @declare(9, urgency=Urgency.CLEANUP)
 class AckFetched(StorageCall):
-    """The fetched job is done with. Value: was the lease still there."""
+    """Acknowledge a fetched job, and return whether its lease still existed."""
 
     token: Token
 
 
 @declare(10, urgency=Urgency.CLEANUP)
 class RequeueFetched(StorageCall):
-    """Back to the head of its queue, unless the job has ended. Value: was the lease still there."""
+    """Put a fetched job back at the head of its queue, unless it has ended. Return whether its
+    lease still existed."""
 
     token: Token
 
 
 @declare(11, urgency=Urgency.CLEANUP)
 class RenewFetched(StorageCall):
-    """Value: is the lease still there."""
+    """Renew the lease of a fetched job, and return whether it still existed."""
 
     token: Token
 
@@ -150,7 +151,7 @@ class AddToSet(StorageCall):
 
 @declare(14)
 class AddRangeToSet(StorageCall):
-    """All values get score 0, also those that had another."""
+    """Add values to a set with score 0, replacing any score that they had."""
 
     key: Key
     values: Texts
@@ -180,7 +181,7 @@ class PersistSet(StorageCall):
 
 @declare(19)
 class InsertToList(StorageCall):
-    """Insert as the newest."""
+    """Insert a value at the front of a list."""
 
     key: Key
     value: Text
@@ -188,7 +189,7 @@ class InsertToList(StorageCall):
 
 @declare(20, urgency=Urgency.CLEANUP)
 class RemoveFromList(StorageCall):
-    """Remove all occurrences."""
+    """Remove all occurrences of a value from a list."""
 
     key: Key
     value: Text
@@ -196,7 +197,7 @@ class RemoveFromList(StorageCall):
 
 @declare(21, urgency=Urgency.CLEANUP)
 class TrimList(StorageCall):
-    """Keep the inclusive range of the newest-first view."""
+    """Keep only the items from `keep_from` to `keep_to`, counted from the newest."""
 
     key: Key
     keep_from: Int64
@@ -238,7 +239,7 @@ class PersistHash(StorageCall):
 
 @declare(28)
 class AnnounceServer(StorageCall):
-    """Put a server in, replacing all that was known of it."""
+    """Register a worker, replacing an earlier registration."""
 
     server_id: Name
     worker_count: Annotated[int, bounds.whole("workers", 0, 2**31)]
@@ -252,21 +253,21 @@ class RemoveServer(StorageCall):
 
 @declare(30, urgency=Urgency.CLEANUP)
 class Heartbeat(StorageCall):
-    """Value: is the server known."""
+    """Record a heartbeat, and return whether the worker is registered."""
 
     server_id: Name
 
 
 @declare(31, urgency=Urgency.CLEANUP)
 class RemoveTimedOutServers(StorageCall):
-    """Remove servers whose last heartbeat is strictly older than `timeout_ms`. Value: how many."""
+    """Remove the workers whose last heartbeat is older than `timeout_ms`, and return how many."""
 
     timeout_ms: Duration
 
 
 @declare(32, makes_tokens=True)
 class TryLock(StorageCall):
-    """Take or renew the lock of a named owner. Value: its token, or 0 when another holds it."""
+    """Take or renew the lock of a named owner. Return its token, or 0 when another holds it."""
 
     resource: Key
     owner: Name
@@ -275,7 +276,7 @@ class TryLock(StorageCall):
 
 @declare(33, urgency=Urgency.CLEANUP)
 class Unlock(StorageCall):
-    """Value: was it this owner's lock."""
+    """Release a lock, and return whether this owner held it."""
 
     resource: Key
     owner: Name
@@ -286,7 +287,7 @@ class Maintain(Command):
     """Evict expired records, reclaim fetched jobs not renewed for `invisibility_ms`, drop empty
     queues.
 
-    Value: (jobs evicted, orphans, leases reclaimed, locks, collections, queues dropped).
+    Return (jobs evicted, orphans, leases reclaimed, locks, collections, queues dropped).
     """
 
     invisibility_ms: Duration

@@ -31,17 +31,17 @@ def needs_no_space(op: int) -> bool:
 
 
 def is_urgent(group: bytes) -> bool:
-    """Whether every command of the group outranks new work."""
+    """Return whether every command of the group outranks new work."""
     return _has_only(_URGENT_OPS, group)
 
 
 def is_renewal(group: bytes) -> bool:
-    """Whether it only renews its session, so that no caller waits for it."""
+    """Return whether the group only renews its session, so that no caller waits for it."""
     return len(group) <= _RENEWAL_BYTES_MAX and _has_only(_RENEWAL_OPS, group)
 
 
 def fits_full_disk(group: bytes) -> bool:
-    """Whether a member whose disk is nearly full accepts every command of the group."""
+    """Return whether a member whose disk is nearly full accepts every command of the group."""
     return _has_only(_NEEDING_NO_SPACE_OPS, group)
 
 

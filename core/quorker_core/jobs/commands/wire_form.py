@@ -1,4 +1,4 @@
-"""How an immutable record becomes an array and back: fields in order, without trailing defaults.
+"""Converts records to arrays and back. An array has the fields without trailing defaults.
 
 A record is a frozen dataclass or a named tuple. The type of each field is `Annotated[type, check]`.
 """
@@ -29,9 +29,10 @@ class FromLevel(NamedTuple):
 
 
 class Shape(NamedTuple):
-    """The wire form of a record type. `numbers`: what stands before the fields, if anything.
+    """Describes how a record type is encoded. `numbers` has its wire number, if it has one.
 
-    `name`: in refusals, which are in the chain, so a renamed class keeps the former one in `NAME`.
+    `name` appears in refusals, which are part of the digest. A renamed class therefore keeps its
+    former name in `NAME`.
     """
 
     name: str
@@ -95,7 +96,7 @@ def _getter(names: list[str]) -> Callable[[Any], tuple[Any, ...]]:
 
 
 def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
-    """A checked record out of its fields. Raises `BadCommand`."""
+    """Return a record with these field values, or raise `BadCommand`."""
     shape = _shapes.get(record_type) or _shape_of(record_type)
     checks = shape.checks
     if shape.levels:
@@ -106,7 +107,7 @@ def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
 
 
 def from_numbered(what: str, wire: Any, known: Mapping[int, type[Any]]) -> Any:
-    """A checked record out of `[number, *fields]`. Raises `BadCommand`."""
+    """Return the record for `[number, *fields]`, or raise `BadCommand`."""
     items = array(what, wire)
     number = items[0] if items else None
     found = known.get(number) if type(number) is int else None
@@ -116,7 +117,7 @@ def from_numbered(what: str, wire: Any, known: Mapping[int, type[Any]]) -> Any:
 
 
 def to_wire(record: object) -> Wire:
-    """The number of a record, if it has one, and its fields, without trailing defaults."""
+    """Return the number of a record, if it has one, and its fields, without trailing defaults."""
     shape = _shape_of(type(record))
     values, defaults = shape.values(record), shape.defaults
     size = len(values)

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from quorker_core.jobs import maintenance, storage_api
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, rejected
-from quorker_core.jobs.rules import control, enqueue, leases, locks, recurring, sessions
+from quorker_core.jobs.rules import audit, control, enqueue, leases, locks, recurring, sessions
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.tables import FIRST_LEVEL, Tables
 
@@ -67,6 +67,7 @@ HANDLERS: Final[dict[int, Handler]] = {
     commands.SetServerPaused.OP: sessions.set_server_paused,
     commands.SuspendSessions.OP: sessions.suspend_sessions,
     commands.EditJob.OP: control.edit_job,
+    commands.AppendAudit.OP: audit.append_audit,
     commands.EnqueueUnique.OP: enqueue.enqueue_unique,
     commands.SetDatedRecurring.OP: recurring.set_recurring,
 }

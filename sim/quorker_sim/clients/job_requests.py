@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import make_dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from quorker_core.errors import QuorkerError
@@ -75,6 +76,16 @@ class JobRequests(Requests):
         names = [name for name, order in self.client.oracles.orders.items() if job_id in order.ids]
         if job_id and len(names) == 1:
             self.submit(c.EditJob(job_id, names[0] + EDITED + b"%d" % op.job))
+
+    def administer(self, op: Op) -> None:
+        """Send one of the command sequences of an operator, with short pauses in between."""
+        draw, job_id = self.draw(op, "administer"), self.known_job(-1 - op.draw % 6) or "unknown"
+        sequences: tuple[tuple[Command, ...], ...] = (
+            (c.DeleteJob(job_id), c.AppendAudit(f"Delete job {job_id}")),
+        )
+        pause_ms = draw.choice((1, 30, 200))
+        for position, command in enumerate(draw.choice(sequences)):
+            self.client.later(position * pause_ms, partial(self.submit, command))
 
     def reschedule(self, op: Op) -> None:
         if job_id := self.known_job(op.draw):

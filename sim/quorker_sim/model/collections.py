@@ -11,7 +11,9 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.store import JobStore
+from quorker_sim.model.state import DAY_MS
 
+AUDIT: Final = "quorker:audit"
 TOP: Final = 2**63 - 1
 
 
@@ -29,6 +31,7 @@ class ModelCollections:
         self._touched: dict[str, None] = {}
         self._past: dict[str, list[tuple[int, int]]] = {}
         self._handlers: dict[type[Any], Callable[[Any], Any]] = {
+            c.AppendAudit: self._append_audit,
             c.IncrementCounter: self._increment,
             c.AddToSet: self._add_to_set,
             c.AddRangeToSet: self._add_range,
@@ -115,6 +118,10 @@ class ModelCollections:
         items = self.lists.setdefault(op.key, [])
         items.insert(0, op.value)
         return len(items)
+
+    def _append_audit(self, command: c.AppendAudit) -> None:
+        self.lists[AUDIT] = [command.text, *self.lists.get(AUDIT, [])][:5000]
+        self.expiries["lists", AUDIT] = self.lt + 90 * DAY_MS
 
     def _keep(self, key: str, wanted: Callable[[int, str], bool]) -> int:
         items = self.lists.get(key, [])

@@ -368,3 +368,10 @@ class SetServerPaused(Command):
     paused: Annotated[bool, bounds.flag("paused")]
     reason: Reason = ""
     author: Author = ""
+
+
+@declare(106, level=5, urgency=Urgency.CLEANUP)
+class AppendAudit(Command):
+    """Add an entry to the audit trail, even if the store or the disk is full."""
+
+    text: Annotated[str, bounds.text("audit entry", 1, 8192)]

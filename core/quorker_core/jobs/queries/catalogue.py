@@ -4,13 +4,24 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from quorker_core.jobs.queries import batches, collections, form, jobs, limits, monitoring, recurring, search
+from quorker_core.jobs.queries import (
+    activity,
+    batches,
+    collections,
+    form,
+    jobs,
+    limits,
+    monitoring,
+    recurring,
+    search,
+)
 from quorker_core.jobs.queries.form import Query, QueryError
 from quorker_core.jobs.tables.tables import Tables
 
 __all__ = ["QUERIES", "QueryError", "check", "run"]
 
 QUERIES: Final[dict[str, Query]] = {
+    **activity.QUERIES,
     **collections.QUERIES,
     **jobs.QUERIES,
     **limits.QUERIES,

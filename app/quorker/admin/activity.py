@@ -1,0 +1,162 @@
+"""Reads how many jobs succeeded and failed over time, for charts.
+
+There are two sources. The store keeps exact totals for each hour and day, which `read_totals`
+returns. It keeps no counters by task or queue, and none for shorter intervals, because every job
+would pay for them. `Activity` therefore counts the finished jobs that are still stored.
+
+An `Activity` remembers what it has counted, so an update reads only the jobs that finished since
+the last update. An update makes a bounded number of queries. If the store holds more jobs than
+that, later updates continue into the past, and a `Series` says which intervals are incomplete.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Final, Literal, TypeAlias
+
+from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
+from quorker_transport.connection import Connection
+
+Subject: TypeAlias = tuple[Literal["all", "task", "queue"], str]
+"""What a series is about, such as `("queue", "mail")`."""
+ALL_JOBS: Final[Subject] = ("all", "")
+QUERIES_MAX: Final = 20  # for each state in one update
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+
+
+@dataclass(frozen=True, slots=True)
+class Window:
+    """The last `steps` intervals of `step_ms`, including the current interval."""
+
+    step_ms: int
+    steps: int
+
+    def starts(self, now_wt: int) -> range:
+        """Return the wall times at which the intervals begin, oldest first."""
+        last_wt = now_wt - now_wt % self.step_ms
+        return range(last_wt - (self.steps - 1) * self.step_ms, last_wt + 1, self.step_ms)
+
+
+@dataclass(frozen=True, slots=True)
+class Interval:
+    """The jobs that finished in one interval. If it is not complete, more may have finished."""
+
+    start_wt: int
+    succeeded: int
+    failed: int
+    is_complete: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Series:
+    """Consecutive intervals, oldest first."""
+
+    intervals: Sequence[Interval]
+
+    @property
+    def succeeded(self) -> int:
+        return sum(each.succeeded for each in self.intervals)
+
+    @property
+    def failed(self) -> int:
+        return sum(each.failed for each in self.intervals)
+
+    @property
+    def is_complete(self) -> bool:
+        return all(each.is_complete for each in self.intervals)
+
+
+async def read_totals(connection: Connection, window: Window) -> Series:
+    """Return the exact totals of all jobs, for steps of one hour or of whole UTC days.
+
+    The store keeps 24 hours and 31 days.
+    """
+    unit, form = ("hour", "%Y-%m-%d-%H") if window.step_ms == HOUR_MS else ("day", "%Y-%m-%d")
+    units = max(1, window.step_ms // DAY_MS)
+
+    async def read(what: str) -> dict[str, int]:
+        arguments = {"what": what, "unit": unit, "count": window.steps * units}
+        return dict((await connection.query("history", arguments)).value)
+
+    succeeded, failed = await read("succeeded"), await read("failed")
+    labels = sorted(succeeded)
+    return Series(
+        [
+            Interval(
+                int(datetime.strptime(labels[first], form).replace(tzinfo=UTC).timestamp() * 1000),
+                sum(succeeded[label] for label in labels[first : first + units]),
+                sum(failed.get(label, 0) for label in labels[first : first + units]),
+            )
+            for first in range(0, len(labels), units)
+        ]
+    )
+
+
+@dataclass(slots=True)
+class _Count:
+    """The counts for an unbroken range of changes into one state, by the start of the interval.
+
+    The range ends at the change `newest`. If `below` is not None, the changes below that number are
+    still to be counted, and the newest of them happened at `reached_wt`.
+    """
+
+    newest: int = 0
+    below: int | None = INT64_MAX
+    reached_wt: int = 0
+    jobs: defaultdict[int, Counter[Subject]] = field(default_factory=lambda: defaultdict(Counter))
+
+
+class Activity:
+    """Counts the jobs that finished within a window, by task and by queue."""
+
+    def __init__(self, connection: Connection, window: Window) -> None:
+        self._connection = connection
+        self._window = window
+        self._starts = range(0)
+        self._counts = {SUCCEEDED: _Count(below=None), FAILED: _Count(below=None)}
+
+    def series(self, subject: Subject = ALL_JOBS) -> Series:
+        """Return what the updates have counted of a task, a queue or all jobs."""
+        succeeded, failed = self._counts[SUCCEEDED], self._counts[FAILED]
+        reached_wt = max(succeeded.reached_wt, failed.reached_wt)
+        return Series(
+            [
+                Interval(at, succeeded.jobs[at][subject], failed.jobs[at][subject], at > reached_wt)
+                for at in self._starts
+            ]
+        )
+
+    async def update(self, now_wt: int) -> None:
+        """Count the jobs that finished since the last update. Updates must not overlap.
+
+        Raises `Rejected` or `InvalidInput` if the member is older than 0.3.0.
+        """
+        self._starts = self._window.starts(now_wt)
+        for state, known in self._counts.items():
+            recent = _Count()
+            used = await self._extend(recent, state, known.newest, QUERIES_MAX)
+            if recent.below is None:  # otherwise there is a gap, and older jobs are counted again
+                recent.below, recent.reached_wt = known.below, known.reached_wt
+                for at in [at for at in known.jobs if at >= self._starts.start]:
+                    recent.jobs[at].update(known.jobs[at])
+            await self._extend(recent, state, 0, QUERIES_MAX - used)
+            self._counts[state] = recent
+
+    async def _extend(self, count: _Count, state: str, above: int, queries_max: int) -> int:
+        """Extend a count into the past, down to the change `above`. Return the queries used."""
+        arguments = {"state": state, "step_ms": self._window.step_ms, "since_wt": self._starts.start}
+        used = 0
+        while count.below is not None and used < queries_max:
+            between = {"above": above, "below": count.below}
+            page = (await self._connection.query("activity", {**arguments, **between})).value
+            for at, task, queue, jobs in page["counts"]:
+                count.jobs[at].update({ALL_JOBS: jobs, ("task", task): jobs, ("queue", queue): jobs})
+            count.newest = max(count.newest, page["newest"])
+            count.below, count.reached_wt = page["next"], page["reached_wt"]
+            used += 1
+        return used

@@ -1,0 +1,51 @@
+"""Counts the stored jobs that finished recently, by time, task and queue. Charts are made of it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Annotated, Final
+
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.bounds import StateName, Token
+from quorker_core.jobs.queries.form import Fields, query
+from quorker_core.jobs.tables.tables import Tables
+
+EXAMINED_MAX: Final = 2_000
+
+
+def activity(
+    tables: Tables,
+    state: StateName,
+    step_ms: Annotated[int, bounds.whole("step_ms", 1, bounds.DURATION_MAX)] = 60_000,
+    since_wt: Annotated[int, bounds.whole("since_wt", 0, bounds.INSTANT_MAX)] = 0,
+    above: Token = 0,
+    below: Token = bounds.INT64_MAX,
+) -> Fields:
+    """Count the jobs that entered `state` at `since_wt` or later, newest first.
+
+    The store numbers every change of state. Only changes between `above` and `below` (both
+    exclusive) are counted, and at most `EXAMINED_MAX` of them. The result has these fields:
+
+    * `counts` lists (start of the interval, task, queue, jobs) for intervals of `step_ms`.
+    * `newest` is the highest number below `below`, or 0 if there is none.
+    * `next` is the `below` with which the count continues, or None if the count is complete.
+    * `reached_wt` is the time of the newest change that is still to be counted, or 0.
+    """
+    timeline = tables.index.states.get(state)
+    counts = Counter[tuple[int, str, str]]()
+    newest, following, reached_wt = 0, None, 0
+    for examined, (number, job_id) in enumerate(timeline.before(below) if timeline else ()):
+        newest = max(newest, number)
+        job = tables.jobs[job_id]
+        at_wt = job.current.at_wt if job.current else 0
+        if number <= above or at_wt < since_wt:
+            break
+        if examined == EXAMINED_MAX:
+            following, reached_wt = number + 1, at_wt
+            break
+        counts[at_wt - at_wt % step_ms, job.spec.task, job.spec.queue] += 1
+    rows = [(*key, jobs) for key, jobs in counts.items()]
+    return {"counts": rows, "newest": newest, "next": following, "reached_wt": reached_wt}
+
+
+QUERIES: Final = {"activity": query(activity)}

@@ -22,7 +22,12 @@ from quorker_jepsen_like.waiting import until
 
 IMAGES: Final = Path(__file__).resolve().parent / "images"
 BYTES_MAX: Final = 120_000
-DEMO: Final = (sys.executable, "-m", "quorker_jepsen_like.dashboard_demo", "--listen", "127.0.0.1:0")
+DEMO: Final = (
+    sys.executable,
+    IMAGES.parents[1] / "examples/dashboard_demo/demo.py",
+    "--listen",
+    "127.0.0.1:0",
+)
 
 
 def read(address: str) -> str:

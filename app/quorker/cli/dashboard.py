@@ -30,15 +30,16 @@ async def dashboard(
     *,
     listen: Annotated[str, option("host:port of the pages. Other machines need a token.")] = LISTEN,
     token_file: Annotated[Path | None, option("File with the token that browsers log in with.")] = None,
+    path_prefix: Annotated[str, option("Serve the pages below this path, such as /quorker.")] = "",
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Show jobs, queues and members in a browser, and change them there.
 
     Only browsers on this machine can open it, unless you give --token-file and --listen.
     """
-    serve = pages_at(listen, token_file, "--listen", "--token-file")
+    serve = pages_at(listen, token_file, "--listen", "--token-file", path_prefix)
 
-    def tell(address: str) -> None:
+    def announce(address: str) -> None:
         print(f"the dashboard is at {address} (Ctrl-C stops)", flush=True)
 
     async with (
@@ -47,23 +48,30 @@ async def dashboard(
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(keep_connecting, connection, client.cluster)
-        await serve(client, connection, stop, tell)
+        await serve(client, connection, stop, announce)
         nursery.cancel_scope.cancel()
 
 
-def pages_at(listen: str, token_file: Path | None, listen_option: str, token_option: str) -> ServePages:
-    """What serves the dashboard there. Raises `InvalidInput` or `ConfigurationError` at once."""
+def pages_at(
+    listen: str, token_file: Path | None, listen_option: str, token_option: str, path_prefix: str = ""
+) -> ServePages:
+    """Check the options, and return the function that serves the dashboard.
+
+    Raises `InvalidInput` or `ConfigurationError`.
+    """
     with needing_extra():
         from quorker.dashboard.guard import Access, read_token
+        from quorker.dashboard.proxies import checked_prefix
         from quorker.dashboard.serving import check_listen, serve
 
         endpoint = parse_endpoint(listen, what=listen_option, listening=True)
         access = Access("" if token_file is None else read_token(token_file))
+        prefix = checked_prefix(path_prefix, "the path prefix of the dashboard")
         check_listen(endpoint, access, listen_option, token_option)
 
         async def serve_there(
             client: OpensClients, connection: Connection, stop: trio.Event, on_started: Callable[[str], None]
         ) -> None:
-            await serve(client, connection, endpoint, access, stop, on_started)
+            await serve(client, connection, endpoint, access, stop, on_started, prefix)
 
         return serve_there

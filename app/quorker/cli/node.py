@@ -109,6 +109,9 @@ class NodeOptions:
         str | None,
         option("host:port of the dashboard. Other machines need a token. Needs quorker[dashboard]."),
     ] = None
+    dashboard_path_prefix: Annotated[
+        str, option("Serve the dashboard below this path, such as /quorker.")
+    ] = ""
     dashboard_token_file: Annotated[
         Path | None, option("File with the token that browsers log in to the dashboard with.")
     ] = None
@@ -197,8 +200,8 @@ def dashboard_of(options: NodeOptions) -> ServePages | None:
     """Raises `InvalidInput` or `ConfigurationError`."""
     if options.dashboard is None:
         return None
-    token_file = options.dashboard_token_file
-    return pages_at(options.dashboard, token_file, "--dashboard", "--dashboard-token-file")
+    token_file, prefix = options.dashboard_token_file, options.dashboard_path_prefix
+    return pages_at(options.dashboard, token_file, "--dashboard", "--dashboard-token-file", prefix)
 
 
 async def _serve_pages(

@@ -16,11 +16,11 @@ from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
 
 if TYPE_CHECKING:
-    from quorker.dashboard.plain import PlainAllow
+    from quorker.dashboard.sync_views import SyncAllow
 
 
 def dashboard(
-    app: App, *, allow: PlainAllow | None = None, connection: ConnectionContext | None = None
+    app: App, *, allow: SyncAllow | None = None, connection: ConnectionContext | None = None
 ) -> list[URLPattern]:
     """The dashboard as patterns: `path("quorker/", include(dashboard(app)))`.
 
@@ -29,14 +29,14 @@ def dashboard(
     Raises `ConfigurationError` without the extra `dashboard`.
     """
     with needing_extra():
-        from quorker.dashboard.plain import Body, PlainDashboard, PlainRequest
-    pages = PlainDashboard(app, allow)
+        from quorker.dashboard.sync_views import AsyncBody, Body, SyncDashboard, SyncRequest
+    pages = SyncDashboard(app, allow)
     opener = None if connection is None else PerProcessConnection(app, connection=connection)
 
     def show(request: HttpRequest, below: str = "") -> HttpResponseBase:
         if opener is not None:
             opener.open()
-        asked = PlainRequest(
+        incoming = SyncRequest(
             method=request.method or "",
             protocol=_protocol_of(request),
             scheme=request.scheme or "",
@@ -48,11 +48,11 @@ def dashboard(
             read=request.read,
             user=_user_of(request),
         )
-        status, headers, body = pages.answer(request, asked)
+        status, headers, body = pages.answer(request, incoming)
         if not isinstance(body, Body):
             return HttpResponse(body, status=status, headers=headers)
-        pieces = body.async_pieces() if isinstance(request, ASGIRequest) else body.pieces()
-        return StreamingHttpResponse(pieces, status=status, headers=headers)
+        chunks = AsyncBody(body) if isinstance(request, ASGIRequest) else body
+        return StreamingHttpResponse(chunks, status=status, headers=headers)
 
     view = csrf_exempt(show)  # the dashboard checks where a request comes from
     return [path("", view), path("<path:below>", view)]

@@ -14,7 +14,7 @@ from quorker.dashboard import needing_extra
 from quorker.runtime.flask_support import EXTENSION
 
 if TYPE_CHECKING:
-    from quorker.dashboard.plain import PlainAllow
+    from quorker.dashboard.sync_views import SyncAllow
 
 CACHED_BODY_BYTES_MAX: Final = 1 << 20  # more than any form or API request; only recordings are larger
 
@@ -39,15 +39,15 @@ def init_flask(
     return opener
 
 
-def dashboard(app: App, *, allow: PlainAllow | None = None) -> Blueprint:
+def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:
     """A blueprint with the pages: `web.register_blueprint(dashboard(app), url_prefix="/quorker")`.
 
     `allow` gets the request of Flask and returns what that of `quorker.dashboard.asgi` returns.
     Raises `ConfigurationError` without the extra `dashboard`.
     """
     with needing_extra():
-        from quorker.dashboard.plain import METHODS, Body, PlainDashboard, PlainRequest
-    pages = PlainDashboard(app, allow)
+        from quorker.dashboard.sync_views import METHODS, SyncDashboard, SyncRequest
+    pages = SyncDashboard(app, allow)
     blueprint = Blueprint("quorker", __name__)
 
     @blueprint.url_value_preprocessor
@@ -60,7 +60,7 @@ def dashboard(app: App, *, allow: PlainAllow | None = None) -> Blueprint:
     @blueprint.route("/", defaults={"below": ""}, methods=METHODS)
     @blueprint.route("/<path:below>", methods=METHODS)
     def show(below: str) -> Response:
-        asked = PlainRequest(
+        incoming = SyncRequest(
             method=request.method,
             protocol=request.environ.get("SERVER_PROTOCOL", "HTTP/1.1"),
             scheme=request.scheme,
@@ -71,8 +71,8 @@ def dashboard(app: App, *, allow: PlainAllow | None = None) -> Blueprint:
             client=request.remote_addr or "",
             read=BytesIO(request.get_data()).read if _is_body_cached() else request.stream.read,
         )
-        status, headers, body = pages.answer(request, asked)
-        return Response(body.pieces() if isinstance(body, Body) else body, status, headers)
+        status, headers, body = pages.answer(request, incoming)
+        return Response(body, status, headers)
 
     return blueprint
 

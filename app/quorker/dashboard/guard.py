@@ -11,7 +11,6 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
 from starlette.datastructures import MutableHeaders
 from starlette.requests import Request
@@ -19,7 +18,7 @@ from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from quorker.dashboard.api_errors import error_answer
-from quorker.dashboard.local_requests import why_not_local
+from quorker.dashboard.proxies import root_of, route_path, why_not_local
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text
 
@@ -68,6 +67,12 @@ class Access:
 
     token: str = ""
 
+    @property
+    def cookie_name(self) -> str:
+        """The name depends on the token, because browsers share cookies between all ports of a
+        host, and a login to another dashboard would replace this one."""
+        return f"{COOKIE}_{self._signature('cookie name')[:8]}"
+
     def is_token(self, given: str) -> bool:
         return hmac.compare_digest(given.strip().encode(), self.token.encode())
 
@@ -106,8 +111,7 @@ class Guard:
         await answer(scope, receive, send_guarded)
 
     def _refusal(self, request: Request) -> Response | None:
-        root, path = request.scope.get("root_path", ""), request.scope["path"]
-        path = path.removeprefix(root)
+        path = route_path(request.scope)
         is_api = is_api_request(request)
         is_protected = ROLE in request.scope or bool(self._access.token)
         if not is_protected and (refusal := refuse_unless_local(request, TOKEN_REMEDY)):
@@ -122,10 +126,10 @@ class Guard:
                 return refused("You may change jobs and queues, but not the members.", is_api)
         if not self._access.token or path == "/login" or path.startswith("/static/"):
             return None
-        if self._access.is_login(request.cookies.get(COOKIE, "")):
+        if self._access.is_login(request.cookies.get(self._access.cookie_name, "")):
             return None
         if not is_api:
-            return RedirectResponse(f"{root}/login", 303)
+            return RedirectResponse(f"{root_of(request)}/login", 303)
         if self._access.is_token(bearer_token(request)):
             return None
         why = "This is not the token: send it as `Authorization: Bearer TOKEN`."
@@ -140,8 +144,7 @@ def bearer_token(request: Request) -> str:
 
 def is_api_request(request: Request) -> bool:
     """Return whether the request is for the HTTP API, whose errors are JSON."""
-    path: str = request.scope["path"]
-    return path.removeprefix(request.scope.get("root_path", "")).startswith("/api/")
+    return route_path(request.scope).startswith("/api/")
 
 
 def refuse_unless_local(request: Request, remedy: str) -> Response | None:
@@ -158,8 +161,8 @@ def is_same_site(request: Request) -> bool:
     headers."""
     if site := request.headers.get("sec-fetch-site"):
         return site == "same-origin"
-    origin = request.headers.get("origin", "")
-    return bool(origin) and urlsplit(origin).netloc == request.headers.get("host")
+    host = request.headers.get("origin", "").partition("://")[2]
+    return bool(host) and host == request.headers.get("host")
 
 
 def is_browser(request: Request) -> bool:

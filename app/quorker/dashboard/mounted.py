@@ -21,6 +21,7 @@ from starlette.websockets import WebSocketClose
 from quorker.application import App
 from quorker.client.gateway import LoopGateway, RunThere, wait_for
 from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refuse_unless_local, refused
+from quorker.dashboard.proxies import is_below
 from quorker.dashboard.site import make_site
 from quorker.errors import NotConnected
 from quorker_core.errors import InvalidInput
@@ -48,6 +49,9 @@ class MountedDashboard:
             await WebSocketClose()(scope, receive, send)
             return
         scope = dict(scope)
+        if not is_below(scope["path"], scope.get("root_path", "")):
+            # FastAPI(root_path=...) adds the prefix of its proxy to the root, but not to the path.
+            scope["path"] = scope.get("app_root_path", scope.get("root_path", "")) + scope["path"]
         answer = await self._refusal(scope) or await self._serve(scope, receive, send)
         if answer is not None:
             await answer(scope, receive, send)

@@ -22,7 +22,7 @@ from quorker.cli.output import (
     row_call,
     shortened,
 )
-from quorker.dashboard.guard import COOKIE, may_act, may_administer
+from quorker.dashboard.guard import may_act, may_administer
 from quorker.values.printable import printable
 from quorker_transport.clock import wall_ms
 
@@ -88,7 +88,7 @@ def page(request: Request, template: str, context: Mapping[str, Any], status: in
     text = TEMPLATES.get_template(template).render(
         link=link,
         path=request.url.path.removeprefix(root_of(request)),
-        is_logged_in=request.app.state.has_login and COOKIE in request.cookies,
+        is_logged_in=request.app.state.has_login,
         may_act=may_act(request),
         may_administer=may_administer(request),
         **context,

@@ -13,6 +13,7 @@ from hypercorn.trio import serve as serve_http  # pyright: ignore[reportUnknownV
 
 from quorker.client.gateway import OpensClients
 from quorker.dashboard.guard import Access
+from quorker.dashboard.proxies import BehindProxy
 from quorker.dashboard.site import make_site
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection
@@ -20,6 +21,7 @@ from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.sockets import open_tcp
 
 GRACE_SECONDS: Final = 0.5  # an open page asks again anyway
+IDLE_SECONDS: Final = 5.0  # also for the headers of a request to arrive
 
 
 def check_listen(
@@ -40,6 +42,7 @@ async def serve(
     access: Access,
     stop: trio.Event,
     on_started: Callable[[str], None],
+    prefix: str = "",
 ) -> None:
     """Until `stop` is set. `on_started` gets the address of the pages. Raises
     `ConfigurationError`."""
@@ -48,9 +51,10 @@ async def serve(
     config = Config()
     config.bind = [f"fd://{listener.socket.detach()}" for listener in listeners]
     config.graceful_timeout = GRACE_SECONDS
+    config.keep_alive_timeout = IDLE_SECONDS
     config.include_server_header = False
     config.errorlog = logging.getLogger("quorker.dashboard")
-    site = make_site(client, connection, access)
+    site = BehindProxy(make_site(client, connection, access), prefix)
     async with trio.open_nursery() as nursery:
         await nursery.start(partial(serve_http, site, config, shutdown_trigger=stop.wait))  # type: ignore[arg-type]
-        on_started(f"http://{bound}")
+        on_started(f"http://{bound}{prefix}")

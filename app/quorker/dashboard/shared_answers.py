@@ -9,7 +9,8 @@ import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from quorker.dashboard.guard import COOKIE, ROLE
+from quorker.dashboard.guard import ROLE
+from quorker.dashboard.proxies import route_path
 
 LIVE: Final = "x-live"
 """The header with which `live.js` asks again. The answer has it, too, with the seconds until the
@@ -89,6 +90,6 @@ def _key_of(scope: Scope) -> Key | None:
     if scope["type"] != "http" or scope["method"] != "GET":
         return None
     request, root = Request(scope), scope.get("root_path", "")
-    if LIVE not in request.headers or scope["path"].removeprefix(root).startswith("/api/"):
+    if LIVE not in request.headers or route_path(scope).startswith("/api/"):
         return None
-    return root, scope["path"], scope["query_string"], scope.get(ROLE), COOKIE in request.cookies
+    return root, scope["path"], scope["query_string"], scope.get(ROLE)

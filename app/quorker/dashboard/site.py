@@ -21,7 +21,7 @@ from quorker.dashboard.batches_page import BatchPages
 from quorker.dashboard.cluster import ClusterPages
 from quorker.dashboard.editing import EditingPages
 from quorker.dashboard.forms import read_form
-from quorker.dashboard.guard import COOKIE, LOGIN_SECONDS, Access, Guard
+from quorker.dashboard.guard import LOGIN_SECONDS, Access, Guard
 from quorker.dashboard.job_pages import JobPages
 from quorker.dashboard.limits_page import LimitPage
 from quorker.dashboard.locks_page import LockPage
@@ -53,15 +53,20 @@ def make_site(client: OpensClients, connection: Connection, access: Access) -> S
         if not access.is_token((await read_form(request)).get("token", "")):
             return page(request, "login.html", {"q": "", "error": "This is not the token."}, 403)
         answer = RedirectResponse(root_of(request) + "/", 303)
-        is_tls = request.url.scheme == "https"
         answer.set_cookie(
-            COOKIE, access.new_login(), LOGIN_SECONDS, httponly=True, samesite="strict", secure=is_tls
+            access.cookie_name,
+            access.new_login(),
+            LOGIN_SECONDS,
+            path=root_of(request) or "/",
+            httponly=True,
+            samesite="strict",
+            secure=request.url.scheme == "https",
         )
         return answer
 
     async def logout(request: Request) -> Response:
         answer = RedirectResponse(root_of(request) + "/login", 303)
-        answer.delete_cookie(COOKIE)
+        answer.delete_cookie(access.cookie_name, root_of(request) or "/")
         return answer
 
     logins = [

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from quorker_sim.stories.story import Event, Kind, Story
 
 EVENTS_MAX: Final = 1_000_000
-_IN_PAGE: Final = re.compile(rb'<script type="application/json" id="story">(.*?)</script>', re.DOTALL)
+_START_TAG: Final = b'<script type="application/json" id="story">'
 
 
 class NoStory(ValueError):
@@ -19,9 +18,9 @@ class NoStory(ValueError):
 
 def read_story(text: bytes) -> Story:
     """The inverse of `diagram.page_of`. Raises `NoStory`."""
-    found = _IN_PAGE.search(text)
+    _, tag, rest = text.partition(_START_TAG)
     try:
-        content = json.loads(found[1] if found else text)
+        content = json.loads(rest.partition(b"</script>")[0] if tag else text)
         return _story(content, content["events"])
     except (KeyError, TypeError, ValueError, IndexError, AttributeError, RecursionError) as error:
         raise NoStory(f"it holds no story: {type(error).__name__}") from None

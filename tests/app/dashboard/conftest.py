@@ -86,16 +86,16 @@ class Chromium:
             while b"\0" not in self._buffer:
                 self._buffer += await self._by.receive_some(1 << 16)
             text, _, self._buffer = self._buffer.partition(b"\0")
-            told = json.loads(text)
-            if told.get("id") == self._number:
-                assert "error" not in told, told
-                return told["result"]
-            if told.get("method") in (
+            message = json.loads(text)
+            if message.get("id") == self._number:
+                assert "error" not in message, message
+                return message["result"]
+            if message.get("method") in (
                 "Runtime.exceptionThrown",
                 "Log.entryAdded",
                 "Runtime.consoleAPICalled",
             ):
-                self.errors.append(str(told["params"]))
+                self.errors.append(str(message["params"]))
 
     async def visit(self, address: str) -> None:
         await self.call("Page.navigate", url=address)
@@ -197,17 +197,19 @@ def shop() -> App:
 
 
 @asynccontextmanager
-async def dashboard_of(*members: str, token: str = "") -> AsyncGenerator[httpx2.AsyncClient]:
+async def dashboard_of(
+    *members: str, token: str = "", prefix: str = ""
+) -> AsyncGenerator[httpx2.AsyncClient]:
     addresses, started, stop = list[str](), trio.Event(), trio.Event()
 
-    def tell(address: str) -> None:
+    def on_started(address: str) -> None:
         addresses.append(address)
         started.set()
 
     client = ClientOptions(address=members)
     async with client.connect(writes=True) as connection, trio.open_nursery() as nursery:
         endpoint, access = Endpoint("127.0.0.1", 0), Access(token)
-        nursery.start_soon(serve, client, connection, endpoint, access, stop, tell)
+        nursery.start_soon(serve, client, connection, endpoint, access, stop, on_started, prefix)
         await started.wait()
         async with httpx2.AsyncClient(base_url=addresses[0], timeout=30) as browser:
             yield browser
@@ -226,9 +228,11 @@ def open_dashboard(shop: App, tmp_path: Path) -> Open:
     logged in."""
 
     @asynccontextmanager
-    async def opening(token: str = "", workers: int = 2) -> AsyncGenerator[httpx2.AsyncClient]:
+    async def opening(
+        token: str = "", workers: int = 2, prefix: str = ""
+    ) -> AsyncGenerator[httpx2.AsyncClient]:
         node = shop.node(tmp_path / "data", listen="127.0.0.1:0", profile="fast", workers=workers)
-        async with node as opened, dashboard_of(opened.address, token=token) as browser:
+        async with node as opened, dashboard_of(opened.address, token=token, prefix=prefix) as browser:
             yield browser
 
     return opening

@@ -6,10 +6,12 @@ import re
 import subprocess
 import sys
 import urllib.request
+from pathlib import Path
 
 import pytest
 
-COMMAND = (sys.executable, "-m", "quorker_jepsen_like.dashboard_demo", "--listen", "127.0.0.1:0")
+DEMO = Path(__file__).resolve().parents[3] / "examples/dashboard_demo/demo.py"
+COMMAND = (sys.executable, DEMO, "--listen", "127.0.0.1:0")
 
 
 @pytest.mark.slow

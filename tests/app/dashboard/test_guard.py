@@ -8,7 +8,7 @@ import pytest
 
 from quorker.cli import main
 from quorker.dashboard.guard import COOKIE, Access, read_token
-from quorker.dashboard.local_requests import is_this_machine
+from quorker.dashboard.proxies import is_this_machine
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
 
@@ -42,6 +42,7 @@ async def test_foreign_names_and_sites_are_refused(open_dashboard):
             {},
             {"Origin": "http://shop.example"},
             {"Origin": "null"},
+            {"Origin": "http://["},
             {"Sec-Fetch-Site": "cross-site"},
             {"Sec-Fetch-Site": "same-site", "Origin": str(browser.base_url)},
         ):
@@ -120,3 +121,7 @@ def test_other_machines_need_a_token(capsys):
     (nobody,) = free_addresses(1)  # even a broken check reaches no cluster
     assert main(["dashboard", "--listen", "0.0.0.0:0", "--address", nobody]) == 2
     assert "--token-file" in capsys.readouterr().err
+
+
+def test_dashboards_on_one_host_do_not_share_a_cookie():
+    assert Access(TOKEN).cookie_name != Access("the token of another shop").cookie_name

@@ -1,12 +1,13 @@
 """The dashboard inside Flask and Django, whose views are plain functions.
 
 The pages run in the event loop of the app's connection. The thread of the view fetches their answer
-from there, a piece at a time.
+from there, a chunk at a time.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -19,15 +20,15 @@ from quorker.client.gateway import CrossLoopRequest, LoopGateway, RunThere
 from quorker.dashboard.mounted import Allowed, Sites, admit, refuse_strangers, unavailable
 from quorker.errors import NotConnected
 
-PlainAllow: TypeAlias = Callable[[Any], Allowed]
+SyncAllow: TypeAlias = Callable[[Any], Allowed]
 """Gets the request of the framework."""
 
 METHODS: Final = ("GET", "POST", "DELETE")
-PIECE_BYTES: Final = 1 << 16
+CHUNK_BYTES: Final = 1 << 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PlainRequest:
+class SyncRequest:
     """`path`: the whole one, and `below`: its end, which names the page. `read` returns at most so
     many bytes of the body, and none at its end. `user`: for the audit, as far as it is known."""
 
@@ -60,54 +61,66 @@ class PlainRequest:
         }
 
 
+@dataclass(frozen=True, slots=True)
 class Body:
-    """The rest of an answer, read once by plain or by async code. Closing the generator ends the
-    request."""
+    """The body of a response, which a sync server reads once.
 
-    def __init__(self, gateway: LoopGateway, running: CrossLoopRequest, following: RunThere) -> None:
-        self._gateway = gateway
-        self._running = running
-        self._following = following
+    Servers call `close` even if they never read the body, as after a HEAD request.
+    """
 
-    def pieces(self) -> Generator[bytes]:
-        try:
-            while message := self._gateway.request_blocking(self._following):
+    gateway: LoopGateway
+    running: CrossLoopRequest
+    next_message: RunThere
+
+    def __iter__(self) -> Generator[bytes]:
+        with closing(self):
+            while message := self.gateway.request_blocking(self.next_message):
                 yield message["body"]
-        finally:
-            self._running.future.cancel()
 
-    async def async_pieces(self) -> AsyncGenerator[bytes]:
-        try:
-            while message := await self._gateway.request(self._following):
+    def close(self) -> None:
+        """End the request in the event loop of the connection."""
+        self.running.future.cancel()
+
+
+class AsyncBody:
+    """The body of a response for Django under ASGI, which must not see a sync iterator."""
+
+    def __init__(self, body: Body) -> None:
+        self._body = body
+        self.close = body.close
+
+    async def __aiter__(self) -> AsyncGenerator[bytes]:
+        with closing(self._body):
+            while message := await self._body.gateway.request(self._body.next_message):
                 yield message["body"]
-        finally:
-            self._running.future.cancel()
 
 
-class PlainDashboard:
+class SyncDashboard:
     """Answers requests of plain threads, several at a time."""
 
-    def __init__(self, app: App, allow: PlainAllow | None) -> None:
+    def __init__(self, app: App, allow: SyncAllow | None) -> None:
         self._sites = Sites(app)
         self._allow = allow
 
-    def answer(self, request: Any, asked: PlainRequest) -> tuple[int, dict[str, str], Body | bytes]:
+    def answer(self, request: Any, incoming: SyncRequest) -> tuple[int, dict[str, str], Body | bytes]:
         """Status, headers and body. `request`: for `allow`."""
-        scope = asked.scope()
+        scope = incoming.scope()
         refusal = (
-            refuse_strangers(scope) if self._allow is None else admit(scope, self._allow(request), asked.user)
+            refuse_strangers(scope)
+            if self._allow is None
+            else admit(scope, self._allow(request), incoming.user)
         )
         if refusal is not None:
             return refusal.status_code, dict(refusal.headers), bytes(refusal.body)
         try:
             gateway, site = self._sites.current()
-            return _ask(gateway, partial(site, scope), asked.read)
+            return _start(gateway, partial(site, scope), incoming.read)
         except NotConnected as error:
             refusal = unavailable(error)
             return refusal.status_code, dict(refusal.headers), bytes(refusal.body)
 
 
-def _ask(
+def _start(
     gateway: LoopGateway, site: Callable[[Receive, Send], Awaitable[None]], read: Callable[[int], bytes]
 ) -> tuple[int, dict[str, str], Body]:
     """Returns when the answer begins."""
@@ -115,8 +128,8 @@ def _ask(
     errors: list[Exception] = []
 
     async def receive() -> Message:
-        piece = await trio.to_thread.run_sync(read, PIECE_BYTES)
-        return {"type": "http.request", "body": piece, "more_body": bool(piece)}
+        chunk = await trio.to_thread.run_sync(read, CHUNK_BYTES)
+        return {"type": "http.request", "body": chunk, "more_body": bool(chunk)}
 
     async def serve() -> None:
         async with sending:

@@ -54,6 +54,12 @@ async def import_catalogue(supplier: str) -> int:
     return ROWS
 
 
+@app.task(retry=Retry(max=5, delays=[600]))
+async def notify_supplier(supplier: str) -> None:
+    """Always fails, so that some jobs wait for a retry."""
+    raise TimeoutError(f"{supplier} did not answer within 10 s")
+
+
 @app.task(queue="newsletter")
 async def send_newsletter(customer: str) -> None:
     await trio.sleep(0.1)

@@ -11,7 +11,9 @@ from pathlib import Path
 
 import httpx2
 import pytest
+from flask import Flask
 
+from quorker.contrib.flask import dashboard
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import until
 
@@ -122,10 +124,10 @@ def test_pages_and_api_work_inside_the_framework(browser, see):
 
     body = {"task": "welcome", "args": ["ä" * 20_000], "unchecked": True, "delay": 3600}
     with browser.stream("GET", "/quorker/api/v1/events") as events:  # endless
-        pieces = events.iter_text()
-        assert "retry: 1000" in next(pieces)
+        chunks = events.iter_text()
+        assert "retry: 1000" in next(chunks)
         job_id = browser.post("/quorker/api/v1/jobs", json=body).json()["id"]
-        assert job_id in next(pieces)
+        assert job_id in next(chunks)
     answer = browser.post(f"/quorker/jobs/{job_id}/cancel")
     assert answer.headers["location"] == f"/quorker/jobs/{job_id}?done=cancel"
     assert job_id in browser.get("/quorker/api/v1/jobs.csv").text
@@ -134,3 +136,12 @@ def test_pages_and_api_work_inside_the_framework(browser, see):
     audit = see(browser.get("/quorker/audit").text).text
     assert f"Cancel: job {job_id}" in audit
     assert "ada" in audit
+
+
+def test_request_ends_although_its_body_is_never_read(shop, tmp_path):
+    web, bodies = Flask(__name__), []
+    web.register_blueprint(dashboard(shop), url_prefix="/quorker")
+    web.after_request(lambda response: bodies.append(response.response) or response)
+    with shop.node(tmp_path, profile="fast", workers=0):
+        assert web.test_client().head("/quorker/queues", buffered=True).status_code == 200
+        assert bodies[0].running.future.done()

@@ -1,6 +1,6 @@
 """A cluster with much to see on its dashboard.
 
-    python -m quorker_jepsen_like.dashboard_demo [--listen 127.0.0.1:7790]
+    python examples/dashboard_demo/demo.py [--listen 127.0.0.1:7790]
 
 Three members run the jobs of an invented shop. Their wall clocks first pass a day within seconds,
 so that there is a history. Then jobs keep coming, one queue is late, and each minute the leader is
@@ -22,7 +22,18 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+import lively_shop
 import trio
+from lively_shop import (
+    CUSTOMERS,
+    SUPPLIERS,
+    app,
+    enqueue_album,
+    import_catalogue,
+    next_call,
+    notify_supplier,
+    send_newsletter,
+)
 
 from quorker.cli.dashboard import LISTEN, pages_at
 from quorker.cli.serving import until_stopped
@@ -30,16 +41,6 @@ from quorker.connection_context import OpenConnection
 from quorker.errors import JobFailed
 from quorker.members.local_members import LocalMembers
 from quorker_core.errors import QuorkerError
-from quorker_jepsen_like import lively_shop
-from quorker_jepsen_like.lively_shop import (
-    CUSTOMERS,
-    SUPPLIERS,
-    app,
-    enqueue_album,
-    import_catalogue,
-    next_call,
-    send_newsletter,
-)
 from quorker_jepsen_like.troubled_member import PROGRAM, WallClock
 
 HOURS: Final = 24
@@ -73,7 +74,7 @@ class ShopMembers(LocalMembers):
 
 
 async def run(listen: str) -> None:
-    """Until a signal arrives."""
+    """Run the demo until a signal arrives."""
     with tempfile.TemporaryDirectory(prefix="quorker-dashboard-") as directory:
         members = ShopMembers(Path(directory))
         try:
@@ -86,7 +87,7 @@ async def run(listen: str) -> None:
 
 
 async def live(members: ShopMembers, listen: str) -> None:
-    """The history, then the present."""
+    """Create a day of history, then keep the cluster busy and serve its dashboard."""
     draw = Random(7)
     addresses = tuple(members.addresses.values())
     members.clock.set(-HOURS * 3600)
@@ -98,14 +99,15 @@ async def live(members: ShopMembers, listen: str) -> None:
         members.clock.set(0)
         await app.queues.apause("newsletter", reason="waits for the new text", author="ada")
         await app.aenqueue_many([send_newsletter.call(customer) for customer in CUSTOMERS * 3])
+        await app.aenqueue_many([notify_supplier.call(supplier) for supplier in SUPPLIERS])
         nursery.start_soon(sell, draw)
         nursery.start_soon(import_catalogues)
         nursery.start_soon(kill_leaders, members, connection)
         serve = pages_at(listen, None, "--listen", "")
-        await serve(connection.clients, connection.connection, trio.Event(), tell)
+        await serve(connection.clients, connection.connection, trio.Event(), announce)
 
 
-def tell(address: str) -> None:
+def announce(address: str) -> None:
     say(f"the dashboard is at {address} (Ctrl-C stops)")
 
 

@@ -1,0 +1,127 @@
+"""Deals with reverse proxies: their path prefix, their TLS, and how they are recognized.
+
+A dashboard without a token or an `allow` function serves only local requests. The address of the
+client does not settle the question, because a reverse proxy on this machine connects from a
+loopback address on behalf of anybody. So this module also looks for the traces that proxies leave.
+A proxy that leaves no trace cannot be detected.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import quote, urlsplit
+
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from quorker_core.errors import InvalidInput
+from quorker_transport.network.endpoint import Endpoint
+
+PROXY_HEADERS: Final = frozenset(
+    {
+        "cdn-loop",
+        "cf-connecting-ip",
+        "client-ip",
+        "fastly-client-ip",
+        "fly-client-ip",
+        "forwarded",
+        "forwarded-for",
+        "true-client-ip",
+        "via",
+        "x-client-ip",
+        "x-cluster-client-ip",
+        "x-real-ip",
+        "x-scheme",
+    }
+)
+PROXY_HEADER_PREFIXES: Final = ("x-forwarded", "x-original-", "x-envoy-")
+PATH_PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
+
+
+class BehindProxy:
+    """ASGI middleware that gives a request the scheme and the path that the browser used.
+
+    A proxy that keeps its prefix in the path needs `prefix`. A proxy that removes its prefix names
+    it in `X-Forwarded-Prefix`. The headers only change the links and the cookie that their sender
+    gets back, so they are accepted from any sender.
+    """
+
+    def __init__(self, app: ASGIApp, prefix: str) -> None:
+        self._app = app
+        self._prefix = prefix
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        app = self._app
+        if scope["type"] == "http":
+            scope = dict(scope)
+            app = self._restore_address(scope) or app
+        await app(scope, receive, send)
+
+    def _restore_address(self, scope: Scope) -> ASGIApp | None:
+        """Update the scope, or return the response that says how the proxy is set up wrongly."""
+        headers = Request(scope).headers
+        if any(headers.get(name, "").startswith("https") for name in ("x-forwarded-proto", "origin")):
+            scope["scheme"] = "https"
+        if not is_below(scope["path"], self._prefix):
+            why = f"The dashboard is at {self._prefix}/. A proxy must keep this prefix in the path.\n"
+            return PlainTextResponse(why, 404)
+        removed = "" if self._prefix else headers.get("x-forwarded-prefix", "")
+        try:
+            removed = checked_prefix(removed, "X-Forwarded-Prefix")
+        except InvalidInput as error:
+            return PlainTextResponse(f"{error}\n", 400)
+        scope["root_path"], scope["path"] = removed + self._prefix, removed + scope["path"]
+        return None
+
+
+def checked_prefix(text: str, what: str) -> str:
+    """Return a path prefix without its last slash. Raises `InvalidInput`, which names `what`."""
+    prefix = text.removesuffix("/")
+    if not PATH_PREFIX.fullmatch(prefix):
+        raise InvalidInput(
+            f"{what} is {text[:100]!r}: write a path such as /quorker, with letters, digits and . _ ~ -"
+        )
+    return prefix
+
+
+def is_below(path: str, prefix: str) -> bool:
+    """Return whether the path begins with all segments of the prefix."""
+    return f"{path}/".startswith(f"{prefix}/")
+
+
+def route_path(scope: Scope) -> str:
+    """Return the path of a request without the prefix, exactly as Starlette's router sees it."""
+    path: str = scope["path"]
+    root: str = scope.get("root_path", "")
+    return path.removeprefix(root) if is_below(path, root) else path
+
+
+def root_of(request: Request) -> str:
+    """Return the prefix of all links, quoted for a URL. It is "" if there is no prefix."""
+    return quote(request.scope.get("root_path", "").rstrip("/"))
+
+
+def why_not_local(request: Request) -> str:
+    """Return the sign that the request was not made on this machine, or "" if there is none."""
+    for name in map(str.lower, request.headers):
+        if name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIXES):
+            return f"it has the header {name!r}, which proxies add"
+    if request.scope.get("http_version") == "1.0":  # many nginx installations leave no other trace
+        return "it uses HTTP/1.0, as proxies do"
+    if request.client is None or not Endpoint(request.client.host, 0).is_loopback:
+        return "it does not come from a loopback address"
+    host = request.headers.get("host", "")
+    if not is_this_machine(host):  # any web page could point its own name here and read the answers
+        return f"it is addressed to {host!r}, which is not a name of this machine"
+    return ""
+
+
+def is_this_machine(host: str) -> bool:
+    """Return whether a `Host` header names a loopback address."""
+    try:
+        name = urlsplit(f"//{host}").hostname
+    except ValueError:
+        return False
+    return name is not None and Endpoint(name, 0).is_loopback

@@ -12,8 +12,10 @@ from __future__ import annotations
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
+from importlib import import_module
 from pathlib import Path
 from types import FrameType, SimpleNamespace
 from typing import Any, Final
@@ -195,11 +197,31 @@ def print_functions(calls: Counter[tuple[str, str]], jobs: int, together: int) -
         print(f"{count / jobs:8.2f}  {event:6}  {name}")
 
 
+@contextmanager
+def controlled_by(clock: MockClock) -> Generator[None]:
+    """Let quorker's deadlines follow `clock`, and stop the timers that measure durations.
+
+    Workers and members size their batches by the time that has passed. With a real clock, a busy
+    machine would therefore change the counts.
+    """
+    for name in ("quorker.worker.worker", "quorker_transport.member.start"):
+        import_module(name)  # an App imports these only when it opens a member
+    with ExitStack() as patches:
+        patches.enter_context(
+            patch("quorker_transport.clock._clock_ns", lambda: int((1 + clock.current_time()) * 1e9))
+        )
+        for name, module in list(sys.modules.items()):
+            if name.startswith("quorker") and "perf_counter" in vars(module):
+                # `float()` is 0.0 and, unlike a Python function, adds no calls to the counts
+                patches.enter_context(patch.object(module, "perf_counter", float))
+        yield
+
+
 def main() -> int:
     clock = MockClock(rate=1)
     with (
         tempfile.TemporaryDirectory() as directory,
-        patch("quorker_transport.clock._clock_ns", lambda: int((1 + clock.current_time()) * 1e9)),
+        controlled_by(clock),
         patch("trio._core._run._r", SimpleNamespace(random=lambda: 1.0)),  # else tasks are shuffled
     ):
         found = trio.run(measure, clock, Path(directory), "--functions" in sys.argv, clock=clock)

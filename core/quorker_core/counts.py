@@ -1,4 +1,4 @@
-"""What members and workers count, as plain numbers. Exporters read them, nothing else does."""
+"""Counters and histograms of members and workers. Only the exporters of metrics read them."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ LABELS_MAX: Final = 200
 OTHER: Final = "_other"
 
 FAST: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""Seconds that a disk or an event loop takes."""
+"""These bucket bounds, in seconds, suit the delays of a disk or an event loop."""
 SLOW: Final = (0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 30.0, 60.0, 300.0, 600.0, 1800.0, 3600.0)
-"""Seconds that a job waits or runs."""
+"""These bucket bounds, in seconds, suit the time that a job waits or runs."""
 
 
 class Histogram:
-    """How many values there were up to each bound. `counts` has one more, for those above all."""
+    """Counts values in buckets. `counts` has one bucket for each bound, and a last one for larger
+    values."""
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -41,7 +42,8 @@ class Labels(dict[str, str]):
 
 
 class Histograms(dict[str, Histogram]):
-    """One for each value of a label: `histograms[name]` makes it, or is that of `OTHER`."""
+    """Keeps a histogram for each value of a label. `histograms[name]` creates it, or returns the
+    histogram of `OTHER` once there are too many."""
 
     def __init__(self, bounds: Sequence[float]) -> None:
         super().__init__()

@@ -38,8 +38,8 @@ PART_CHARS: Final = 300
 
 
 def abridged(text: str) -> str:
-    """Without the middle of overlong lines: there is a value that somebody passed in. The begin of
-    a message says where it was, the end what to do."""
+    """Return `text` without the middle of overlong lines. The middle holds the user's value, while
+    the start of a message says where it was and the end says what to do."""
     if len(text) <= 2 * PART_CHARS:
         return text
     return "\n".join(map(_abridged_line, text.split("\n")))

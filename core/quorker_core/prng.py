@@ -21,10 +21,10 @@ def mix(word: int) -> int:
 
 
 def derive(seed: int, purpose: int) -> int:
-    """The seed for one purpose. Numbers for different purposes are independent."""
+    """Return a seed for one purpose. The numbers of different purposes are independent."""
     return mix(mix(seed) ^ (mix(~purpose) >> 1))
 
 
 def uniform(seed: int, counter: int, low: int, high: int) -> int:
-    """Number `counter` of `seed`, uniformly from low..high (both included)."""
+    """Return random number `counter` of `seed`, drawn uniformly from `low` to `high` inclusive."""
     return low + ((mix(mix(seed) + counter) * (high - low + 1)) >> 64)

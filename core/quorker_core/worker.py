@@ -28,7 +28,7 @@ class Worker:
     _seen_to: int = 0  # all tokens up to this one count as seen
 
     def on_granted(self, grants: Iterable[JobGrant]) -> list[JobGrant]:
-        """The grants to start now, each once.
+        """Return the grants to start now, each once.
 
         They may arrive out of order: after installing a snapshot, a member delivers skipped grants
         after newer ones.
@@ -53,10 +53,10 @@ class Worker:
         return self.running.pop(token, None) is not None
 
     def on_cancelled(self, token: int) -> bool:
-        """Whether a job that the store took back runs here and must be stopped."""
+        """Return whether a job that the store took back runs here and must be stopped."""
         return token in self.running
 
     def give_up(self) -> list[int]:
-        """The tokens of all jobs to stop, because the session is lost or past its local
+        """Return the tokens of all jobs to stop, because the session is lost or past its local
         deadline."""
         return list(self.running)

@@ -1,1 +1,1 @@
-"""Tests real clusters under faults. Also fakes for tests of single parts."""
+"""Tests clusters of real processes under faults, and checks their histories."""

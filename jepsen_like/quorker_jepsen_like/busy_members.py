@@ -36,7 +36,7 @@ def compute(seconds: float) -> None:
 
 @app.task
 async def watch_loop(seconds: float) -> float:
-    """The maximum delay of this member's event loop, in ms."""
+    """Return the maximum delay of this member's event loop, in ms."""
     latest, end = 0.0, trio.current_time() + seconds
     while (before := trio.current_time()) < end:
         await trio.sleep(TICK_SECONDS)
@@ -45,7 +45,7 @@ async def watch_loop(seconds: float) -> float:
 
 
 class BusyMembers(LocalMembers):
-    """Each has its own queue: n1, n2, n3."""
+    """Three members, each of which runs the jobs of its own queue: n1, n2 or n3."""
 
     def __init__(self, directory: Path) -> None:
         module = f"{__name__}:app"
@@ -57,7 +57,8 @@ class BusyMembers(LocalMembers):
 
 @dataclass(frozen=True, slots=True)
 class Busy:
-    """`terms`: before and after. `late_ms`: maximum delay by member."""
+    """The result of a run: the `terms` before and after it, and each member's longest delay in
+    `late_ms`."""
 
     leader: int
     terms: tuple[int, int]
@@ -92,7 +93,7 @@ async def _measure(client: OpenConnection, seconds: float) -> Busy:
 
 
 async def _leader_and_term(client: OpenConnection) -> tuple[int, int]:
-    """The current ones: a linearizable read comes first."""
+    """Return the current leader and term, confirmed by a linearizable read."""
 
     async def ask() -> tuple[int, int] | None:
         await client.connection.query("clock", {}, consistency="linearizable")

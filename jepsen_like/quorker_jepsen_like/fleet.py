@@ -69,7 +69,8 @@ class FleetRun:
         return round(trio.current_time() - began, 1)
 
     async def _live(self, task_status: trio.TaskStatus[None]) -> None:
-        """Started when every client is connected or has failed."""
+        """Run the clients. This task counts as started once every client has connected or
+        failed."""
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as connecting:
                 for number in range(self._wanted):
@@ -113,7 +114,7 @@ class FleetRun:
 
 
 async def fleet(clients: int, seed: int, say: Say) -> FleetVerdict:
-    """Everything, in a temporary directory."""
+    """Run the whole test in a temporary directory, and return its verdict."""
     return await judged_run(
         partial(ProcessCluster, count=3), lambda cluster: FleetRun(cluster, clients, say).run(), seed, say
     )

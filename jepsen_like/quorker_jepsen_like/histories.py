@@ -62,7 +62,7 @@ class Operation:
 
 
 class MalformedHistory(ValueError):
-    """Lines that no run can have written."""
+    """Raised for a history that no run can have produced."""
 
 
 def _hashable(value: Any) -> Hashable:
@@ -123,12 +123,13 @@ UNKNOWN: Final = ":timed-out"
 
 
 def register_history(lines: Iterable[str]) -> list[Operation]:
-    """Reads, writes and compare-and-sets of one register. Raises `MalformedHistory`."""
+    """Parse a history of reads, writes and compare-and-sets of one register. Raises
+    `MalformedHistory`."""
     return operations(_register_lines(lines), keep_failed=frozenset({"cas"}))
 
 
 def text_map_history(lines: Iterable[str]) -> list[Operation]:
-    """Gets, puts and appends of a map of texts. Raises `MalformedHistory`."""
+    """Parse a history of gets, puts and appends of a map of texts. Raises `MalformedHistory`."""
     return operations(_map_lines(lines))
 
 

@@ -67,7 +67,8 @@ class KillVerdict(Verdict):
 
 
 def judge_calls(asked: Asked, records: Mapping[str, JobRecord]) -> tuple[int, int]:
-    """(calls with several jobs, jobs without a call). `records`: all jobs of the store."""
+    """Count the calls that made several jobs, and the jobs that no call made. `records` has all
+    jobs of the store."""
     made = Counter(int(tag) for record in records.values() for tag in record["tags"])
     possible = set(asked.acknowledged.values()) | asked.unknown
     ghosts = sum(number not in possible for number in made)
@@ -90,7 +91,7 @@ class Callers:
         self._stopping = False
 
     def stop(self) -> None:
-        """Calls in progress are still waited for."""
+        """Stop enqueueing, and let the calls in progress finish."""
         self._stopping = True
 
     async def run_client(self, client: int) -> None:
@@ -140,7 +141,7 @@ class KillRun:
         return await self._judge()
 
     async def _kill_once(self) -> None:
-        """The member runs before and after."""
+        """Kill the running member and start it again."""
         await trio.sleep(self._draw.uniform(*WORK_SECONDS))
         await self._kill()
         while self._draw.random() < START_SHARE and len(self.kills) < self._wanted:
@@ -177,14 +178,14 @@ class KillRun:
 
 
 async def read_jobs(connection: Connection) -> dict[str, JobRecord]:
-    """Everything that the store knows of all its jobs."""
+    """Return everything that the store knows of all its jobs."""
     rows, _ = await run_operation(search_page(JobSearch(), EVERYTHING), ConnectionHost(connection))
     records = await read_records(connection, [row["id"] for row in rows])
     return {job_id: record for job_id, record in records.items() if record is not None}
 
 
 async def kill_single(kills: int, seed: int, say: Say) -> KillVerdict:
-    """Everything, in a temporary directory."""
+    """Run the whole test in a temporary directory, and return its verdict."""
     member = partial(ProcessCluster, count=1, options=WORKERS)
     return await judged_run(
         member, lambda cluster: KillRun(cluster, kills, seed, say).run(), seed, say, start=False

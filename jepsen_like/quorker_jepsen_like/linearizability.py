@@ -33,8 +33,9 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """`placed`: the longest order found. `stuck`: what did not fit next, if the verdict is bad.
-    `conflict`: in their place, operations that contradict each other. For one key."""
+    """The verdict on one key. `placed` is the longest valid order found. If the history is not
+    linearizable, either `stuck` has the operations that did not fit next, or `conflict` has
+    operations that contradict each other."""
 
     verdict: Verdict
     steps: int
@@ -54,8 +55,8 @@ class Judgement:
 
 
 def judge(history: Sequence[Operation], model: Model, *, steps_max: int = STEPS_MAX) -> Judgement:
-    """The worst judgement of all keys. They take turns, so that a hard key cannot hide a bad one.
-    `steps_max` is for each key."""
+    """Return the worst judgement of all keys. They take turns, so that a hard key cannot hide a bad
+    one. `steps_max` is for each key."""
     searches = [_Search(key, part, model) for key, part in _parts(history, model).items()]
     undecided = searches
     for steps in chain(range(STEPS_A_TURN, steps_max, STEPS_A_TURN), [steps_max]):
@@ -134,8 +135,12 @@ class _Search:
             self.verdict = Verdict.NOT_LINEARIZABLE
 
     def _retreat(self) -> None:
-        """A whole turn led no further. The wrong choice may lie too far back for backtracking, so
-        the last ones are made again, some of them by chance. Ever more rarely, so that it ends."""
+        """Undo the latest choices after a turn without progress, and make some of them again at
+        random.
+
+        The wrong choice may lie too far back for backtracking. This happens ever more rarely, so
+        that the search ends.
+        """
         path = self._path
         self._retreat_at = self.steps + (self.steps - self._progress_at) // 8
         if len(path) > 1:
@@ -149,8 +154,8 @@ class _Search:
         return self._uses.conflict()
 
     def _continuations(self, order: _Order) -> Iterator[_Order]:
-        """A read that fits is placed at once, and an operation without a return only where it
-        changes the state: that loses no order."""
+        """Yield the ways to extend an order. A read that fits is placed at once, and an operation
+        without a return only where it changes the state. Neither shortcut loses an order."""
         candidates = self._candidates(order)
         for number in _numbers_in(candidates & self._reads):
             if self._operations[number].returned is not None and (longer := self._with(order, number)):
@@ -164,7 +169,8 @@ class _Search:
                 yield longer
 
     def _changes_to_try(self, order: _Order, candidates: int) -> list[int]:
-        """The most urgent first. Of equal operations, the first to return is enough."""
+        """Return the writes to try next, the most urgent first. Of equal operations, only the first
+        to return is tried."""
         firsts: dict[Hashable, int] = {}
         for number in sorted(_numbers_in(candidates), key=self._deadlines.__getitem__):
             each = self._operations[number]
@@ -176,7 +182,8 @@ class _Search:
         return numbers
 
     def _candidates(self, order: _Order) -> int:
-        """The operations that no other has to precede: they were called before the next return."""
+        """Return the operations that no other has to precede: they were called before the next
+        return."""
         called = bisect_right(self._calls, self._returns[order.returns][0])
         return ((1 << called) - 1) & ~order.placed
 
@@ -191,7 +198,7 @@ class _Search:
         return _Order(placed, state, returns, number, order)
 
     def judgement(self, steps: int) -> Judgement:
-        """Why it is not linearizable, or that this is unknown."""
+        """Return why the history is not linearizable, or that the search gave up."""
         operations = self._operations
         if self.verdict is Verdict.UNKNOWN:
             return Judgement(self.verdict, steps, self._key)
@@ -207,7 +214,8 @@ class _Search:
         return Judgement(self.verdict, steps, self._key, tuple(reversed(placed)), stuck)
 
     def _until_stuck(self, order: _Order) -> _Order:
-        """The search leaves a dead end at its entrance. Readers want to see its wall."""
+        """Extend an order until nothing fits. The search abandons a dead end early, but a report
+        should show where it fails."""
         while True:
             numbers = sorted(_numbers_in(self._candidates(order)), key=self._deadlines.__getitem__)
             longer = next(filter(None, (self._with(order, number) for number in numbers)), None)
@@ -242,7 +250,8 @@ class Model(Protocol):
 
 @runtime_checkable
 class TellsUses(Protocol):
-    """A model with which the search tries far fewer orders."""
+    """A model that says which state each operation needs, so that the search tries far fewer
+    orders."""
 
     def use(self, operation: Operation) -> Use: ...
 

@@ -18,7 +18,7 @@ import trio
 from quorker_transport.network.endpoint import parse_endpoint
 
 Pair: TypeAlias = tuple[int, int]
-"""(who sends, who hears)."""
+"""A directed link, as the sending and the receiving member."""
 
 READ_BYTES: Final = 64 << 10
 HOST: Final = "127.0.0.1"
@@ -142,7 +142,7 @@ class Links:
             await link.open(nursery)
 
     def seen_by(self, node: int, own: str) -> dict[int, str]:
-        """The addresses of the members, as this one gets them."""
+        """Return the addresses of the members, as this one gets them."""
         return {other: own if other == node else self.between[node, other].address for other in self.nodes}
 
     def free(self) -> None:
@@ -164,7 +164,8 @@ class Links:
         return self.to(node) + self.from_(node)
 
     def across(self, sides: int, *spared: int) -> list[Pair]:
-        """Both directions between two groups. Bit i of `sides` is the group of node i."""
+        """Return the links in both directions between two groups. Bit i of `sides` is the group of
+        node i."""
         return [
             (one, other)
             for one, other in self.between

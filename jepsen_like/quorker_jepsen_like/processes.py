@@ -32,7 +32,8 @@ LEADER_SECONDS: Final = 30.0
 
 
 class ProcessCluster(LocalMembers):
-    """Made by `process_cluster`. A paused member counts as running, but is not asked."""
+    """A cluster of member processes, made by `process_cluster`. A paused member counts as running,
+    but gets no requests."""
 
     def __init__(self, directory: Path, count: int, *, options: Sequence[str] = ()) -> None:
         super().__init__(directory, count, RECORDED_APP, options=options)
@@ -64,7 +65,7 @@ class ProcessCluster(LocalMembers):
             self.paused.discard(node)
 
     async def status(self, node: int) -> Status | None:
-        """The status of this member; None when it does not answer."""
+        """Return the status of this member; None when it does not answer."""
         with trio.move_on_after(STATUS_SECONDS):
             try:
                 async with open_client([self.addresses[node]], name="observer", observer=True) as member:
@@ -74,7 +75,8 @@ class ProcessCluster(LocalMembers):
         return None
 
     async def wait_leader(self, *unwanted: int) -> int:
-        """The leader that all running members name, itself included. None of `unwanted`."""
+        """Wait until all running members name the same leader that is not in `unwanted`, and return
+        it."""
 
         async def ask() -> int | None:
             return self._agreed([await self.status(node) for node in self.awake], unwanted)
@@ -91,7 +93,8 @@ class ProcessCluster(LocalMembers):
         return leader if leader in self.awake and leader not in unwanted else None
 
     async def wait_applied_equally(self) -> int:
-        """The index that all running members have applied, once it is the same and their last."""
+        """Wait until all running members have applied their whole logs up to the same index, and
+        return that index."""
 
         async def ask() -> int | None:
             found = [await self.status(node) for node in self.awake]
@@ -110,14 +113,14 @@ async def process_cluster(
     start: bool = True,
     options: Sequence[str] = (),
 ) -> AsyncGenerator[ProcessCluster]:
-    """`count` members with data and logs in `directory`. They end with the block."""
+    """Start `count` members with data and logs in `directory`. They end with the block."""
     async with running(ProcessCluster(directory, count, options=options), start=start) as cluster:
         yield cluster
 
 
 @asynccontextmanager
 async def running(cluster: C, *, start: bool = True) -> AsyncGenerator[C]:
-    """Its members end with the block."""
+    """Start the cluster's members, and stop them when the block ends."""
     try:
         if start:
             await cluster.start_all()
@@ -148,13 +151,13 @@ async def judged_run(
 
 
 def exit_code_of(run: Callable[..., Awaitable[Verdict]], *arguments: object) -> int:
-    """Runs it with these arguments, prints what it says, and judges its verdict."""
+    """Call `run` with these arguments, print its output, and return 0 if its verdict is good."""
     verdict = trio.run(partial(run, *arguments, partial(print, flush=True)))
     return EXIT_OK if verdict.is_good else EXIT_REFUSED
 
 
 def parser_of(module: str, text: str | None) -> argparse.ArgumentParser:
-    """With `--seed`, which is random by default."""
+    """Return an argument parser with `--seed`, which is random by default."""
     parser = argparse.ArgumentParser(prog=f"python -m quorker_jepsen_like.{module}", description=text)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(2**32))
     return parser

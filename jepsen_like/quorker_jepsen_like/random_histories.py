@@ -20,15 +20,15 @@ ORDERS: Final[dict[str, Callable[[Random], float]]] = {
 
 
 class Thing(Protocol):
-    """An object with a client that decides what to ask."""
+    """A shared object, together with a client that chooses operations on it."""
 
     def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
-        """(function, argument, result)"""
+        """Perform a random operation, and return its function, argument and result."""
         ...
 
 
 class LiveRegister:
-    """`values`: how many different ones are written; 0: each is new."""
+    """A register to which `values` different values are written. With 0, every value is new."""
 
     def __init__(self, values: int = 0) -> None:
         self._values = values
@@ -79,7 +79,8 @@ THINGS: Final[dict[str, tuple[Callable[[], Thing], Model]]] = {
 
 
 def busy_history(thing: Thing, seed: int, order: str, clients: int = 50, size: int = 1000) -> list[Operation]:
-    """Each client calls again as soon as it has its answer."""
+    """Return a linearizable history in which each client calls again as soon as it has its
+    answer."""
     random, free = Random(seed), [0] * clients
     spans: list[tuple[float, int, int, int]] = []
     for number in range(size):
@@ -94,7 +95,8 @@ def busy_history(thing: Thing, seed: int, order: str, clients: int = 50, size: i
 
 
 def with_old_answer(history: Sequence[Operation]) -> list[Operation]:
-    """Near its end, a read or an acquisition gets an answer from the first tenth."""
+    """Spoil a history: a read or an acquisition near its end gets an answer from its first
+    tenth."""
     places = [
         place
         for place, each in enumerate(history)

@@ -42,7 +42,7 @@ class Span(NamedTuple):
     last_slot_wt: int
 
     def slots(self) -> range:
-        """Every whole second in between, the last slot included."""
+        """Return every whole second in between, the last slot included."""
         return range(
             self.created_wt - self.created_wt % SECOND_MS + SECOND_MS, self.last_slot_wt + 1, SECOND_MS
         )
@@ -68,7 +68,8 @@ class SlotVerdict(Verdict):
 def judge_slots(
     spans: Mapping[str, Span], jobs: Mapping[str, Mapping[str, Any]], ran: Iterable[str], kills: int
 ) -> SlotVerdict:
-    """`jobs`: all jobs of the store. `ran`: the job of each recorded run."""
+    """Check that each slot made exactly one job. `jobs` has all jobs of the store, and `ran` the
+    job of each recorded run."""
     made = Counter(
         (job["headers"].get(RECURRING_HEADER), job["headers"].get(SLOT_HEADER)) for job in jobs.values()
     )
@@ -109,7 +110,7 @@ class SlotRun:
         return judge_slots(spans, jobs, ran, self.kills)
 
     async def _kill_leaders(self, seconds: float) -> None:
-        """For this many seconds, and at least once."""
+        """Kill leaders for this many seconds, and at least once."""
         end = trio.current_time() + seconds
         while not self.kills or trio.current_time() < end:
             leader = await self._cluster.wait_leader()
@@ -166,7 +167,7 @@ async def _stop(app: App) -> dict[str, Span]:
 
 
 async def recurring_kills(seconds: float, recurring: int, seed: int, say: Say) -> SlotVerdict:
-    """Everything, in a temporary directory."""
+    """Run the whole test in a temporary directory, and return its verdict."""
     members = partial(ProcessCluster, count=3, options=OPTIONS)
     return await judged_run(
         members, lambda cluster: SlotRun(cluster, seed, say).run(seconds, recurring), seed, say

@@ -12,7 +12,8 @@ from pathlib import Path
 
 
 def python_with(wheel: Path) -> Path:
-    """A Python that has this wheel. The first process that needs it installs it; others wait."""
+    """Return a Python that has this wheel. The first process that needs it installs it; others
+    wait."""
     folder = Path(sys.prefix) / "released" / sha256(wheel.read_bytes()).hexdigest()[:16]
     folder.parent.mkdir(exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
@@ -23,7 +24,8 @@ def python_with(wheel: Path) -> Path:
 
 
 def _install(wheel: Path, folder: Path) -> None:
-    """It shares the other packages of this environment, so nothing is downloaded."""
+    """Install the wheel in a new environment that shares this one's other packages, so that nothing
+    is downloaded."""
     venv.create(folder, clear=True)
     pip = (sys.executable, "-m", "pip", "--python", folder / "bin/python", "--disable-pip-version-check")
     subprocess.run([*pip, "install", "--quiet", "--no-index", "--no-deps", wheel], check=True)

@@ -75,21 +75,22 @@ def measure(pid: int, data: Path) -> Gauges:
 
 
 def parent_of(pid: int) -> int:
-    """0 if there is no such process."""
+    """Return the id of a process's parent, or 0 if there is no such process."""
     with suppress(FileNotFoundError, ProcessLookupError):
         return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
     return 0
 
 
 def size_of(path: Path) -> int:
-    """0 if it has just been deleted."""
+    """Return the size of a file, or 0 if it has just been deleted."""
     with suppress(FileNotFoundError):
         return path.stat().st_blocks * 512
     return 0
 
 
 def grown(samples: Sequence[Gauges]) -> dict[str, str]:
-    """What the last third uses more of than the second one, and how much."""
+    """Return the resources whose use grew from the second third of the run to the last, and by how
+    much."""
     third = len(samples) // 3
     if not third:
         return {}
@@ -127,7 +128,7 @@ class SoakCluster(ProcessCluster):
         return {**super().environment(node), **trouble}
 
     def worker_processes(self, node: int) -> list[int]:
-        """Those that run or have run a job."""
+        """Return the ids of the member's worker processes that run or have run a job."""
         written = [int(path.stem.partition("-")[2]) for path in self.ledger.glob(f"{node}-*.jsonl")]
         return [pid for pid in written if parent_of(pid) == self[node].pid]
 
@@ -179,7 +180,7 @@ class SoakRun:
     # ------------------------------------------------------------------ load
 
     async def _enqueue(self, until: float) -> None:
-        """One caller, with a client of its own."""
+        """Enqueue jobs at a steady rate, through a separate client."""
         app = recorded_app()
         async with app.connect(*self._cluster.addresses.values()):
             while trio.current_time() < until:
@@ -253,7 +254,7 @@ class SoakRun:
 
 
 def summary_of(record: JobRecord | None) -> JobRecord | None:
-    """What the verdict needs of it."""
+    """Return the parts of a job's record that the verdict needs."""
     if record is None:
         return None
     ends = [entry for entry in record["history"] if entry["name"] == "Succeeded"]
@@ -261,7 +262,7 @@ def summary_of(record: JobRecord | None) -> JobRecord | None:
 
 
 async def soak(seconds: float, rate: float, seed: int, say: Say) -> SoakVerdict:
-    """Everything, in a temporary directory."""
+    """Run the whole test in a temporary directory, and return its verdict."""
 
     members = partial(SoakCluster, count=3, options=OPTIONS)
     return await judged_run(

@@ -18,7 +18,7 @@ from quorker_jepsen_like.histories import Operation
 
 
 class State(Enum):
-    """In place of a certain state."""
+    """Stands for a state that is not known exactly."""
 
     ANY = auto()
     SAME = auto()
@@ -68,7 +68,8 @@ class StateUses:
         }
 
     def _starts_of_texts(self) -> list[tuple[int, str, int]]:
-        """By their returns: each read, its text, and the operations that may have begun that."""
+        """Return each read with its text and the operations that may have started that text, in the
+        order of their returns."""
         operations, found = self._operations, list[tuple[int, str, int]]()
         givers = [(number, use.gives) for number, use in enumerate(self._uses) if isinstance(use.gives, str)]
         for number in sorted(chain(*self._needing.values()), key=lambda each: _return_of(operations[each])):
@@ -80,8 +81,8 @@ class StateUses:
         return found
 
     def is_dead_end(self, number: int, before: Hashable, state: Hashable, placed: int) -> bool:
-        """Whether others can no longer be placed, once this operation has led from `before` to
-        `state`. The set `placed` includes it."""
+        """Return whether others can no longer be placed, once this operation has led from `before`
+        to `state`. The set `placed` includes it."""
         needing, giving = self._masks.get(before, (0, 0))
         if self._after.get(number, 0) & ~placed or (
             state != before and needing & ~placed and not giving & ~placed
@@ -93,7 +94,8 @@ class StateUses:
         )
 
     def deadlines(self) -> list[float]:
-        """By when each operation took effect: its return, or that of one that depends on it."""
+        """Return the latest time at which each operation took effect: its return, or that of an
+        operation that depends on it."""
         found = [_return_of(each) for each in self._operations]
         for number in sorted(range(len(found)), key=found.__getitem__):
             deadline, giver = found[number], self._only_giver(self._uses[number].needs)
@@ -107,7 +109,7 @@ class StateUses:
         return self._giving[state][0] if is_single else None
 
     def conflict(self) -> Sequence[int]:
-        """Operations that no order can explain together. Empty if these rules find none."""
+        """Return operations that no order can explain together. Empty if these rules find none."""
         operations = self._operations
         for state, numbers in self._needing.items():
             first_call = min((operations[giver].called for giver in self._giving[state]), default=inf)
@@ -139,5 +141,5 @@ def _return_of(operation: Operation) -> float:
 
 
 def mask_of(numbers: Sequence[int]) -> int:
-    """A set of operations as bits."""
+    """Return a set of operations as bits."""
     return sum(1 << number for number in numbers)

@@ -30,12 +30,12 @@ class WallClock:
             file.write(round(ahead_seconds * 10**9).to_bytes(_BYTES, sys.byteorder, signed=True))
 
     def environment(self, *, closed_log: bool = False) -> Mapping[str, str]:
-        """For the process of the member."""
+        """Return the environment variables that make a member's process use this clock."""
         return {_CLOCK: str(self.path), _CLOSED_LOG: str(int(closed_log))}
 
 
 def run() -> int:
-    """Runs in the new process."""
+    """Run a member with the settable clock. This is the entry point of its process."""
     read_clock_from(os.open(os.environ[_CLOCK], os.O_RDONLY | os.O_CLOEXEC))
     if os.environ[_CLOSED_LOG] == "1":
         _lose_log()
@@ -55,7 +55,7 @@ def read_clock_from(descriptor: int) -> None:
 
 
 def _lose_log() -> None:
-    """Standard error is a pipe whose reader has gone, as after the end of a log collector."""
+    """Replace standard error by a pipe without a reader, as after a log collector has exited."""
     reader, writer = os.pipe()
     os.close(reader)
     os.dup2(writer, sys.stderr.fileno())

@@ -30,7 +30,8 @@ async def wait_until(reached: Callable[[], object], what: str, seconds: float = 
 
 
 async def poll(ask: Callable[[], Awaitable[T | None]], what: str, seconds: float = PATIENCE_SECONDS) -> T:
-    """The first answer that is not None. Raises `NotReached` with `what` after `seconds`."""
+    """Repeat a call until it returns something other than None, and return that. Raises
+    `NotReached` with `what` after `seconds`."""
     with trio.move_on_after(seconds):
         while True:
             answer = await ask()
@@ -45,7 +46,7 @@ def until(
     what: str = "what a test waits for",
     seconds: float = PROCESS_PATIENCE_SECONDS,
 ) -> T:
-    """The first true answer, for plain code that asks other processes."""
+    """Call `reached` from sync code until it returns a true value, and return that value."""
     deadline = time.monotonic() + seconds
     while not (answer := reached()):
         if time.monotonic() > deadline:

@@ -75,17 +75,17 @@ class Ledger:
 
 
 def ledger_environment(directory: Path, node: int) -> dict[str, str]:
-    """Environment variables that tell a member where to write."""
+    """Return the environment variables that tell a member where to write."""
     return {_LEDGER_VARIABLE: str(directory), _NODE_VARIABLE: str(node)}
 
 
 def own_ledger() -> Ledger:
-    """The file of this process, from its environment."""
+    """Return the file of this process, from its environment."""
     return Ledger(os.environ[_LEDGER_VARIABLE], int(os.environ[_NODE_VARIABLE]))
 
 
 def read_ledger(directory: Path) -> list[Execution]:
-    """The runs of all processes, in the order in which they started."""
+    """Return the runs of all processes, in the order in which they started."""
     found: dict[tuple[str, int], Execution] = {}
     for path in sorted(directory.glob("*.jsonl")):
         for line in path.read_text().splitlines():

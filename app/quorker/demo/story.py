@@ -49,7 +49,8 @@ killed."""
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """`seconds`: to enqueue all jobs. `settle_seconds`: for the last ones to finish."""
+    """The settings of the demo. Clients enqueue for `seconds`, and the last jobs get
+    `settle_seconds` to finish."""
 
     jobs: int = 2000
     kills: int = 2
@@ -84,7 +85,8 @@ class Members(LocalMembers):
         return ledger_environment(self.ledger, node)
 
     def running_jobs(self, node: int) -> int:
-        """Runs in the ledger that have not ended since the node started."""
+        """Count the runs in the ledger that have begun since the member started and have not
+        ended."""
         since = self.started_at[node]
         return sum(
             run.node == node and not run.ending and run.started > since for run in read_ledger(self.ledger)
@@ -163,7 +165,7 @@ class Story:
         self._app = App("demo")
 
     async def run(self) -> DemoResult:
-        """Everything, in a temporary directory."""
+        """Run the demo in a temporary directory, and return its verdict."""
         with tempfile.TemporaryDirectory(prefix="quorker-demo-") as directory:
             members = Members(Path(directory), self.script.members, self.script.workers)
             try:
@@ -199,7 +201,7 @@ class Story:
         return result
 
     def _start_clients(self, nursery: trio.Nursery, addresses: list[str]) -> None:
-        """Each connects to another member first."""
+        """Start the clients, each of which connects to a different member first."""
         for number in range(CLIENTS):
             first = number % len(addresses)
             nursery.start_soon(self.workload.run_client, addresses[first:] + addresses[:first])
@@ -239,7 +241,7 @@ class Story:
         self.say(f"all members are back; node {leader} leads")
 
     async def _wait_leader(self, watch: OpenConnection, *unwanted: int) -> int:
-        """The leader that a member names, once it is none of `unwanted`."""
+        """Wait until a member names a leader that is not in `unwanted`, and return that leader."""
         with trio.fail_after(_LEADER_SECONDS):
             while True:
                 try:
@@ -290,7 +292,7 @@ def _jobs_text(count: int) -> str:
 
 
 async def state_counts(connection: Connection) -> dict[str, int] | None:
-    """Jobs by state; None while no member answers."""
+    """Return the number of jobs in each state, or None while no member answers."""
     try:
         counts: dict[str, int] = (await connection.query("state_counts", {})).value
     except QuorkerError:
@@ -310,7 +312,7 @@ async def wait_settled(connection: Connection, seconds: float = SETTLE_SECONDS) 
 
 
 async def read_jobs(connection: Connection, ids: Iterable[str]) -> dict[str, JobRecord | None]:
-    """What the store knows of each job, None for an unknown one."""
+    """Return what the store knows of each job, None for an unknown one."""
     await connection.query("clock", {}, consistency="linearizable")
     limiter = trio.CapacityLimiter(READS_AT_ONCE)
     records: dict[str, JobRecord | None] = {}

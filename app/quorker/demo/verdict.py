@@ -24,17 +24,17 @@ class Kill(NamedTuple):
 
 
 def counted(meaning: str, *, wrong: bool = False) -> Any:
-    """A field of a `Verdict`, with its words. A `wrong` count must be 0."""
+    """Declare a count of a `Verdict`, with its description. A count that is `wrong` must be 0."""
     return field(metadata={"meaning": meaning, "wrong": wrong})
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What a run came to, in counts."""
+    """The outcome of a run, as counts."""
 
     @property
     def wrong(self) -> dict[str, int]:
-        """Wrong counts that are not 0, by their meaning."""
+        """Return the counts that must be 0 and are not, by their descriptions."""
         return {
             each.metadata["meaning"]: getattr(self, each.name)
             for each in fields(self)
@@ -46,7 +46,7 @@ class Verdict:
         return not self.wrong
 
     def lines(self) -> list[str]:
-        """All counts as a table. One that is split by reasons shows each of them."""
+        """Return all counts as a table. One that is split by reasons shows each of them."""
         rows: dict[str, Any] = {}
         for each in fields(self):
             value = getattr(self, each.name)
@@ -81,7 +81,8 @@ def judge(
     executions: Sequence[Execution],
     kills: Sequence[Kill],
 ) -> DemoResult:
-    """`records`: what the store says of each acknowledged job, None for an unknown one."""
+    """Compare the acknowledged jobs with their runs, and with their `records` in the store, where
+    None means unknown."""
     ids = list(acknowledged)
     by_job: dict[str, list[Execution]] = {job_id: [] for job_id in ids}
     for execution in executions:
@@ -101,7 +102,8 @@ def judge(
 
 
 def is_lost(record: JobRecord | None, runs: Sequence[Execution]) -> bool:
-    """Unknown to the store, or succeeded there although no run under its token finished."""
+    """Return whether the store lacks the job, or shows a success although no run with that token
+    finished."""
     if record is None:
         return True
     if _state(record) != "Succeeded":
@@ -115,12 +117,13 @@ def is_stuck(record: JobRecord | None) -> bool:
 
 
 def completions(record: JobRecord | None) -> int:
-    """How many completions of this job the store accepted."""
+    """Return how many completions of this job the store accepted."""
     return 0 if record is None else sum(entry["name"] == "Succeeded" for entry in record["history"])
 
 
 def repeat_reasons(runs: Sequence[Execution], kills: Sequence[Kill]) -> list[str]:
-    """Why each run after the first happened. Retries after a failure are expected and left out."""
+    """Return why each run after the first happened. Retries after a failure are expected and left
+    out."""
     ordered = sorted(runs, key=lambda run: run.fence)
     return [
         _repeat_reason(before, after, kills)

@@ -39,7 +39,8 @@ Say = Callable[[str], None]
 
 
 class DevMembers(LocalMembers):
-    """Without compiled files: after two saves in a second, Python would use the older."""
+    """Members that run without cached bytecode. After two saves within a second, Python would use
+    the older code."""
 
     def __init__(self, directory: Path, app: str, addresses: Sequence[str], log_level: str) -> None:
         options = ("--shutdown-timeout", str(SHUTDOWN_SECONDS))
@@ -55,7 +56,7 @@ class DevMembers(LocalMembers):
 
     @property
     def ended(self) -> list[int]:
-        """Stopped members that were not restarted."""
+        """Return the stopped members that were not restarted."""
         return sorted(node for node, process in self._processes.items() if not process.is_running)
 
     async def stop_if_started(self, node: int) -> None:
@@ -63,7 +64,7 @@ class DevMembers(LocalMembers):
             await self.stop(node)
 
     def new_lines(self) -> Iterator[tuple[int, str]]:
-        """Complete lines that the members logged since the last call, with the node."""
+        """Yield the complete lines that the members logged since the last call, with the node."""
         for node in self.addresses:
             path = self.log_path(node)
             if path.exists():
@@ -255,7 +256,7 @@ async def polled_changes(root: Path) -> AsyncGenerator[set[str]]:
 
 
 def source_state(root: Path) -> State:
-    """Of each Python file below `root`."""
+    """Return the modification time and size of each Python file below `root`."""
     return dict(_states(str(root)))
 
 

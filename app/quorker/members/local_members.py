@@ -75,7 +75,7 @@ class MemberProcess:
         return member
 
     async def _wait_ready(self) -> None:
-        """A member prints its first line when it listens."""
+        """Wait for the first line of the member, which it prints when it listens."""
         line = b""
         while not line.endswith(b"\n"):
             data = await self._stdout.receive_some(_READ_BYTES)
@@ -89,21 +89,22 @@ class MemberProcess:
         return self._process.poll() is None
 
     def kill(self) -> None:
-        """SIGKILL to this process only; its worker processes notice by themselves."""
+        """Send SIGKILL to this process only; its worker processes notice by themselves."""
         self._process.kill()
 
     def terminate(self) -> None:
         self._process.terminate()
 
     def pause(self) -> None:
-        """SIGSTOP: it keeps its connections and files, and does nothing."""
+        """Freeze the process with SIGSTOP. It keeps its connections and files."""
         self._process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
         self._process.send_signal(signal.SIGCONT)
 
     async def wait_ended(self) -> int:
-        """The exit code, or minus the signal that killed it. Only one task may wait."""
+        """Wait for the process, and return its exit code or the negative number of the signal that
+        killed it. Only one task may wait."""
         while await self._stdout.receive_some(_READ_BYTES):
             pass
         return self._process.wait()
@@ -145,7 +146,7 @@ class LocalMembers:
         self._processes: dict[int, MemberProcess] = {}
 
     def __getitem__(self, node: int) -> MemberProcess:
-        """The process of this member, until it is stopped."""
+        """Return the process of this member, until it is stopped."""
         return self._processes[node]
 
     @property
@@ -195,7 +196,7 @@ class LocalMembers:
         return await self._processes.pop(node).destroy()
 
     def logs(self) -> str:
-        """The last lines of every member's log."""
+        """Return the last lines of every member's log."""
         paths = {node: self.log_path(node) for node in self.addresses if self.log_path(node).exists()}
         return "\n".join(f"--- node {node}\n{last_lines(path)}" for node, path in paths.items())
 
@@ -203,7 +204,7 @@ class LocalMembers:
         return self.directory / f"n{node}.log"
 
     def seen_by(self, node: int) -> Mapping[int, str]:
-        """The addresses of the members for this node."""
+        """Return the addresses of the members for this node."""
         return self.addresses
 
     def arguments(self, node: int) -> list[str]:
@@ -215,16 +216,17 @@ class LocalMembers:
         ]
 
     def program(self, node: int) -> Sequence[str]:
-        """What runs this member, without its arguments."""
+        """Return the command that runs this member, without its arguments."""
         return _PROGRAM
 
     def environment(self, node: int) -> Mapping[str, str]:
-        """Additional environment variables of this member."""
+        """Return the additional environment variables of this member."""
         return {}
 
 
 def _popen(command: Sequence[str], log: Path, environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
-    """Not by trio, which uses another thread: the process dies with its thread."""
+    """Start the process from this thread. Trio would use another thread, and the process dies with
+    the thread that started it."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORKER_")}
     with log.open("ab") as file:
         return subprocess.Popen(

@@ -26,7 +26,7 @@ _next_ports: Final = _ports()
 
 
 def free_addresses(number: int, host: str = "127.0.0.1") -> list[str]:
-    """`number` unused "host:port". A process never gets the same port twice."""
+    """Return `number` unused "host:port". A process never gets the same port twice."""
     return [f"{host}:{_free_port()}" for _ in range(number)]
 
 
@@ -53,7 +53,7 @@ def _take(port: int) -> bool:
 
 
 def is_free(port: int) -> bool:
-    """Whether nothing listens on this port of 127.0.0.1."""
+    """Return whether nothing listens on this port of 127.0.0.1."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

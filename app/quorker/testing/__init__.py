@@ -1,5 +1,4 @@
-"""`app.testing()` and what it gives: the real job store and worker in memory, on a clock that only
-moves when told.
+"""`app.testing()` runs the real job store and worker in memory, on a clock that the test moves.
 
 No thread, process, socket or file is used. `pytest_quorker` has the fixture. `faults` lets the
 processes of a test die and freeze.

@@ -29,13 +29,13 @@ ATTEMPTS_MAX: Final = 10_000
 
 
 def open_memory(start_wt: int | None) -> MemoryStore:
-    """An empty store. Its wall clock starts at `start_wt`, by default at the same instant in every
-    test."""
+    """Return an empty store. Its wall clock starts at `start_wt`, by default at the same instant in
+    every test."""
     return MemoryStore() if start_wt is None else MemoryStore(wt=start_wt)
 
 
 class Span(TypedDict, total=False):
-    """A duration: the sum of these."""
+    """Keyword arguments for a duration, which is their sum."""
 
     days: float
     hours: float
@@ -45,7 +45,8 @@ class Span(TypedDict, total=False):
 
 
 class AppUnderTest:
-    """Made by `app.testing()`. Jobs run and time passes only in its methods.
+    """Controls the store and the clock of `app.testing()`. Jobs run and time passes only in its
+    methods.
 
     Methods that begin with `a` are for async code.
     """
@@ -75,7 +76,7 @@ class AppUnderTest:
 
     @property
     def now(self) -> datetime:
-        """The wall clock of the store, in UTC."""
+        """Return the wall clock of the store, in UTC."""
         return datetime.fromtimestamp(self._memory.wt / 1000, UTC)
 
     def advance(self, duration: Duration = 0, **span: Unpack[Span]) -> None:
@@ -86,7 +87,7 @@ class AppUnderTest:
 
     @property
     def is_draining(self) -> bool:
-        """Whether jobs are running."""
+        """Return whether jobs are running."""
         return self._is_draining
 
     def drain(self, *, limit: int | None = None) -> int:
@@ -125,7 +126,8 @@ class AppUnderTest:
             self._is_draining = False
 
     async def _drain_anywhere(self, limit: int | None, ms: int | None = None) -> int:
-        """The asyncio loop of a test waits until the drain ends, because a drain has its own."""
+        """Drain from any context. A test's asyncio loop is blocked meanwhile, because a drain has
+        its own loop."""
         if async_library() != "trio":
             return self._drain_here(limit, ms)
         draining = self._draining(limit, ms, None)
@@ -164,8 +166,8 @@ class AppUnderTest:
         queue: str | None = None,
         tag: str | None = None,
     ) -> list[JobRow]:
-        """The jobs in one of these states (`"failed"` or `"Failed"`), of this task, queue and tag;
-        oldest first."""
+        """Return the jobs in one of these states (`"failed"` or `"Failed"`), of this task, queue
+        and tag; oldest first."""
         return job_rows(self._memory, self._open_gateway().connection, state, task, queue, tag)
 
 
@@ -177,7 +179,7 @@ def job_rows(
     queue: str | None,
     tag: str | None,
 ) -> list[JobRow]:
-    """See `AppUnderTest.jobs`."""
+    """Return the matching jobs, oldest first, as `AppUnderTest.jobs` describes."""
     states = checked_states("state", state)
     found = [
         job
@@ -235,7 +237,7 @@ class JobRow:
 
 
 def _job_row(details: dict[str, Any]) -> JobRow:
-    """The record from a reply to `job_details`."""
+    """Return the record from a reply to `job_details`."""
     args, kwargs = decode_call(details["args"]) if details["args"] else ([], {})
     # The failure that caused a retry is in the history, before the next state.
     failures = [state["data"] for state in details["history"] if "error_type" in state["data"]]

@@ -1,4 +1,4 @@
-"""The gateway to an in-memory store: every request is carried out at once."""
+"""The gateway to an in-memory store, which runs every request at once."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ _is_in_process: ContextVar[bool] = ContextVar("quorker_test_of_worker_process", 
 
 
 def enter_worker_process() -> None:
-    """The code in this context belongs to a task that has a process of its own in production."""
+    """Mark this context as that of a task that would run in a worker process in production."""
     _is_in_process.set(True)
 
 
 def as_received(ask: Request) -> Request:
-    """The request as the store gets it. Raises what the pipe of a worker process refuses."""
+    """Return the request as the store gets it. Raises what the pipe of a worker process refuses."""
     return request_from_wire(request_to_wire(ask)) if _is_in_process.get() else ask
 
 
 def _is_thread_of_trio() -> bool:
-    """Whether `trio.to_thread` runs this code, for a loop that has not ended."""
+    """Return whether `trio.to_thread` runs this code, for a loop that has not ended."""
     try:
         return trio.from_thread.run_sync(lambda: True)
     except RuntimeError:

@@ -123,12 +123,12 @@ class SteppedLoop(asyncio.SelectorEventLoop):
 
     @property
     def is_stepped(self) -> bool:
-        """Whether trio still drives this loop."""
+        """Return whether trio still drives this loop."""
         return self._polling.on_poll is not None
 
     @property
     def waits_for_outside(self) -> bool:
-        """Whether a task may be waiting for a socket, a thread or another process."""
+        """Return whether a task may be waiting for a socket, a thread or another process."""
         return not all(map(_waits_inside, asyncio.all_tasks(self)))
 
     def finish(self) -> None:
@@ -164,7 +164,7 @@ _WAITS_INSIDE: Final = (asyncio.sleep.__code__, SteppedLoop.wait_in_trio.__code_
 
 
 def _waits_inside(task: asyncio.Task[Any]) -> bool:
-    """Whether the task sleeps, or waits for the store or for other tasks."""
+    """Return whether the task sleeps, or waits for the store or for other tasks."""
     awaited: Any = getattr(task, "_fut_waiter", None)
     if all(isinstance(each, asyncio.Task) for each in getattr(awaited, "_children", [awaited])):
         return True  # It awaits a task, or `gather`.

@@ -53,7 +53,7 @@ class ChangeStep:
 
 @dataclass(frozen=True, slots=True)
 class ConfigChange:
-    """What is proposed. Without steps it leaves a joint configuration.
+    """A proposed change of the members. A change without steps leaves the joint configuration.
 
     An `entry_kind` of CONFIG carries exactly one step, and no joint configuration. Raises
     ValueError otherwise.
@@ -87,7 +87,8 @@ class ConfigChange:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members. A voter demoted in a joint configuration waits in `learners_next`."""
+    """The voters and learners of a cluster. A voter that is demoted in a joint configuration waits
+    in `learners_next`."""
 
     voters: JointVoters = NO_VOTERS
     learners: tuple[NodeId, ...] = ()
@@ -99,7 +100,7 @@ class Configuration:
         return self.voters.is_joint
 
     def members(self) -> tuple[NodeId, ...]:
-        """All members that are sent the log, sorted."""
+        """Return all members that are sent the log, sorted."""
         learners = self.learners + self.learners_next
         return id_set(self.voters.ids() + learners) if learners else self.voters.ids()
 
@@ -117,7 +118,7 @@ class Refusal(Enum):
 
 
 class ConfigRefusedError(ValueError):
-    """A configuration change, or a stored configuration, that cannot be."""
+    """Raised if a configuration change or a stored configuration is invalid."""
 
     def __init__(self, reason: Refusal, detail: str = "") -> None:
         super().__init__(f"{reason.value}: {detail}" if detail else reason.value)
@@ -128,7 +129,8 @@ Members: TypeAlias = tuple[Configuration, ProgressMap]
 
 
 def encode_change(change: ConfigChange) -> bytes:
-    """The data of the log entry. The empty change is empty bytes, so no size limit refuses it."""
+    """Return the change as the data of a log entry. The empty change is encoded as empty bytes, so
+    that no size limit refuses it."""
     if change.leaves_joint and not change.context:
         return b""
     steps = [(int(step.kind), step.node_id) for step in change.changes]
@@ -137,7 +139,8 @@ def encode_change(change: ConfigChange) -> bytes:
 
 
 def decode_change(data: bytes, entry_kind: EntryKind = EntryKind.CONFIG_V2) -> ConfigChange:
-    """The inverse of `encode_change`. Raises ValueError, and nothing else, for other bytes."""
+    """Decode what `encode_change` returned. Any other bytes raise `ValueError`, and no other
+    error."""
     if not data and entry_kind is EntryKind.CONFIG_V2:
         return ConfigChange()
     change = _change_from(_unpacked(data), entry_kind)
@@ -173,7 +176,7 @@ def _step_from(value: object) -> ChangeStep:
 
 
 def apply_change(members: Members, change: ConfigChange, template: ProgressTemplate) -> Members:
-    """The members after `change`, directly or through a joint configuration."""
+    """Return the members after `change`, directly or through a joint configuration."""
     if change.leaves_joint:
         return leave_joint(members)
     if change.enters_joint:
@@ -182,7 +185,8 @@ def apply_change(members: Members, change: ConfigChange, template: ProgressTempl
 
 
 def simple(members: Members, steps: Sequence[ChangeStep], template: ProgressTemplate) -> Members:
-    """Make the steps at once. They may change one voter, so that majorities overlap (§4.1)."""
+    """Apply the steps without a joint configuration. They may change at most one voter, so that the
+    old and the new majorities overlap (§4.1)."""
     config, _ = check_members(members)
     if config.is_joint:
         raise ConfigRefusedError(Refusal.SIMPLE_IN_JOINT)
@@ -196,7 +200,8 @@ def simple(members: Members, steps: Sequence[ChangeStep], template: ProgressTemp
 def enter_joint(
     members: Members, steps: Sequence[ChangeStep], template: ProgressTemplate, *, auto_leave: bool = False
 ) -> Members:
-    """From `(1 2 3)` to `(steps made to 1 2 3)&&(1 2 3)`: both majorities decide (§4.3)."""
+    """Return a joint configuration, in which both the voters after `steps` and the current voters
+    must agree (§4.3)."""
     config, progress = check_members(members)
     if config.is_joint:
         raise ConfigRefusedError(Refusal.ALREADY_JOINT)
@@ -208,7 +213,8 @@ def enter_joint(
 
 
 def leave_joint(members: Members) -> Members:
-    """From `(1 2 3)&&(2 3 4)` to `(1 2 3)`: waiting learners become learners, others leave."""
+    """End the joint configuration. Demoted voters become learners, and the other outgoing voters
+    leave."""
     config, progress = check_members(members)
     if not config.is_joint:
         raise ConfigRefusedError(Refusal.NOT_JOINT)
@@ -233,7 +239,7 @@ def _with_steps(members: Members, steps: Sequence[ChangeStep], template: Progres
 
 
 class _Edit:
-    """A configuration while steps are made to it: always the incoming half, on copies."""
+    """A working copy of a configuration. Steps always change its incoming half."""
 
     def __init__(self, members: Members, template: ProgressTemplate) -> None:
         config, progress = members
@@ -292,7 +298,7 @@ class _Edit:
 
 
 def restore(conf_state: ConfState, template: ProgressTemplate) -> Members:
-    """The members that a snapshot names, with fresh progress. Raises ConfigRefusedError."""
+    """Return the members that a snapshot names, with fresh progress. Raises ConfigRefusedError."""
     config = Configuration(
         JointVoters(id_set(conf_state.voters), id_set(conf_state.voters_outgoing)),
         id_set(conf_state.learners),
@@ -309,7 +315,7 @@ def restore(conf_state: ConfState, template: ProgressTemplate) -> Members:
 
 
 def to_conf_state(config: Configuration) -> ConfState:
-    """The configuration as snapshots and peers carry it. `restore` is the way back."""
+    """Return the configuration as snapshots and peers carry it. `restore` is the way back."""
     return ConfState(
         voters=config.voters.incoming,
         learners=config.learners,
@@ -320,7 +326,7 @@ def to_conf_state(config: Configuration) -> ConfState:
 
 
 def check_members(members: Members) -> Members:
-    """The members, if they are consistent; ConfigRefusedError(INCONSISTENT) if not."""
+    """Return `members` if they are consistent. Otherwise raise `ConfigRefusedError`."""
     config, progress = members
     for node_id in config.members():
         known = progress.get(node_id)

@@ -85,7 +85,8 @@ class RaftConfig:
 
     @property
     def stall_timeout(self) -> int:
-        """How old the oldest unacknowledged write may get before this node gives up leading."""
+        """Return how old the oldest unacknowledged write may get before this node gives up
+        leading."""
         return self.disk_stall_timeout or self.election_timeout
 
 
@@ -102,7 +103,7 @@ class DurableState:
     applied_index: int = 0
 
     def flaw(self) -> str:
-        """Why no member can have written this, so that promises may be lost; empty if it can."""
+        """Return why no member can have written this state, or "" if the state is plausible."""
         base, term = self.snapshot, self.hard_state.term
         if not are_consecutive(self.entries, base.index, base.term, term):
             return f"the log does not follow from snapshot {base.index} to term {term}"

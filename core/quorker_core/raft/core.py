@@ -36,7 +36,8 @@ FROM_LEADER: Final = frozenset(election.FROM_LEADER)
 
 
 class Raft(RaftState):
-    """One member. Inputs below; the views are the attributes of `RaftState`."""
+    """One Raft member. Its methods are the inputs, and the attributes of `RaftState` show its
+    state."""
 
     __slots__ = ()
 
@@ -52,7 +53,7 @@ class Raft(RaftState):
     # What arrives
 
     def step(self, message: Message) -> None:
-        """A peer sent `message`. Anything is allowed; nonsense is ignored."""
+        """Handle a message from a peer. An invalid message is ignored and never raises."""
         sender, kind = message.sender, type(message)
         if self.is_silent or message.to != self.node_id or sender in (self.node_id, NOBODY):
             return
@@ -66,7 +67,7 @@ class Raft(RaftState):
         HANDLERS[kind](self, message)
 
     def _admit_term(self, message: Message) -> bool:
-        """Whether a message of another term than ours is to be handled."""
+        """Return whether a message of another term than ours is to be handled."""
         if not 0 <= message.term <= self.term + TERM_JUMP_MAX:
             return False
         if type(message) in TERMLESS:
@@ -87,7 +88,7 @@ class Raft(RaftState):
             election.tick(self)
 
     def next_deadline(self) -> int | None:
-        """When `tick` must be called at the latest; None if nothing waits for time."""
+        """Return when `tick` must be called at the latest; None if nothing waits for time."""
         return election.next_deadline(self)
 
     # What the node wants
@@ -114,7 +115,8 @@ class Raft(RaftState):
             reads.request(self, context)
 
     def announce_commit(self, peer: NodeId) -> None:
-        """See `RaftConfig.lazy_commit`."""
+        """Send the commit index to `peer` without waiting for the next append. See
+        `RaftConfig.lazy_commit`."""
         if isinstance(self.acting_as, Leader) and peer != self.node_id:
             replication.announce_commit(self, self.acting_as, peer)
 
@@ -129,7 +131,8 @@ class Raft(RaftState):
             election.start(self)
 
     def forget_leader(self) -> None:
-        """The caller knows that the leader is gone: vote for others. Ignored under lease reads."""
+        """Forget a leader that the caller knows to be gone, so that this member can vote for
+        another. This does nothing with lease reads."""
         if isinstance(self.acting_as, Follower) and not self.config.lease_reads:
             self.follow(self.acting_as, NOBODY)
 
@@ -161,7 +164,7 @@ class Raft(RaftState):
             self.is_silent = True
 
     def disk_latency(self, oldest_unacknowledged: int) -> None:
-        """The oldest write in flight is this old. A leader with a stalled disk steps down."""
+        """Report the age of the oldest write in flight. A leader with a stalled disk steps down."""
         self.disk_stalled = oldest_unacknowledged > self.config.stall_timeout
         if self.disk_stalled and not self.is_silent and not self.decides_alone:
             election.abdicate(self)
@@ -199,7 +202,7 @@ class Raft(RaftState):
 
     @property
     def applied_meta(self) -> SnapshotMeta | None:
-        """The name of a snapshot of the state machine as it is after the last `applied`.
+        """Return the metadata for a snapshot of the state machine as of the last `applied`.
 
         None while a received snapshot is being installed: the present state is about to be
         replaced.
@@ -222,13 +225,15 @@ class Raft(RaftState):
 
     @property
     def has_news(self) -> bool:
-        """False for a leader that a response has left with nothing to send or to apply."""
+        """Return whether a drain may be needed. It is not if a response has left a leader with
+        nothing to send or apply."""
         leader = self.acting_as
         is_settled = type(leader) is Leader and not leader.appends_due and not leader.reads.is_due
         return not is_settled or bool(self.effects) or self.commit_index > self.applying_index
 
     def drain(self) -> tuple[Effect, ...]:
-        """The effects of all inputs since the last call, in the order in which to perform them."""
+        """Return the effects of all inputs since the last call, in the order in which to perform
+        them."""
         if not self.is_silent:  # sends first, so that others work while our disk does
             leader = self.acting_as
             if type(leader) is Leader and (leader.appends_due or leader.reads.is_due):

@@ -152,7 +152,7 @@ class DiskWentBack:
 
 @record
 class RejoinChanged:
-    """This member may have forgotten this much, so it has no vote. NOTHING: it votes again."""
+    """Reports what this member may have forgotten. It has no vote until that is `NOTHING`."""
 
     forgotten: DataLoss
 

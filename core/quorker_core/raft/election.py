@@ -64,7 +64,7 @@ def _tick_leader(raft: RaftState, leader: Leader) -> None:
 
 
 def _check_quorum(raft: RaftState) -> bool:
-    """Whether a quorum answered since the last check. If not, step down."""
+    """Return whether a quorum answered since the last check. If not, step down."""
     is_active = quorum_active(raft.configuration.voters, raft.progress)
     if not is_active:
         raft.become_follower(raft.term, NOBODY)
@@ -74,7 +74,8 @@ def _check_quorum(raft: RaftState) -> bool:
 
 
 def next_deadline(raft: RaftState) -> int | None:
-    """When `tick` has something to do, in units of `now`; None if only an input can change that."""
+    """Return when `tick` has something to do, in units of `now`; None if only an input can change
+    that."""
     leader = raft.acting_as
     if type(leader) is not Leader:
         if raft.is_silent or not _is_promotable(raft):
@@ -163,7 +164,8 @@ def _take_the_lead(raft: RaftState) -> None:
 
 
 def admit_higher_term(raft: RaftState, message: Message) -> bool:
-    """A message from a later term. False to ignore it, as we still have a leader (§6, §9.6)."""
+    """Handle the term of a message from a later term. Return False if the message must be ignored
+    because we still have a leader (§6, §9.6)."""
     if isinstance(message, RequestVote):
         if not message.transfer and _hears_leader(raft):
             return False
@@ -177,7 +179,8 @@ def admit_higher_term(raft: RaftState, message: Message) -> bool:
 
 
 def _hears_leader(raft: RaftState) -> bool:
-    """Whether we heard a leader within an election timeout, or may have before a restart."""
+    """Return whether a leader contacted us within an election timeout, or may have before a
+    restart."""
     elapsed = raft.now - raft.timer_base
     if raft.now < raft.silent_until:
         return True
@@ -185,7 +188,7 @@ def _hears_leader(raft: RaftState) -> bool:
 
 
 def on_lower_term(raft: RaftState, message: Message) -> None:
-    """A message from an earlier term. Its sender learns our term: a stale leader would stay one."""
+    """Answer a message from an earlier term with our term, so that a stale leader steps down."""
     config = raft.config
     if isinstance(message, (AppendEntries, Heartbeat)):
         if config.check_quorum or config.pre_vote or not _would_ask(raft, message.sender):
@@ -204,12 +207,13 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
 
 
 def _would_ask(raft: RaftState, peer: NodeId) -> bool:
-    """Whether our next request for votes goes to `peer`, and so tells it our term."""
+    """Return whether our next request for votes goes to `peer`, and so tells it our term."""
     return _is_promotable(raft) and peer in raft.configuration.voters
 
 
 def heed_leader(raft: RaftState, leader: NodeId) -> bool:
-    """A message came from the leader of our term: follow it. False if there is another leader."""
+    """Follow the sender of a message as the leader of our term. Return False if the term has
+    another leader."""
     acting = raft.acting_as
     if type(acting) is Follower and acting.leader == leader:
         pass  # as nearly always

@@ -37,7 +37,7 @@ class MemberView:
 
 
 def view(raft: RaftState) -> MemberView:
-    """The member now."""
+    """Return a copy of the member's current state, for `check_step`."""
     own = raft.node_id, raft.role, raft.term, raft.voted_for, raft.leader
     log = raft.commit_index, raft.applied_index, raft.first_index, raft.last_index, raft.log.last_term
     progress = sorted(raft.progress.items()) if raft.role is Role.LEADER else ()
@@ -47,7 +47,8 @@ def view(raft: RaftState) -> MemberView:
 
 
 def check_state(raft: RaftState) -> Violations:
-    """Every invariant of one state that does not hold, in words. Walks only uncommitted entries."""
+    """Return every invariant of one state that does not hold, in words. Walks only uncommitted
+    entries."""
     if raft.is_silent:
         return []
     return [*_indexes(raft), *_tail(raft), *_lane(raft), *_configuration(raft), *_leader(raft)]
@@ -136,7 +137,7 @@ def _leader(raft: RaftState) -> Iterator[str]:
 
 
 def _pending_changes(raft: RaftState, leader: Leader) -> Iterator[str]:
-    """Of this term's entries, one configuration change at most may be unapplied."""
+    """Yield a violation if more than one configuration change of this term is unapplied."""
     unapplied = raft.log.entries(raft.config_index + 1, raft.last_index + 1)
     pending = [
         entry.index
@@ -150,7 +151,7 @@ def _pending_changes(raft: RaftState, leader: Leader) -> Iterator[str]:
 
 
 def check_step(before: MemberView, after: MemberView) -> Violations:
-    """Every invariant of two consecutive states (no restart between) that does not hold."""
+    """Return every invariant of two consecutive states (no restart between) that does not hold."""
     return [*_monotone(before, after), *_promises(before, after), *_leading(before, after)]
 
 
@@ -179,7 +180,8 @@ def _promises(before: MemberView, after: MemberView) -> Iterator[str]:
 
 
 def _leading(before: MemberView, after: MemberView) -> Iterator[str]:
-    """A leader only appends to its log, and never forgets what a follower acknowledged (§5.3)."""
+    """Yield a violation if a leader did anything but append to its log, or forgot what a follower
+    acknowledged (§5.3)."""
     if not before.role is after.role is Role.LEADER or before.term != after.term:
         return
     if after.last_index < before.last_index:

@@ -12,12 +12,12 @@ ENTRY_OVERHEAD_BYTES: Final = 64  # added to its data, so that byte limits also 
 
 
 def entry_bytes(entry: Entry) -> int:
-    """What an entry counts for in the limits of appends and applies."""
+    """Return the size with which an entry counts toward the limits of appends and applies."""
     return len(entry.data) + ENTRY_OVERHEAD_BYTES
 
 
 def payload_bytes(entries: Sequence[Entry]) -> int:
-    """The bytes of data in `entries`: an empty entry counts for nothing."""
+    """Return the bytes of data in `entries`: an empty entry counts for nothing."""
     if len(entries) == 1:
         return len(entries[0].data)
     return sum([len(entry.data) for entry in entries])
@@ -43,7 +43,8 @@ class RaftLog:
         return self._entries[-1].term if self._entries else self._base_term
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at `index`, also of the base; None if it is not in memory."""
+        """Return the term of the entry at `index`, also of the base; None if it is not in
+        memory."""
         offset = index - self.first_index
         if offset >= 0:
             return self._entries[offset].term if index <= self.last_index else None
@@ -54,7 +55,8 @@ class RaftLog:
         return self._entries[offset] if offset >= 0 and index <= self.last_index else None
 
     def entries(self, low: int, high: int, max_bytes: int | None = None) -> tuple[Entry, ...]:
-        """The entries of `[low, high)` in memory; with `max_bytes`, as many as fit, at least 1."""
+        """Return the entries of `[low, high)` in memory; with `max_bytes`, as many as fit, at least
+        1."""
         first = self.first_index
         start = low - first if low > first else 0
         stop = high - first
@@ -74,7 +76,8 @@ class RaftLog:
         return tuple(found)
 
     def newest_within(self, last: int, count: int, max_bytes: int) -> int:
-        """The first index of the most entries up to `last` that stay within both limits."""
+        """Return the first index of the longest run of entries that ends at `last` and stays within
+        both limits."""
         sizes = accumulate(map(entry_bytes, reversed(self.entries(last + 1 - count, last + 1))))
         return last + 1 - sum(size <= max_bytes for size in sizes)
 
@@ -82,19 +85,21 @@ class RaftLog:
         return self.term_at(index) == term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends so is at least as up to date as ours (§5.4.1)."""
+        """Return whether a log with this last index and term is at least as up to date as ours
+        (§5.4.1)."""
         ours = self.last_term
         return last_term > ours or (last_term == ours and last_index >= self.last_index)
 
     def find_conflict(self, entries: Sequence[Entry]) -> int:
-        """The index of the first of these entries that is not in this log; 0 if all are."""
+        """Return the index of the first of these entries that is not in this log; 0 if all are."""
         for entry in entries:
             if self.term_at(entry.index) != entry.term:
                 return entry.index
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Where this log may agree with one that has `term` at `index`; skips whole terms (§5.3).
+        """Return where this log may agree with one that has `term` at `index`; skips whole terms
+        (§5.3).
 
         The highest index <= `index` whose term is <= `term`, with that term; (index, 0) where ours
         is unknown.
@@ -138,7 +143,7 @@ class RaftLog:
 
 
 def are_consecutive(entries: Sequence[Entry], previous_index: int, previous_term: int, term: int) -> bool:
-    """Whether entries could follow (previous_index, previous_term) in a log of `term`."""
+    """Return whether entries could follow (previous_index, previous_term) in a log of `term`."""
     for entry in entries:
         previous_index += 1
         if entry.index != previous_index or not previous_term <= entry.term <= term:

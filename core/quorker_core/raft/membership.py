@@ -18,7 +18,7 @@ from quorker_core.raft.state import RaftState
 
 
 def admit(raft: RaftState, leader: Leader, entry: Entry) -> Entry:
-    """The entry to append: for a configuration change that has to wait, an empty one."""
+    """Return the entry to append: for a configuration change that has to wait, an empty one."""
     if entry.kind is NORMAL:
         return entry
     change = decode(entry)
@@ -29,7 +29,7 @@ def admit(raft: RaftState, leader: Leader, entry: Entry) -> Entry:
 
 
 def decode(entry: Entry) -> ConfigChange | None:
-    """The change in a configuration entry; None if it holds none."""
+    """Return the change in a configuration entry; None if it holds none."""
     if entry.kind not in CONFIG_KINDS:
         return None
     try:
@@ -39,7 +39,8 @@ def decode(entry: Entry) -> ConfigChange | None:
 
 
 def must_wait(raft: RaftState, leader: Leader, change: ConfigChange) -> bool:
-    """Only one change may be pending, and a joint configuration can only be left."""
+    """Return whether the change must wait, because another is pending or a joint configuration must
+    be left first."""
     if raft.config.disable_config_validation:
         return False
     is_pending = leader.pending_config_index > raft.applied_index
@@ -47,7 +48,7 @@ def must_wait(raft: RaftState, leader: Leader, change: ConfigChange) -> bool:
 
 
 def would_take_effect(raft: RaftState, change: ConfigChange) -> bool:
-    """Whether we lead, no change is under way, and the configuration allows this one."""
+    """Return whether we lead, no change is under way, and the configuration allows this one."""
     if not isinstance(raft.acting_as, Leader) or must_wait(raft, raft.acting_as, change):
         return False
     try:
@@ -79,7 +80,8 @@ def apply_changes(raft: RaftState, index: int) -> None:
 
 
 def _apply(raft: RaftState, entry: Entry) -> None:
-    """Every member skips a change that is impossible, so they stay the same."""
+    """Apply the configuration change in `entry`. Every member skips an impossible change, so all
+    stay in agreement."""
     change = decode(entry)
     if change is None:
         return
@@ -129,7 +131,7 @@ def leave_joint_if_due(raft: RaftState, leader: Leader) -> None:
 
 
 def proven_commit(log: RaftLog) -> int:
-    """The index up to which the log itself proves that it is committed.
+    """Return the index up to which the log itself proves that it is committed.
 
     A change is proposed only after the previous one was applied, but a restart may lose the commit
     index. A member that is two changes behind could win an election in a configuration that shares
@@ -141,6 +143,6 @@ def proven_commit(log: RaftLog) -> int:
 
 
 def has_unapplied_change(raft: RaftState) -> bool:
-    """Whether a committed configuration change has not taken effect here."""
+    """Return whether a committed configuration change has not taken effect here."""
     unapplied = raft.log.entries(raft.applied_index + 1, raft.commit_index + 1)
     return any(entry.kind in CONFIG_KINDS for entry in unapplied)

@@ -82,7 +82,8 @@ class SnapshotMeta:
 
 @record
 class _Addressed:
-    """`term`: 0 for a message that is not bound to one, such as a forwarded proposal or read."""
+    """The fields of every message. `term` is 0 if the message belongs to no term, such as a
+    forwarded proposal or read."""
 
     sender: NodeId
     to: NodeId
@@ -101,7 +102,8 @@ class AppendEntries(_Addressed):
 
 @record
 class AppendResponse(_Addressed):
-    """`index` is the last matching index, or the rejected `previous_index` when `rejected`."""
+    """A follower's answer to an append. `index` is the last matching index, or the rejected
+    `previous_index`."""
 
     index: int
     rejected: bool = False
@@ -139,7 +141,8 @@ class RequestVote(_Addressed):
 
 @record
 class VoteResponse(_Addressed):
-    """A rejection names the committed entry: the candidate may hold it without knowing."""
+    """The answer to `RequestVote`. A rejection names the voter's last committed entry, which the
+    candidate may hold without knowing that it is committed."""
 
     granted: bool
     pre_vote: bool = False
@@ -149,7 +152,8 @@ class VoteResponse(_Addressed):
 
 @record
 class InstallSnapshot(_Addressed):
-    """The driver delivers it to the receiving Raft once the snapshot's bytes are verified."""
+    """Offers a snapshot to a follower. The driver delivers this message once it has verified the
+    snapshot's bytes."""
 
     snapshot: SnapshotMeta
     session: int = 0
@@ -202,7 +206,8 @@ class RejoinRequest(_Addressed):
 
 @record
 class RejoinResponse(_Addressed):
-    """The sender's term. `index`: its commit index if a majority has confirmed it as leader."""
+    """The answer to `RejoinRequest`. `index` is the sender's commit index if a majority has
+    confirmed it as leader."""
 
     rejoin: int
     index: int = 0

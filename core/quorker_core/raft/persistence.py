@@ -84,7 +84,8 @@ class PersistenceLane:
         self.next_unwritten = snapshot.index + 1
 
     def next_write(self, log: RaftLog, now: HardState, persist_commit: bool) -> Persist | None:
-        """The write that brings the disk up to date or that held messages must wait for, if any."""
+        """Return the write that brings the disk up to date or that held messages must wait for, if
+        any."""
         written = self.written
         promise_moved = (
             now.term != written.term
@@ -133,6 +134,7 @@ class PersistenceLane:
 
 
 def _speaks_for(send: Send, index: int) -> bool:
-    """Whether this acknowledges an entry >= `index`, and must not be sent once that is gone."""
+    """Return whether this acknowledges an entry >= `index`, and must not be sent once that is
+    gone."""
     message = send.message
     return isinstance(message, AppendResponse) and not message.rejected and message.index >= index

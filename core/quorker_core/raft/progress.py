@@ -126,11 +126,11 @@ class Progress:
 
     @property
     def is_paused(self) -> bool:
-        """Whether no append may be sent now."""
+        """Return whether no append may be sent now."""
         return self.paused or self.state is SNAPSHOT
 
     def with_learner(self, is_learner: bool) -> Progress:
-        """A copy for the same follower after a promotion or demotion."""
+        """Return a copy for the same follower after a promotion or demotion."""
         twin = Progress(
             self.next_index,
             self.inflight,
@@ -181,11 +181,12 @@ class Progress:
             raise AssertionError("an append was sent to a follower that waits for a snapshot")
 
     def can_bump_commit(self, index: int) -> bool:
-        """Whether telling the follower this commit index may move its own."""
+        """Return whether telling the follower this commit index may move its own."""
         return self.sent_commit < index and self.sent_commit < self.next_index - 1
 
     def maybe_update(self, index: int) -> bool:
-        """The follower acknowledged up to `index`. False if that was known."""
+        """Record that the follower acknowledged entries up to `index`. Return False if that was
+        already known."""
         if index <= self.match_index:
             return False
         self.match_index = index
@@ -195,7 +196,8 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """The follower rejected an append after index `rejected`; its log may agree up to `hint`.
+        """Move `next_index` back after the follower rejected an append behind index `rejected`. Its
+        log may agree with ours up to `hint`.
 
         False if the rejection is stale: about an index that was acknowledged since, or not the last
         probe.
@@ -226,7 +228,8 @@ class ProgressTemplate:
     session: int = 0
 
     def new(self, *, is_learner: bool = False) -> Progress:
-        """A new follower. It counts as active, or the next quorum check could fail."""
+        """Return the progress of a new follower. It counts as active, because otherwise the next
+        quorum check could fail."""
         return Progress(
             max(self.last_index, 1),
             InflightWindow(self.max_inflight_messages, self.max_inflight_bytes),
@@ -237,13 +240,13 @@ class ProgressTemplate:
 
 
 def committed(voters: JointVoters, progress: Mapping[NodeId, Progress]) -> int:
-    """The highest index that the voters' acknowledgements commit."""
+    """Return the highest index that the voters' acknowledgements commit."""
     counted = {node_id: 0 if known.rejoin else known.match_index for node_id, known in progress.items()}
     return joint_committed_index(voters, counted)
 
 
 def quorum_active(voters: JointVoters, progress: Mapping[NodeId, Progress]) -> bool:
-    """Whether a quorum of voters was heard from since `recent_active` was last cleared."""
+    """Return whether a quorum of voters was heard from since `recent_active` was last cleared."""
     active = {
         node_id: known.recent_active and not known.rejoin
         for node_id, known in progress.items()

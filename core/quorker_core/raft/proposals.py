@@ -16,7 +16,7 @@ from quorker_core.raft.state import RaftState
 
 
 def propose(raft: RaftState, items: Sequence[bytes], context: int, kind: EntryKind = NORMAL) -> None:
-    """One entry for each of `items`. Members change by `propose_config`."""
+    """Propose one entry for each of `items`. Use `propose_config` to change the members."""
     leader = raft.acting_as
     if not isinstance(leader, Leader):
         _propose_elsewhere(raft, tuple([Entry(0, 0, item, kind) for item in items]), context)
@@ -39,7 +39,8 @@ def propose_config(raft: RaftState, change: ConfigChange, context: int) -> None:
 
 
 def on_forward_proposal(raft: RaftState, message: ForwardProposal) -> None:
-    """Another member's proposal. It gets no answer; its proposer sees the effect."""
+    """Handle a proposal that another member forwarded. It gets no answer, because the proposer sees
+    the entry when it is applied."""
     if isinstance(raft.acting_as, Leader):
         index, term = raft.log.last_index, raft.term
         entries = [
@@ -60,7 +61,7 @@ def _admit_and_append(raft: RaftState, leader: Leader, entries: Sequence[Entry])
 
 
 def _append(raft: RaftState, leader: Leader, entries: Sequence[Entry]) -> DropReason | None:
-    """Append, unless there is a reason not to."""
+    """Append the entries, or return the reason for dropping them."""
     if raft.node_id not in raft.progress:
         return DropReason.NOT_A_MEMBER
     if leader.transfer_to != NOBODY:

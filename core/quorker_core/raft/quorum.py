@@ -33,11 +33,11 @@ class JointVoters:
 
     @property
     def is_single(self) -> bool:
-        """Whether one node decides alone."""
+        """Return whether one node decides alone."""
         return len(self.incoming) == 1 and not self.outgoing
 
     def ids(self) -> tuple[NodeId, ...]:
-        """Every voter of either half, sorted."""
+        """Return every voter of either half, sorted."""
         return id_set(self.incoming + self.outgoing) if self.outgoing else self.incoming
 
     def __contains__(self, node_id: object) -> bool:
@@ -45,12 +45,13 @@ class JointVoters:
 
 
 def id_set(ids: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    """The ids as a set: sorted, each once."""
+    """Return the ids as a set: sorted, each once."""
     return tuple(sorted(dict.fromkeys(ids)))
 
 
 def committed_index(voters: Sequence[NodeId], acked: Mapping[NodeId, int]) -> int:
-    """The highest index that a majority of `voters` has acknowledged; absent voters count as 0."""
+    """Return the highest index that a majority of `voters` has acknowledged; absent voters count as
+    0."""
     if not voters:
         return UNBOUNDED
     ranked = sorted([acked.get(voter, 0) for voter in voters])
@@ -58,7 +59,7 @@ def committed_index(voters: Sequence[NodeId], acked: Mapping[NodeId, int]) -> in
 
 
 def joint_committed_index(voters: JointVoters, acked: Mapping[NodeId, int]) -> int:
-    """The highest index that both halves have committed."""
+    """Return the highest index that both halves have committed."""
     incoming = committed_index(voters.incoming, acked)
     if not voters.outgoing:
         return incoming
@@ -66,7 +67,7 @@ def joint_committed_index(voters: JointVoters, acked: Mapping[NodeId, int]) -> i
 
 
 def vote_result(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """How the election stands among `voters`. An empty half has won."""
+    """Return how the election stands among `voters`. An empty half has won."""
     needed = len(voters) // 2 + 1 if voters else 0
     granted = sum(votes.get(voter, False) for voter in voters)
     if granted >= needed:
@@ -76,7 +77,8 @@ def vote_result(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> VoteR
 
 
 def joint_vote_result(voters: JointVoters, votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Won if both halves won, lost as soon as one lost."""
+    """Return the result of a joint election, which is won if both halves are won and lost if either
+    is lost."""
     results = (vote_result(voters.incoming, votes), vote_result(voters.outgoing, votes))
     if VoteResult.LOST in results:
         return VoteResult.LOST

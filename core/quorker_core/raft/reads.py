@@ -14,7 +14,7 @@ from quorker_core.raft.state import RaftState
 
 
 def request(raft: RaftState, context: int) -> None:
-    """A read of our own."""
+    """Begin a linearizable read for this member."""
     acting = raft.acting_as
     if isinstance(acting, Leader):
         ask(raft, acting, ReadRequest(raft.node_id, context))

@@ -57,7 +57,8 @@ def verify(raft: RaftState, index: int) -> None:
 
 
 def believable_commit(raft: RaftState, commit_index: int) -> int:
-    """How far to believe a heartbeat: the leader may name entries of an earlier incarnation."""
+    """Return the part of a heartbeat's commit index that is safe to use. The leader may name
+    entries that only an earlier incarnation held."""
     waits = raft.rejoining
     if waits is None:
         return commit_index
@@ -126,7 +127,8 @@ def on_request(raft: RaftState, message: RejoinRequest) -> None:
 
 
 def start_anew(raft: RaftState, known: Progress, peer: NodeId, name: int) -> Progress:
-    """`peer` rejoins: its earlier responses no longer count, and its log may end anywhere."""
+    """Reset the progress of a peer that rejoins. Its earlier responses no longer count, and its log
+    may end anywhere."""
     raft.progress[peer] = fresh = raft.fresh_progress(known.is_learner, raft.new_session())
     fresh.rejoin = name
     fresh.recent_active = True
@@ -135,7 +137,8 @@ def start_anew(raft: RaftState, known: Progress, peer: NodeId, name: int) -> Pro
 
 
 def is_outdated(raft: RaftState, known: Progress, message: AppendResponse | HeartbeatResponse) -> bool:
-    """Whether a response is from before its sender began to rejoin, or the first one since."""
+    """Return whether a response is from before its sender began to rejoin, or the first one
+    since."""
     if message.rejoin == known.rejoin:
         return False
     if message.rejoin:

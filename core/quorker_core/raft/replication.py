@@ -146,13 +146,14 @@ def on_commit(raft: RaftState, leader: Leader) -> None:
 
 
 def _announces_at_once(raft: RaftState, leader: Leader) -> bool:
-    """Always if this leader or a follower may be about to go."""
+    """Return whether a new commit index is sent at once. It always is if this leader or a follower
+    may be about to leave."""
     is_changing = leader.pending_config_index > raft.applied_index or leader.transfer_to != NOBODY
     return is_changing or not raft.config.lazy_commit
 
 
 def announce_commit(raft: RaftState, leader: Leader, peer: NodeId) -> None:
-    """Tell `peer` the commit index, if that may be news to it."""
+    """Send the commit index to `peer`, unless the peer is known to have it."""
     known = raft.progress.get(peer)
     if known is not None and known.can_bump_commit(raft.commit_index):
         request_append(raft, leader, peer, send_if_empty=True)
@@ -257,7 +258,8 @@ def on_append_entries(raft: RaftState, message: AppendEntries) -> None:
 
 
 def _difference(raft: RaftState, message: AppendEntries) -> str:
-    """A majority lost its disks, or has disks of another cluster."""
+    """Describe how the leader's log contradicts our committed entries. That happens only if a
+    majority lost its disks or has disks of another cluster."""
     index, ours = message.previous_index, raft.log.term_at(message.previous_index)
     return f"entry {index} is committed here with term {ours}, and has term {message.previous_term} at leader {message.sender}"
 

@@ -59,7 +59,7 @@ class ReadRounds:
 
     @property
     def newest(self) -> int:
-        """The round that confirms all waiting reads; 0 if none waits."""
+        """Return the round that confirms all waiting reads; 0 if none waits."""
         return self.confirmed + len(self.waiting) if self.waiting else 0
 
 
@@ -86,7 +86,8 @@ class Candidate:
 
 @dataclass(slots=True)
 class Leader:
-    """`pending_config_index`: no configuration change may be proposed before this index is applied.
+    """The state of a leader. No configuration change may be proposed before `pending_config_index`
+    is applied.
 
     `queued_reads` wait until an entry of this term is committed. `appends_due`: peers to send to at
     the next drain, with whether an empty append is worth sending.
@@ -127,6 +128,7 @@ class Rejoining:
 
 
 def rejoin_id(config: RaftConfig) -> int:
-    """Never 0, and different in each incarnation: responses to an earlier one do not count."""
+    """Return a rejoin id that is never 0 and differs in each incarnation, so that responses to an
+    earlier incarnation do not count."""
     own_seed = prng.derive(prng.derive(config.seed, config.node_id), config.incarnation)
     return prng.derive(own_seed, _REJOIN) % (_NAMES - 1) + 1

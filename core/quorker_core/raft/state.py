@@ -130,7 +130,7 @@ class RaftState:
 
     @property
     def leader(self) -> NodeId:
-        """The leader of this term, NOBODY if unknown."""
+        """Return the leader of this term, NOBODY if unknown."""
         return self.acting_as.leader
 
     @property
@@ -143,24 +143,25 @@ class RaftState:
 
     @property
     def stable_index(self) -> int:
-        """Up to here the log is durable on this member."""
+        """Return the index up to which the log is durable on this member."""
         return self.lane.stable
 
     @property
     def hard_state(self) -> HardState:
-        """What the disk is to hold: that this member may vote again is durable before it votes."""
+        """Return the hard state that the disk must hold. A member that has rejoined writes that
+        fact before it votes."""
         waits = self.rejoining
         forgotten = NOTHING if waits is None or waits.is_over else waits.forgotten
         return HardState(self.term, self.voted_for, self.commit_index, forgotten)
 
     @property
     def rejoin_name(self) -> int:
-        """The rejoin id, which keeps leaders from counting our responses; 0 with a vote."""
+        """Return the rejoin id, which keeps leaders from counting our responses; 0 with a vote."""
         return 0 if self.rejoining is None else self.rejoining.name
 
     @property
     def last_leader_contact(self) -> int:
-        """The last contact with a leader: our start if never, `now` if we lead."""
+        """Return the last contact with a leader: our start if never, `now` if we lead."""
         return self.now if self.leader == self.node_id else self.leader_contact
 
     # What every part does
@@ -208,7 +209,8 @@ class RaftState:
 
     @property
     def has_own_term_commit(self) -> bool:
-        """Whether an entry of the current term is committed (§5.4.2, §6.4 of the dissertation)."""
+        """Return whether an entry of the current term is committed (§5.4.2, §6.4 of the
+        dissertation)."""
         return self.log.term_at(self.commit_index) == self.term
 
     @property
@@ -257,7 +259,8 @@ class RaftState:
             self.effects.append(LeaderChanged(leader, self.term))
 
     def fresh_progress(self, is_learner: bool, session: int) -> Progress:
-        """What a new leader knows of a member: nothing, so it probes from the end of its log."""
+        """Return what a new leader knows of a member: nothing, so it probes from the end of its
+        log."""
         window = InflightWindow(self.config.max_inflight_messages, self.config.max_inflight_bytes)
         return Progress(self.log.last_index + 1, window, is_learner=is_learner, session=session)
 
@@ -287,7 +290,7 @@ class RaftState:
             self.effects.append(LeaderChanged(acting_as.leader, term))
 
     def _unanswered_reads(self, left: RoleRecord) -> list[int]:
-        """The contexts of our own reads that a role leaves unanswered."""
+        """Return the contexts of our own reads that a role leaves unanswered."""
         if isinstance(left, Follower):
             return [read.context for read in left.forwarded_reads.values()]
         if isinstance(left, Leader):

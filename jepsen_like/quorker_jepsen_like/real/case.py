@@ -58,7 +58,8 @@ class Pace:
 
 
 def pace_of(case: Case, chaos_seconds_max: float = CHAOS_SECONDS_MAX) -> Pace:
-    """As many election timeouts as in the simulator, but faults for at most `chaos_seconds_max`."""
+    """Return the pace that gives as many election timeouts as in the simulator, with faults for at
+    most `chaos_seconds_max`."""
     wanted = TIMINGS["fast"].election_ms / case.raft.election_ms
     return Pace(min(wanted, chaos_seconds_max * 1e9 / case.chaos_ns))
 

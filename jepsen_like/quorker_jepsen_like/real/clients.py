@@ -147,7 +147,7 @@ class Workload:
         return range(self._case.voters + 1) if jobs is None else range(1, jobs.clients + 1)
 
     def _homes(self, number: int, links: Links) -> list[str]:
-        """The addresses of a client: one member, or all."""
+        """Return the addresses of a client: one member, or all."""
         jobs = self._case.jobs
         bound = number != 0 if jobs is None else number <= jobs.colocated
         return [links.fronts[number].address] if bound else [front.address for front in links.fronts.values()]
@@ -250,7 +250,7 @@ class Workload:
         await self.record.call("get", None, key, read)
 
     async def _lock(self, op: Op, client: Client, connection: Connection) -> None:
-        """Without waiting for it. Held as long as by the simulator's clients."""
+        """Try to take a lock without waiting, and hold it as long as a simulated client would."""
         key = f"resource {op.resource}"
         if key in client.wants:
             return
@@ -274,7 +274,7 @@ class Workload:
 
 
 async def _release(connection: Connection, key: str, token: int) -> bool:
-    """Whether this client still held it."""
+    """Release a lock, and return whether this client still held it."""
     try:
         await connection.submit(ReleaseLock(key, token), timeout=DEFINITE_SECONDS)
     except Rejected:

@@ -79,7 +79,7 @@ class LinkedCluster(ProcessCluster):
                     nursery.start_soon(self.start, node)
 
     async def leader(self) -> int | None:
-        """The member that says it leads in the highest term; None for none."""
+        """Return the member that says it leads in the highest term; None for none."""
         found: list[tuple[int, int]] = []
 
         async def ask(node: int) -> None:
@@ -95,7 +95,7 @@ class LinkedCluster(ProcessCluster):
 
 @asynccontextmanager
 async def linked_cluster(directory: Path, count: int) -> AsyncGenerator[LinkedCluster]:
-    """Running members and their links. They end with the block."""
+    """Start members with links between them, and stop both when the block ends."""
     cluster = LinkedCluster(directory, count)
     async with trio.open_nursery() as nursery:
         await cluster.links.open(nursery)

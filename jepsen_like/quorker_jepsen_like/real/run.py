@@ -56,7 +56,7 @@ class RealVerdict(Verdict):
 
     @property
     def broken(self) -> list[str]:
-        """The broken guarantees, in words."""
+        """Return the broken guarantees, in words."""
         judged = {"locks": self.locks, "registers": self.registers}
         return [f"{count} {what}" for what, count in self.wrong.items()] + [
             f"{what}: {judgement}"
@@ -70,7 +70,8 @@ def judge(
     records: Mapping[str, JobRecord],
     executions: Sequence[Execution],
 ) -> RealVerdict:
-    """`records`: all jobs of the store."""
+    """Judge the recorded calls against `records`, which has all jobs of the store, and against what
+    ran."""
     by_job: dict[str, list[Execution]] = {}
     for execution in executions:
         by_job.setdefault(execution.job_id, []).append(execution)
@@ -113,7 +114,8 @@ def _judge_locks(history: Sequence[Operation]) -> Judgement:
 
 @dataclass(frozen=True, slots=True)
 class RealRun:
-    """`struck`: faults by kind. `applied`: the index that all members have applied at the end."""
+    """The result of a run. `struck` counts faults by kind, and `applied` is the index that all
+    members reached."""
 
     scenario: str
     struck: dict[str, int]
@@ -124,9 +126,8 @@ class RealRun:
 async def run_real(
     scenario: Scenario, seed: int, directory: Path, chaos_seconds_max: float = CHAOS_SECONDS_MAX
 ) -> RealRun:
-    """The whole scenario, in `directory`. Raises `InvalidInput` if it needs the simulator, and
-    `NotReached` when the members do not recover after all faults ended.
-    """
+    """Run the whole scenario, in `directory`. Raises `InvalidInput` if it needs the simulator, and
+    `NotReached` when the members do not recover after all faults ended."""
     require_possible(scenario)
     case = replace(scenario.case, seed=seed)
     pace = pace_of(case, chaos_seconds_max)
@@ -159,7 +160,7 @@ async def _run_faults(
 
 
 async def _judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdict:
-    """Every member must answer, and every job finish."""
+    """Check that every member answers and every job finishes, and return the verdict."""
     async with trio.open_nursery() as nursery:
         for node in cluster.addresses:
             nursery.start_soon(_probe, cluster, node, workload)
@@ -195,7 +196,7 @@ def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float, say: Say) -
 
 
 def possible(say: Say) -> list[Scenario]:
-    """The shipped scenarios that real processes can run. Prints the reason for each of the
+    """Return the shipped scenarios that real processes can run. Prints the reason for each of the
     others."""
     found: list[Scenario] = []
     for path in shipped():

@@ -140,7 +140,7 @@ OTHER_TURNS: Final = (
     "stopped leader handed over", "truncated", "wall clock set back",
     "enqueue reported an existing job", "slot of a schedule with dates",
 )  # fmt: skip
-"""Noted as well; no campaign has to reach them."""
+"""Runs also note these situations, but no campaign has to reach them."""
 NOTED: Final = frozenset(
     [
         *(*SITUATIONS, *OTHER_TURNS),
@@ -152,7 +152,7 @@ NOTED: Final = frozenset(
 
 
 def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
-    """What a campaign over these profiles must reach, with descriptions."""
+    """Return what a campaign over these profiles must reach, with descriptions."""
     chosen = [PROFILES[name] for name in profiles]
     wanted: dict[str, str] = {}
     for group, is_possible in PLACES:
@@ -162,5 +162,5 @@ def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
 
 
 def never_seen(profiles: Iterable[str], seen: Container[str]) -> dict[str, str]:
-    """What such a campaign did not reach."""
+    """Return the situations that a campaign over these profiles should have reached and did not."""
     return {name: text for name, text in wanted_of(profiles).items() if name not in seen}

@@ -1,7 +1,7 @@
-"""Runs the same cases in several places and names the first event that differs.
+"""Runs the same cases in several interpreters, and names the first event that differs.
 
-A place is an interpreter with a hash seed. Runs are compared by digest, then by the checkpoints of
-their traces. Only the stretch after the last equal checkpoint is recorded, in both places.
+Each interpreter has its own hash seed. Runs are compared by digest, and then by the checkpoints of
+their traces. Only the events after the last equal checkpoint are recorded.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, ms
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where cases run. `setup`: a statement to run first, with which tests plant a difference."""
+    """An interpreter and a hash seed with which cases run. `setup` is a statement to run first,
+    with which tests plant a difference."""
 
     python: str = sys.executable
     hash_seed: str = "0"
@@ -61,7 +62,7 @@ class Difference:
 
 
 class ChildFailed(RuntimeError):
-    """A place could not run the cases."""
+    """Raised if another interpreter could not run the cases."""
 
 
 class _Listening(Trace):
@@ -79,9 +80,10 @@ class _Listening(Trace):
 
 
 def check(cases: Mapping[str, Case], places: Sequence[Place]) -> list[Difference]:
-    """The differences between the first place and the others. `cases`: by name.
+    """Return how runs in the first interpreter differ from runs in the others. `cases` maps names
+    to cases.
 
-    Raises ChildFailed if a place cannot run them.
+    Raises `ChildFailed` if an interpreter cannot run them.
     """
     wanted = places[0]
     tokens = [token_of(case) for case in cases.values()]
@@ -101,7 +103,8 @@ def check(cases: Mapping[str, Case], places: Sequence[Place]) -> list[Difference
 
 
 def interpreters() -> list[str]:
-    """This interpreter, and one of each other supported version that can run the simulator."""
+    """Return this interpreter, and one of each other supported version that can run the
+    simulator."""
     found = {".".join(map(str, sys.version_info[:2])): sys.executable}
     for version in VERSIONS:
         for candidate in _candidates(version):
@@ -111,7 +114,7 @@ def interpreters() -> list[str]:
 
 
 def everywhere() -> list[Place]:
-    """This interpreter with each hash seed, and each other one once."""
+    """Return this interpreter with each hash seed, and each other one once."""
     mine, *others = interpreters()
     return [*(Place(mine, seed) for seed in HASH_SEEDS), *(Place(other, HASH_SEEDS[-1]) for other in others)]
 
@@ -134,7 +137,8 @@ def _can_run(python: str) -> bool:
 
 
 def _environment(hash_seed: str) -> dict[str, str]:
-    """Other interpreters import this one's sources, simpy and msgpack (without its C part)."""
+    """Return an environment in which another interpreter imports our sources, simpy and the pure
+    Python part of msgpack."""
     roots: list[str] = []
     for name in NEEDED:
         file = Path(import_module(name).__file__ or "")
@@ -164,7 +168,8 @@ def ask(place: Place, question: dict[str, Any], answer: str = CHILD) -> Any:
 
 
 def answer_stdin() -> None:
-    """The child's part: runs the cases and prints their traces as JSON."""
+    """Run the cases from standard input, and print their traces as JSON. The child process calls
+    this."""
     question: dict[str, Any] = json.load(sys.stdin)
     if "stretch" in question:
         first, last = question["stretch"]

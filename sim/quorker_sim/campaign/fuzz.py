@@ -85,7 +85,8 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`seeds` of each profile from `start`, or endless; at most `seconds` long."""
+    """What a campaign runs: `seeds` seeds of each profile from `start`, or without end, for at most
+    `seconds`."""
 
     profiles: tuple[str, ...]
     seeds: int | None
@@ -96,7 +97,7 @@ class Plan:
 
 
 OnChunk: TypeAlias = Callable[[Totals, Totals], None]
-"""Receives the whole and its newest part."""
+"""A callback that receives the campaign's totals and the totals of the chunk that just finished."""
 
 
 class Campaign:
@@ -165,7 +166,7 @@ class Campaign:
             waiting.add(pool.submit(_run_unless_stopped, chunk, keep_going=self._plan.keep_going))
 
     def _take(self, part: Totals) -> None:
-        """An interruption comes before or after this, never in between."""
+        """Add the results of a chunk to the totals. Ctrl-C cannot interrupt this halfway."""
         if part.runs:
             with _interrupts_wait():
                 self.totals.add(part)
@@ -179,7 +180,7 @@ class Campaign:
 
 
 def chunks_of(plan: Plan, done: Iterable[Chunk]) -> Iterator[Chunk]:
-    """What is left to do, profile by profile in turn."""
+    """Yield what is left to do, profile by profile in turn."""
     spans = {profile: _spans(profile, done) for profile in plan.profiles}
     open_profiles = list(plan.profiles)
     for turn in count():
@@ -196,7 +197,7 @@ def chunks_of(plan: Plan, done: Iterable[Chunk]) -> Iterator[Chunk]:
 
 
 def _spans(profile: str, done: Iterable[Chunk]) -> list[range]:
-    """The finished seeds of a profile, in order, as few ranges as possible."""
+    """Return the finished seeds of a profile, in order, as few ranges as possible."""
     spans: list[range] = []
     for chunk in sorted((each for each in done if each.profile == profile), key=lambda each: each.first):
         end = chunk.first + chunk.count
@@ -208,7 +209,7 @@ def _spans(profile: str, done: Iterable[Chunk]) -> list[range]:
 
 
 def _rest_of(chunk: Chunk, spans: Iterable[range]) -> Iterator[Chunk]:
-    """The parts of a chunk outside these ranges."""
+    """Yield the parts of a chunk outside these ranges."""
     first, end = chunk.first, chunk.first + chunk.count
     for span in (*spans, range(end, end)):
         if first < (until := min(span.start, end)):
@@ -242,13 +243,13 @@ def run_chunk(
 
 
 def open_processes(count: int, begin: Callable[..., object] = tuple, *args: Any) -> ProcessPoolExecutor:
-    """A pool of `count` processes that each call `begin(*args)` first. They end with this
+    """Return a pool of `count` processes that each call `begin(*args)` first. They end with this
     process."""
     return ProcessPoolExecutor(count, SPAWN, _end_with_parent, (begin, args))
 
 
 def _end_with_parent(begin: Callable[..., object], args: tuple[Any, ...]) -> None:
-    """A killed parent cannot stop its processes, so they watch it."""
+    """Start a pool process that exits with its parent, because a killed parent cannot stop it."""
     parent = parent_process()
     assert parent is not None
 
@@ -264,7 +265,8 @@ _stops: list[Event] = []  # the event that stops this process
 
 
 def _begin(stop: Event) -> None:
-    """Only the collecting process handles Ctrl-C; it stops the others."""
+    """Prepare a pool process. It ignores Ctrl-C, because the parent handles that and sets
+    `stop`."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     _stops.append(stop)
 

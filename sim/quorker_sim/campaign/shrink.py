@@ -85,7 +85,7 @@ def shrink(
     reseeds: int = RESEEDS,
     on_step: Callable[[Step], None] | None = None,
 ) -> Shrunk:
-    """The smallest case found within `runs_max` runs that breaks the same promise as `case`.
+    """Return the smallest case found within `runs_max` runs that breaks the same promise as `case`.
 
     Raises NothingToShrink if it breaks none, and Interrupted on Ctrl-C.
     """
@@ -122,7 +122,8 @@ class _Shrinker:
         return self._found()
 
     def _found(self) -> Shrunk:
-        """Takes the case from the report, so that an interruption cannot separate them."""
+        """Return the smallest case so far. It is taken from the report, so that the two agree even
+        after Ctrl-C."""
         return Shrunk(self.report.case, self.report, self.runs, tuple(self.steps))
 
     def _settles(self, by: Callable[[], None], runs_until: int) -> bool:
@@ -230,7 +231,7 @@ class _Shrinker:
 
 
 def size_of(case: Case) -> tuple[int, ...]:
-    """What shrinking reduces, the most important first.
+    """Return what shrinking reduces, the most important first.
 
     `calm_ns` is missing: with no time to recover, every run breaks a promise.
     """
@@ -259,18 +260,18 @@ def size_of(case: Case) -> tuple[int, ...]:
 
 
 def _weight(ns: int) -> int:
-    """Smaller for shorter times, and for powers of two."""
+    """Return the weight of a duration, which is lower for shorter times and for powers of two."""
     ms = ns // MS
     return 2 * ms.bit_length() + (ms & (ms - 1) > 0)
 
 
 def _plain(op: Op) -> Op:
-    """The operation with default options; which voter leaves is no option."""
+    """Return the operation with default options. The choice of a voter to remove is kept."""
     return Op(op.at_ns, op.kind, op.node, replaces=op.replaces)
 
 
 def _unusual_knobs(case: Case) -> list[tuple[str, str, Any]]:
-    """(section, knob, default) of every knob that is not at its default."""
+    """Return the section, name and default of every knob that is not at its default."""
     found: list[tuple[str, str, Any]] = []
     for section in fields(case):
         knobs: Any = getattr(case, section.name)
@@ -293,7 +294,7 @@ def _smaller_fault(fault: Fault) -> Candidates[Fault]:
 
 
 def _smaller_trap(trap: Trap) -> Candidates[Trap]:
-    """It waits for an earlier passage, or its member restarts sooner."""
+    """Yield variants of the trap that strike earlier or restart their member sooner."""
     earlier = [1 << bits for bits in range((trap.nth - 1).bit_length())]
     for nth in (*earlier, trap.nth - 1) if trap.nth > 1 else ():
         yield replace(trap, nth=nth), f"a trap at {trap.point} number {nth}"
@@ -302,7 +303,7 @@ def _smaller_trap(trap: Trap) -> Candidates[Trap]:
 
 
 def _smaller_op(op: Op) -> Candidates[Op]:
-    """Default options, or a whole millisecond."""
+    """Yield the operation with default options, and at a whole millisecond."""
     yield _plain(op), f"a plain {op.kind}"
     yield replace(op, at_ns=op.at_ns - op.at_ns % MS), f"{op.kind} at {op.at_ns // MS} ms"
 
@@ -325,7 +326,7 @@ ITEMS: Final[dict[str, Any]] = {
 
 
 def _shorter(for_ns: int) -> Candidates[int]:
-    """Powers of two in ms, the shortest first."""
+    """Yield shorter durations that are powers of two in milliseconds, the shortest first."""
     shifts = [shift for shift in range(0, 64, STRIDE) if MS << shift < for_ns]
     if shifts and MS << shifts[-1] + 1 < for_ns:
         shifts.append(shifts[-1] + 1)
@@ -345,7 +346,7 @@ def _towards_zero(number: int) -> Iterator[int]:
 
 
 def _milder(case: Case, section: str, name: str, default: object) -> Candidates[Case]:
-    """This knob nearer to its default, if it is a time or a chance."""
+    """Yield cases in which this knob is nearer to its default, if it is a time or a probability."""
     if isinstance(default, int) and name.endswith(MEASURED):
         for distance in _towards_zero(getattr(getattr(case, section), name) - default):
             if distance:
@@ -354,7 +355,7 @@ def _milder(case: Case, section: str, name: str, default: object) -> Candidates[
 
 
 def _fewer_nodes(case: Case) -> Candidates[Case]:
-    """Fewer members, the fewest first."""
+    """Yield cases with fewer members, the fewest first."""
     for voters in range(1, case.voters + 1):
         for spares in range(case.spares + 1):
             if (voters, spares) != (case.voters, case.spares):
@@ -378,7 +379,7 @@ def _resized(case: Case, voters: int, spares: int) -> Case:
 
 
 def _fewer_clients(case: Case) -> Candidates[Case]:
-    """Fewer clients, the fewest first, with fewer of them in members."""
+    """Yield cases with fewer clients, the fewest first, and with fewer clients inside members."""
     jobs = case.jobs
     if jobs is None:
         return
@@ -395,14 +396,15 @@ def _fewer_clients(case: Case) -> Candidates[Case]:
 
 
 def _within(ops: Iterable[Op], count: int, *, is_of_member: bool, jobs: JobsKnobs | None) -> Iterator[Op]:
-    """Operations of removed members or clients go to the last one left."""
+    """Yield the operations, giving those of removed members or clients to the last one that is
+    left."""
     for op in ops:
         asks_member = jobs is None or op.kind in OF_MEMBERSHIP
         yield replace(op, node=min(op.node, count)) if asks_member == is_of_member else op
 
 
 def _less_chaos(case: Case) -> Candidates[Case]:
-    """An earlier end of the chaos, or everything in half the time."""
+    """Yield cases whose chaos phase ends earlier, or in which everything takes half the time."""
     instants = [*(fault.at_ns for fault in case.plan), *(op.at_ns for op in case.ops)]
     last_ns = max(instants, default=0) // MS * MS + MS
     yield replace(case, chaos_ns=last_ns), f"a chaos of {last_ns // MS} ms"
@@ -423,19 +425,19 @@ def _with_knob(case: Case, section: str, name: str, value: object) -> Case:
 
 
 def _changed(record: T, name: str, value: object) -> T:
-    """The same record with another value of this field."""
+    """Return the same record with another value of this field."""
     changes: dict[str, Any] = {name: value}
     return replace(record, **changes)  # type: ignore[type-var]  # a dataclass, whichever
 
 
 def _put(case: Case, name: str, place: int, item: object) -> Case:
-    """The case with another item at this place of a list."""
+    """Return the case with one item of the list `name` replaced."""
     items: tuple[object, ...] = getattr(case, name)
     return _changed(case, name, (*items[:place], item, *items[place + 1 :]))
 
 
 def describe(case: Case) -> str:
-    """What is left of a case, in one line."""
+    """Return what is left of a case, in one line."""
     return ", ".join([*map(_told, case.plan), *map(_told, case.traps), f"{len(case.ops)} operations"])
 
 

@@ -27,7 +27,8 @@ GROUPED_MAX: Final = 1 << 30
 
 
 def within(default: int, low: int, high: int) -> int:
-    """A number from `low` to `high`. Others would raise, never end or test nothing."""
+    """Declare a field for a number from `low` to `high`. With other values, a run would raise,
+    never end or test nothing."""
     return field(default=default, metadata={"range": (low, high)})
 
 
@@ -36,7 +37,7 @@ def chance() -> int:
 
 
 def one_of(*words: str, default: str = "") -> str:
-    """One of these words; the first by default."""
+    """Declare a field for one of these words. The first word is the default."""
     return field(default=default or words[0], metadata={"words": words})
 
 
@@ -373,12 +374,13 @@ class Case:
 
     @property
     def changes_versions(self) -> bool:
-        """Whether an operator upgrades or downgrades a member during the run."""
+        """Return whether an operator upgrades or downgrades a member during the run."""
         return any(fault.kind in (FaultKind.UPGRADE, FaultKind.DOWNGRADE) for fault in self.plan)
 
     @property
     def rates_ppm(self) -> tuple[int, ...]:
-        """Errors of the members' monotonic clocks during the run, above 0 if too fast, and 0."""
+        """Return the rate errors that the members' monotonic clocks have during the run, including
+        0. A positive error means too fast."""
         members = (clock.rate_ppm for clock in self.clocks[: len(self.nodes)])
         changes = (fault.amount for fault in self.plan if fault.kind is FaultKind.CLOCK_RATE)
         return (0, *members, *changes)
@@ -390,5 +392,5 @@ def at_level(case: Case, level: int) -> Case:
 
 
 def by_time(items: Any) -> tuple[Any, ...]:
-    """Faults or operations by time."""
+    """Return the faults or operations sorted by time."""
     return tuple(sorted(items, key=lambda item: item.at_ns))

@@ -53,7 +53,7 @@ class Slot:
 
 @cache
 def slots_of(cls: Any, form: bool = READABLE) -> tuple[Slot, ...]:
-    """The fields of a record."""
+    """Return the fields of a record."""
     hints = get_type_hints(cls)
     return tuple(_slot(cls, each, hints[each.name], form) for each in fields(cls))
 
@@ -71,7 +71,7 @@ def _slot(cls: type[Any], each: Field[Any], kind: Any, form: bool) -> Slot:
 
 
 def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[Slot, ...]:
-    """The fields that only some kinds of operations have, for this kind."""
+    """Return the fields that only some kinds of operations have, for this kind."""
     return tuple(slot for slot in slots_of(Op, form) if slot.attribute in parts_of(kind))
 
 
@@ -82,7 +82,7 @@ def _slots_for(cls: Any, kind: Any, form: bool) -> tuple[Slot, ...]:
 
 
 def _unit(slot: Slot, kind: Any, form: bool) -> Unit:
-    """A fault's kind decides the unit of its amount."""
+    """Return the unit of a field. The unit of a fault's amount depends on its kind."""
     return rule_of(kind).unit if form is READABLE and slot.attribute == "amount" else slot.unit
 
 
@@ -90,7 +90,7 @@ def _unit(slot: Slot, kind: Any, form: bool) -> Unit:
 
 
 def to_table(item: Any, form: bool = READABLE) -> Table:
-    """The object as a table, without default values."""
+    """Return the object as a table, without default values."""
     kind = getattr(item, "kind", None)
     slots = _slots_for(item.__class__, kind, form)
     said = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
@@ -116,7 +116,8 @@ def _write(value: Any, unit: Unit, form: bool) -> Any:
 
 
 def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -> T:
-    """The object that a table describes. Raises `InvalidInput`, naming the key below `where`."""
+    """Return the object that a table describes. Raises `InvalidInput`, naming the key below
+    `where`."""
     if not isinstance(table, Mapping):
         raise InvalidInput(f"{where}: {table!r} is not a table")
     given, kind = dict(cast("Mapping[str, Any]", table)), None
@@ -141,7 +142,8 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
 
 
 def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
-    """An operation by names, even if `amount` holds them or their number, as in 0.1.0."""
+    """Return an operation's table with named keys. Files of 0.1.0 hold these keys, or a number for
+    them, in `amount`."""
     own = {slot.key for slot in slots_of_op(kind, form)}
     amount = given.pop("amount", None)
     if isinstance(amount, Mapping):

@@ -1,4 +1,5 @@
-"""Operations by number: seeds draw one, and files and tokens of 0.1.0 hold it as `amount`."""
+"""Turns a number into an operation with options. Seeds draw such numbers, and files and tokens of
+0.1.0 store them as `amount`."""
 
 from __future__ import annotations
 
@@ -8,7 +9,8 @@ from typing import Any, Final, TypeAlias
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 
 Parts: TypeAlias = Mapping[str, tuple[int, Sequence[Any]]]
-"""By field: the first bit that says it, and its values in the order of those bits."""
+"""Maps each field to the first bit that encodes it, and to its values in the order of those
+bits."""
 
 WHOLE: Final = (0, range(1 << 62))
 FLAG: Final = (False, True)
@@ -61,19 +63,20 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "limited": (16, FLAG),
     },
 }
-"""Other kinds draw their details from the number itself."""
+"""Lists the encoded fields by kind of operation. Other kinds draw their details from the number
+itself."""
 DRAWN: Final[Parts] = {"draw": WHOLE}
 FORMER_KEYS: Final = {"every": "interval", "jobs": "count"}
 """Keys that the table in `amount` had in 0.1.0."""
 
 
 def parts_of(kind: OpKind) -> Parts:
-    """The fields of operations of this kind."""
+    """Return the fields of operations of this kind."""
     return PARTS.get(kind, DRAWN)
 
 
 def dealt(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
-    """The operation of this number."""
+    """Return the operation of this number."""
     parts = parts_of(kind).items()
     said = {name: values[number >> shift & len(values) - 1] for name, (shift, values) in parts}
     return Op(at_ns, kind, node, **said)

@@ -137,7 +137,7 @@ OF_WORK: Final = (
 
 
 def expand(seed: int, profile: Profile = SHORT) -> Case:
-    """The case of a seed."""
+    """Return the case of a seed."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)
@@ -177,7 +177,7 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
 
 
 def _with_faults(case: Case, profile: Profile) -> Case:
-    """A few kinds only, so that rare combinations occur."""
+    """Add faults of only a few kinds, so that rare combinations of them occur."""
     draw = Stream(case.seed, "plan")
     kinds = [*draw.sample(OF_MEMBERS, draw.between(1, 4)), *draw.sample(LIKELY, draw.between(0, 3))]
     if profile.jobs:

@@ -1,4 +1,5 @@
-"""Runs in which clients ask in bursts, and meet trouble that evenly spread operations rarely meet.
+"""Makes runs in which clients send their operations in bursts, which reach situations that evenly
+spread operations rarely do.
 
 Operations of one burst share log entries, so such a run also costs less.
 """
@@ -43,12 +44,13 @@ def in_bursts(case: Case) -> Case:
 
 
 def _first_leader_ns(case: Case) -> int:
-    """By then most runs have a leader."""
+    """Return the time by which most runs have elected a leader."""
     return min(2 * case.raft.election_ms * MS, case.chaos_ns // 2)
 
 
 def _gathered(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
-    """Some bursts begin right before a fault, which then finds their commands under way."""
+    """Move the operations into bursts. Some bursts begin right before a fault, which then strikes
+    commands in flight."""
     first_ns, width_ns = _first_leader_ns(case), draw.log_uniform(100 * US, 10 * MS)
     begins = [draw.between(first_ns, case.chaos_ns - width_ns) for _ in range(draw.between(2, 5))]
     struck = [fault.at_ns for fault in case.plan if first_ns < fault.at_ns <= case.chaos_ns - width_ns]
@@ -66,7 +68,7 @@ def _asked(draw: Stream, case: Case, kinds: tuple[OpKind, ...], count: int) -> l
 
 
 def _contending(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
-    """All clients want one lock at once, and many enqueue under one unique key."""
+    """Let all clients request one lock at once, and let many enqueue with the same unique key."""
     at_ns, clients = draw.between(_first_leader_ns(case), case.chaos_ns), range(1, jobs.clients + 1)
     locks = [Op(at_ns, K.LOCK, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
     unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _asked(draw, case, (K.ENQUEUE,), 6)]
@@ -82,7 +84,8 @@ def _spreading(draw: Stream, case: Case, _: JobsKnobs) -> Case:
 
 
 def _reading_behind(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
-    """Member 1 hears its leader, but gets no entries. Its own client reads while another writes."""
+    """Let member 1 receive heartbeats but no entries, while its own client reads and another client
+    writes."""
     at_ns = draw.between(_first_leader_ns(case), case.chaos_ns * 3 // 4)
     for_ns = draw.between(case.chaos_ns // 16, case.chaos_ns // 4)
     write = dealt(at_ns + MS, K.COLLECT, 2, draw.below(WORD))
@@ -95,8 +98,8 @@ def _reading_behind(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
 
 
 def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
-    """The successor dies or freezes before it is asked, while it campaigns, or when it has won. In
-    half of the runs it dies at the end, and never comes back."""
+    """Add a leadership transfer whose target crashes or freezes before the request, while it
+    campaigns, or after it has won. In half of the runs it crashes at the end and stays down."""
     at_ns, node = draw.between(_first_leader_ns(case), case.chaos_ns * 7 // 8), draw.between(1, case.voters)
     later_ns = draw.log_uniform(10 * US, 4 * (case.network.median_ns + case.disk.median_ns))
     kind = draw.choice((FaultKind.CRASH, FaultKind.CRASH, FaultKind.PAUSE))
@@ -110,7 +113,7 @@ def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
 
 
 def _at_older_level(draw: Stream, case: Case, _: JobsKnobs) -> Case:
-    """A cluster stays at an older level until its last member is upgraded."""
+    """Keep the cluster at an older level, as if its last member had not been upgraded."""
     return at_level(case, draw.between(FIRST_LEVEL, NEWEST - 1))
 
 

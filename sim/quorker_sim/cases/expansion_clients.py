@@ -1,4 +1,5 @@
-"""What clients ask for beside plain jobs and locks: a few kinds in each run, or all at once."""
+"""Adds operations other than simple jobs and locks to a case: a few kinds in each run, or all kinds
+at once."""
 
 from __future__ import annotations
 
@@ -63,7 +64,7 @@ def _with_jobs(case: Case, **knobs: int) -> Case:
 
 
 def _asked(draw: Stream, case: Case, kinds: Sequence[OpKind], count: int) -> list[Op]:
-    """`count` operations. Recurring jobs are declared early enough to fire."""
+    """Draw `count` operations of these kinds. Recurring jobs are declared early enough to fire."""
     assert case.jobs is not None
     recurs = len(kinds) == 1
     latest_ns = case.chaos_ns * 3 // 4 if recurs else case.chaos_ns
@@ -117,17 +118,18 @@ DECK: Final = {
     K.READ_LOCAL: 1, K.READ_LINEAR: 1, K.READ_JOB: 1, K.CANCEL_FETCH: 2, K.CANCEL_LOCK: 2, K.STRANGE: 2, K.EDIT: 2,
     K.SEND: 2, K.MIX_UP: 2,
 }  # fmt: skip
-"""How often each occurs in a run. Queues are also paused and resumed."""
+"""Says how often each kind of operation occurs in a run. Queues are also paused and resumed."""
 STRIKES: Final = (
     FaultKind.CRASH, FaultKind.ISOLATE, FaultKind.WALL_JUMP, FaultKind.CLIENT_CRASH, FaultKind.CLIENT_PAUSE,
     FaultKind.LINE_RESET,
 )  # fmt: skip
-"""Occur at least once in each run."""
+"""Each of these faults occurs at least once in every run."""
 SAME_KEY: Final = 4  # pairs of jobs with one unique key
 
 
 def asking_for_everything(case: Case) -> Case:
-    """Replaces the clients' operations by the whole deck, and adds a strike of each kind.
+    """Replace the clients' operations by all of `DECK`, and add one fault of each kind in
+    `STRIKES`.
 
     Runs with a few features find their bugs sooner. Bugs between two features need both.
     """

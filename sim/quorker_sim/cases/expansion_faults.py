@@ -25,12 +25,12 @@ DAMAGE_OF_LOGS: Final = (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT, K.WIPE, K.ROLL_BACK)
 
 
 def with_plan(case: Case, more: Iterable[Fault]) -> Case:
-    """The case with more faults."""
+    """Return the case with more faults."""
     return replace(case, plan=by_time((*case.plan, *more)))
 
 
 def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind], *, small: bool = False) -> Fault:
-    """One fault of these kinds. `small`: small amounts are as likely as large ones."""
+    """Return one fault of these kinds. `small`: small amounts are as likely as large ones."""
     kind = draw.choice(kinds)
     low, high = rule_of(kind).bounds
     return Fault(
@@ -44,7 +44,7 @@ def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind], *, small: b
 
 
 def _draw_some(draw: Stream, case: Case, kinds: Sequence[FaultKind], count_max: int) -> list[Fault]:
-    """A few faults of one or two of these kinds."""
+    """Return a few faults of one or two of these kinds."""
     some = draw.sample(kinds, draw.between(1, 2))
     count = draw.log_uniform(1, max(1, count_max))
     return [draw_fault(draw, case, some, small=True) for _ in range(count)]
@@ -105,7 +105,8 @@ def with_restarts(case: Case) -> Case:
 
 
 def with_upgrades(case: Case) -> Case:
-    """An operator upgrades all members in turn and downgrades some. In some runs all start new."""
+    """Let an operator upgrade all members in turn and downgrade some. In some runs, all members
+    start with the new version."""
     draw = Stream(case.seed, "upgrades")
     order = list(case.nodes)
     draw.shuffle(order)
@@ -123,7 +124,8 @@ def with_upgrades(case: Case) -> Case:
 
 
 def _with_visitors(case: Case) -> Case:
-    """In some runs a part of the clients takes no jobs. One that outlives all members does."""
+    """In some runs, let some clients run no jobs. A client that outlives all members still runs
+    jobs."""
     draw, jobs = Stream(case.seed, "visitors"), case.jobs or JobsKnobs()
     visitors_max = jobs.clients - jobs.colocated - 1
     if visitors_max < 1 or not draw.chance(500_000):
@@ -143,7 +145,7 @@ def _with_clocks_wrong_for_good(case: Case) -> Case:
 
 
 def with_damage(case: Case, damage_max: int) -> Case:
-    """Disks lose synced data. Then all members must come back at the end."""
+    """Add faults that destroy synced data. All members must then restart for the recovery phase."""
     draw = Stream(case.seed, "damage")
     faults = [
         Fault(

@@ -29,7 +29,8 @@ YEAR_MS: Final = 365 * 24 * HOUR_MS
 
 @dataclass(frozen=True, slots=True)
 class FaultRule:
-    """`bounds`: of drawn amounts. `unit`: how files write them. `members`: how many nodes it needs.
+    """What a kind of fault needs. `bounds` limits the amounts that seeds draw, `unit` says how
+    files write them, and `members` is the least number of nodes.
 
     `of`: "sessions", "clients", "wall clocks", "files" or "losses" of durable data.
     """
@@ -99,7 +100,8 @@ def rule_of(kind: FaultKind) -> FaultRule:
 
 
 def why_idle(fault: Fault, case: Case) -> Iterator[str]:
-    """Why the fault strikes nothing in this case: the key, and what to do."""
+    """Yield the reasons why the fault would strike nothing in this case, each with its key and a
+    remedy."""
     kind, rule = fault.kind, rule_of(fault.kind)
     if rule.of == "files" and not case.disk.files:
         yield f"kind: {kind} strikes files only; add disk.files = true"
@@ -150,5 +152,5 @@ def _divided(fault: Fault, case: Case) -> Fault:
 
 
 def _everybody(case: Case) -> int:
-    """Bit i stands for node i."""
+    """Return a bit mask of all nodes, in which bit i stands for node i."""
     return sum(1 << node for node in case.nodes)

@@ -34,7 +34,8 @@ class Section:
 
 
 def sections() -> Iterator[Section]:
-    """In the order of a file; words come last."""
+    """Yield the sections in the order of a scenario file, followed by the lists of allowed
+    words."""
     nested = [
         (slot, cls) for top in (Heading, Case) for slot in slots_of(top) if (cls := _record_in(slot.kind))
     ]
@@ -92,7 +93,7 @@ def _rows_of_words(words: type[Enum]) -> Iterator[tuple[str, ...]]:
 
 
 def _keys_of(word: Enum) -> str:
-    """The keys that go with this word."""
+    """Return the keys that go with this word."""
     if isinstance(word, OpKind):
         return ", ".join(slot.key for slot in slots_of_op(word))
     unit: Unit = rule_of(word).unit if isinstance(word, FaultKind) else WHOLE

@@ -25,7 +25,8 @@ OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.RE
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
-    """A seed that was given beside a case. Raises `InvalidInput`; `where` starts the message."""
+    """Return the seed if it is in range. Otherwise raise `InvalidInput` with a message that starts
+    with `where`."""
     low, high = next(slot.range for slot in slots_of(Case) if slot.key == "seed") or (0, 0)
     number = seed.__index__() if hasattr(seed, "__index__") and not isinstance(seed, bool) else low - 1
     if not low <= number <= high:
@@ -40,7 +41,7 @@ def check_case(case: Case, where: str) -> None:
 
 
 def is_meaningful(case: Case) -> bool:
-    """Whether the case breaks no limit."""
+    """Return whether the case breaks no limit."""
     return next(_problems(case), None) is None
 
 
@@ -63,7 +64,7 @@ def _problems(case: Case) -> Iterator[str]:
 
 
 def _out_of_range(record: Any) -> Iterator[str]:
-    """Numbers of one table outside their range."""
+    """Yield a message for each number of the record that is outside its range."""
     for slot in slots_of(record.__class__):
         if slot.range is None:
             continue
@@ -87,7 +88,7 @@ def _of_size(case: Case) -> Iterator[str]:
 
 
 def _of_knobs(case: Case) -> Iterator[str]:
-    """Limits between values."""
+    """Yield a message for each pair of knobs whose values contradict each other."""
     raft, disk, jobs = case.raft, case.disk, case.jobs
     if case.calm_ns < (needed_ns := ELECTIONS_IN_CALM * raft.election_ms * MS):
         calm, election, needed = map(duration_text, (case.calm_ns, raft.election_ms * MS, needed_ns))
@@ -140,7 +141,7 @@ def _of_op(op: Op, case: Case) -> Iterator[str]:
 
 
 def _asked(op: Op, case: Case) -> Iterator[str]:
-    """Why nobody can do this operation."""
+    """Yield the reasons why no member or client of the case can perform this operation."""
     if op.kind in OF_MEMBERSHIP:
         if op.node not in case.nodes:
             yield f"node: {op.node} must be one of the nodes 1 to {len(case.nodes)}"

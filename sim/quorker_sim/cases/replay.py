@@ -29,13 +29,13 @@ _codec: Any = msgpack
 
 
 def token_of(case: Case) -> str:
-    """The case as one printable word."""
+    """Return the case as one printable word."""
     packed: bytes = _codec.packb([code_hash(), to_table(case, RAW)])
     return PREFIX + base64.b85encode(zlib.compress(packed, 9)).decode()
 
 
 def case_of(token: str) -> tuple[Case, str]:
-    """The case in a token, and a warning or "". Raises `InvalidInput`."""
+    """Return the case in a token, and a warning or "". Raises `InvalidInput`."""
     if not token.startswith(PREFIX):
         raise InvalidInput(f"{token[:20]!r} is not a replay token: it must begin with {PREFIX}")
     try:
@@ -64,7 +64,7 @@ def _warning(code: object) -> str:
 
 
 def code_hash() -> str:
-    """A short hash of the sources that decide a run: simulator and core."""
+    """Return a short hash of the sources that decide a run: simulator and core."""
     digest = blake2b(digest_size=6)
     for folder in (Path(__file__).parents[1], *map(Path, quorker_core.__path__)):
         for path in sorted(folder.rglob("*.py")):
@@ -74,10 +74,10 @@ def code_hash() -> str:
 
 
 def replay_line(case: Case, mutant: str = "") -> str:
-    """The command that repeats this case, with its planted bug."""
+    """Return the command that repeats this case, with its planted bug."""
     return f"quorker sim replay '{token_of(case)}'" + (f" --mutant {mutant}" if mutant else "")
 
 
 def seed_line(seed: int, profile: str) -> str:
-    """The command that repeats a seed and prints its events."""
+    """Return the command that repeats a seed and prints its events."""
     return f"quorker sim replay --seed {seed} --profile {profile} --trace"

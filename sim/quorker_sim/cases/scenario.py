@@ -84,13 +84,13 @@ class Scenario:
     sometimes: tuple[str, ...] = ()
 
     def cases(self) -> list[Case]:
-        """One case for each seed."""
+        """Return one case for each seed."""
         first = self.case.seed
         return [replace(self.case, seed=seed) for seed in range(first, first + self.seeds)]
 
 
 def find(name: str | Path) -> Path:
-    """The file at that path, or the shipped scenario of that name. Raises `InvalidInput`."""
+    """Return the file at that path, or the shipped scenario of that name. Raises `InvalidInput`."""
     path = Path(name)
     if path.exists():
         return path
@@ -101,7 +101,7 @@ def find(name: str | Path) -> Path:
 
 
 def shipped() -> list[Path]:
-    """The files that come with the simulator, by name."""
+    """Return the files that come with the simulator, by name."""
     return sorted(SHIPPED.glob(f"*{SUFFIX}"))
 
 
@@ -121,7 +121,8 @@ def load(name: str | Path) -> Scenario:
 
 
 def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario:
-    """The scenario in a text. `where` starts each message. `name`: used if the text has none."""
+    """Return the scenario in a text. `where` starts each message. `name`: used if the text has
+    none."""
     try:
         table = tomllib.loads(text)
     except ValueError as error:  # also for a number with thousands of digits
@@ -151,7 +152,7 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
 
 
 def dump(scenario: Scenario) -> str:
-    """The text of a file with this scenario."""
+    """Return the text of a file with this scenario."""
     seeds = Seeds(count=scenario.seeds)
     heading = Heading(scenario.name, scenario.description, scenario.sometimes, seeds, scenario.expect)
     table = {**to_table(heading), **to_table(scenario.case)}
@@ -159,7 +160,8 @@ def dump(scenario: Scenario) -> str:
 
 
 def _shape(item: tuple[str, Any]) -> int:
-    """TOML needs simple values first, then tables, then lists of tables."""
+    """Return a sort key that puts simple values first, then tables, then lists of tables, as TOML
+    requires."""
     key, value = item
     return 1 if isinstance(value, dict) else 2 * (isinstance(value, list) and key != "sometimes")
 
@@ -189,7 +191,7 @@ def _problems(heading: Heading, where: str) -> Iterator[str]:
 
 
 def judge(scenario: Scenario, report: Report) -> str:
-    """What is wrong with a run of this scenario, or ""."""
+    """Return what is wrong with a run of this scenario, or ""."""
     violation, expect = report.violation, scenario.expect
     if expect.outcome is ExpectedOutcome.PASS:
         return "" if violation is None else f"breaks {violation}"
@@ -199,7 +201,7 @@ def judge(scenario: Scenario, report: Report) -> str:
 
 
 def unreached(scenario: Scenario, reports: list[Report]) -> list[str]:
-    """Situations that the scenario requires and no run reached."""
+    """Return the situations that the scenario requires and no run reached."""
     return [what for what in scenario.sometimes if not any(what in report.sometimes for report in reports)]
 
 

@@ -118,7 +118,7 @@ def _knobs(cls: Any) -> st.SearchStrategy[Any]:
 
 @cache
 def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = False) -> tuple[FaultKind, ...]:
-    """The faults that can strike such a case. Changes of members exclude damage."""
+    """Return the faults that can strike such a case. Changes of members exclude damage."""
     missing = {"clients": not jobs, "wall clocks": not jobs, "files": not files}
     beside = {kind for kind in FaultKind if missing.get(rule_of(kind).of)}
     beside |= DAMAGE if spares else set()
@@ -127,12 +127,12 @@ def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = Fals
 
 
 def raft_cases(chaos_ms: int = 512, ops_max: int = 30) -> st.SearchStrategy[Case]:
-    """Bare members with proposals, reads and membership changes."""
+    """Return a strategy for bare members with proposals, reads and membership changes."""
     return _cases(chaos_ms, ops_max, has_jobs=False)
 
 
 def jobs_cases(chaos_ms: int = 2_048, ops_max: int = 30) -> st.SearchStrategy[Case]:
-    """Members with a job store, and clients that use all of it."""
+    """Return a strategy for members with a job store, and clients that use all of it."""
     return _cases(chaos_ms, ops_max, has_jobs=True)
 
 
@@ -205,7 +205,7 @@ _TARGETS: Final = st.sampled_from((Target.ANY, Target.LEADER, Target.FOLLOWER))
 
 @cache
 def faults(kinds: tuple[FaultKind, ...], nodes: int, chaos_ms: int) -> st.SearchStrategy[Fault]:
-    """One fault of one of these kinds."""
+    """Return a strategy for one fault of one of these kinds."""
     return st.sampled_from(kinds).flatmap(lambda kind: _faults_of(kind, nodes, chaos_ms))
 
 
@@ -216,20 +216,21 @@ def _faults_of(kind: FaultKind, nodes: int, chaos_ms: int) -> st.SearchStrategy[
 
 
 def bounds_of(kind: FaultKind) -> tuple[int, int]:
-    """Of the amount. For a transfer, 0 asks the leader instead of an operator's choice."""
+    """Return the lowest and highest amount of this kind of fault. For a transfer, 0 sends the
+    request to the leader."""
     return (0, 7) if kind is FaultKind.TRANSFER else rule_of(kind).bounds
 
 
 @cache
 def asked_of_members(chaos_ms: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
-    """Operations on bare members. Membership changes need spare nodes."""
+    """Return a strategy for operations on bare members. Membership changes need spare nodes."""
     plain = _asked(ASKED_OF_MEMBERS, chaos_ms, st.integers(0, nodes))
     return plain | _asked(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
 
 
 @cache
 def asked_of_clients(chaos_ms: int, clients: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
-    """Operations of clients, and membership changes."""
+    """Return a strategy for operations of clients, and membership changes."""
     plain = _asked(ASKED_OF_CLIENTS, chaos_ms, st.integers(1, clients))
     return plain | _asked(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
 
@@ -241,7 +242,8 @@ def _asked(kinds: tuple[OpKind, ...], chaos_ms: int, node: st.SearchStrategy[int
 
 
 def details_of(kind: OpKind, node: st.SearchStrategy[int]) -> dict[str, st.SearchStrategy[Any]]:
-    """Each field is drawn alone, so that it shrinks alone."""
+    """Return a separate strategy for each field of the operation, so that each field shrinks by
+    itself."""
     defaults = {each.name: each.default for each in fields(Op)}
     found: dict[str, st.SearchStrategy[Any]] = {}
     for name, (_, values) in parts_of(kind).items():

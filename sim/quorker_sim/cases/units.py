@@ -21,12 +21,13 @@ MESSAGES: Final = tuple(FILTERED.values())
 
 
 class BadValue(Exception):
-    """Why a value is wrong, without its place."""
+    """Raised for an invalid value. The caller adds the file and the key to the message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """`read` parses what a person wrote, `write` reverses it. `hint`: what is allowed."""
+    """Converts one kind of value. `read` parses what a person wrote, `write` reverses that, and
+    `hint` says what is allowed."""
 
     hint: str
     read: Callable[[Any], int]
@@ -34,17 +35,17 @@ class Unit:
 
 
 def is_list(value: object) -> TypeGuard[list[Any]]:
-    """Whether it is a list, whatever it holds."""
+    """Return whether it is a list, whatever it holds."""
     return isinstance(value, list)
 
 
 def duration_ns(text: object) -> int:
-    """Nanoseconds from "1.2s", "400ms", "250us" or "10m". Raises `BadValue`."""
+    """Return the nanoseconds from "1.2s", "400ms", "250us" or "10m". Raises `BadValue`."""
     return _read_duration(text, 1)
 
 
 def duration_text(ns: int) -> str:
-    """The shortest exact text for a duration."""
+    """Return the shortest exact text for a duration."""
     name = next((name for name in _SHOWN if abs(ns) >= _NS[name]), "s")
     text = f"{Decimal(ns) / _NS[name]:f}"
     return (text.rstrip("0").rstrip(".") if "." in text else text) + name

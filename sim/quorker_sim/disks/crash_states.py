@@ -51,12 +51,13 @@ class ForgetfulFile:
         self.sizes.clear()
 
     def lose(self) -> None:
-        """A failed fsync on Linux: the data stays readable, counts as clean and is never
-        written."""
+        """Act like a failed fsync on Linux: the data stays readable and counts as clean, but is
+        never written."""
         self.sectors.clear()
 
     def choices(self) -> list[int]:
-        """How many versions each unsynced sector has, then the size; 0 is the durable one."""
+        """Return how many versions each unsynced sector has, then the size; 0 is the durable
+        one."""
         return [*(len(versions) + 1 for versions in self.sectors.values()), len(self.sizes) + 1]
 
     def after_crash(self, chosen: Iterator[int]) -> bytes:
@@ -93,7 +94,8 @@ class NameChange:
         return 3 if is_rename else 2  # a rename may also leave the old name
 
     def apply(self, names: Names, choice: int) -> None:
-        """`choice`: 0 did not happen, 1 happened, 2 kept both names of a rename."""
+        """Apply the change to `names` as a crash left it. `choice` is 0 if it did not happen, 1 if
+        it did, and 2 if a rename kept both names."""
         if choice and self.appears is not None:
             names[self.appears] = self.file
         if choice == 1 and self.vanishes is not None:
@@ -101,7 +103,8 @@ class NameChange:
 
 
 class ForgetfulFileSystem:
-    """`before` is called before each operation, and may raise instead.
+    """A file system in memory that can lose unsynced data. It calls `before` ahead of each
+    operation, which may raise to fail it.
 
     `after_change` is called when a crash could show something new. `capacity`: bytes that fit.
     """
@@ -231,7 +234,7 @@ class ForgetfulFileSystem:
         file.durable = bytes(held)
 
     def at_rest(self) -> dict[str, bytes]:
-        """Files whose name and visible contents are durable."""
+        """Return the files whose name and visible contents are durable."""
         return {
             path: file.durable
             for path, file in sorted(self._durable.items())
@@ -241,13 +244,14 @@ class ForgetfulFileSystem:
     # What a crash leaves
 
     def image(self) -> dict[str, bytes | None]:
-        """What is left when only the process dies."""
+        """Return what is left when only the process dies."""
         return _image(
             {path: None if file is None else bytes(file.content) for path, file in self._names.items()}
         )
 
     def crash_images(self, limit: int, seed: int = 0) -> Iterator[dict[str, bytes | None]]:
-        """Every state after a power cut; beyond `limit`, the two extremes and `limit` samples."""
+        """Yield every state after a power cut; beyond `limit`, the two extremes and `limit`
+        samples."""
         files = self._files()
         radices = self._radices(files)
         total = 1
@@ -267,7 +271,7 @@ class ForgetfulFileSystem:
             yield self._after_crash(files, [draw.randrange(radix) for radix in radices])
 
     def _radices(self, files: Sequence[ForgetfulFile]) -> list[int]:
-        """The number of versions of each unsynced change: names first, then contents."""
+        """Return the number of versions of each unsynced change: names first, then contents."""
         return [
             *(change.choices for change in self._changes),
             *(count for file in files for count in file.choices()),
@@ -282,7 +286,7 @@ class ForgetfulFileSystem:
         return _image({path: None if file is None else contents[id(file)] for path, file in names.items()})
 
     def _files(self) -> list[ForgetfulFile]:
-        """Every file that a crash state could show."""
+        """Return every file that a crash state could show."""
         found = [*self._names.values(), *self._durable.values(), *(change.file for change in self._changes)]
         return list({id(file): file for file in found if file is not None}.values())
 
@@ -315,7 +319,7 @@ def _named(image: Image) -> Names:
 
 
 def _image(names: dict[str, bytes | None]) -> dict[str, bytes | None]:
-    """Without files whose directory is missing."""
+    """Return the image with these names, leaving out files whose directory is missing."""
     return {
         path: content
         for path, content in sorted(names.items())

@@ -25,7 +25,7 @@ WRITE_MAX_NS: Final = 2 * SECOND
 
 
 class DurableLog:
-    """What a crash cannot take: hard state, snapshot and log of a member."""
+    """The hard state, snapshot and log of a member that survive a crash."""
 
     __slots__ = (
         "commit_synced", "entries", "first", "hard_state", "is_damaged", "level", "lost", "snapshot", "state",
@@ -49,13 +49,13 @@ class DurableLog:
         return self.first + len(self.entries) - 1
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether this entry survives a crash, perhaps in the snapshot."""
+        """Return whether this entry survives a crash, perhaps in the snapshot."""
         if index <= self.snapshot.index:
             return True
         return index <= self.last and self.entries[index - self.first].term == term
 
     def held(self, index: int, term: int) -> bool:
-        """Whether it was ever durable, and only damage took it."""
+        """Return whether this entry was ever durable, even if damage has destroyed it since."""
         return self.holds(index, term) or self.lost.get(index) == term
 
     def write(self, record: Persist, state: Any) -> str:
@@ -84,26 +84,27 @@ class DurableLog:
         self.snapshot, self.state = snapshot, state
 
     def lose_from(self, index: int) -> None:
-        """Damage: entries from `index` on are unreadable."""
+        """Damage the log, so that entries from `index` on are unreadable."""
         self.is_damaged = True
         kept = max(index - self.first, 0)
         self.lost |= {entry.index: entry.term for entry in self.entries[kept:]}
         del self.entries[kept:]
 
     def forget(self, forgotten: DataLoss) -> None:
-        """A real disk notices at its start what the member may have forgotten."""
+        """Record what the member may have forgotten, which a real disk would notice at the next
+        start."""
         known = max(forgotten, self.hard_state.forgotten)
         self.hard_state = replace(self.hard_state, forgotten=known)
 
     def image(self) -> DurableLog:
-        """A copy, like a backup."""
+        """Return a copy of the disk's contents, like a backup."""
         twin = DurableLog(self.hard_state, self.snapshot, self.state)
         twin.commit_synced, twin.first, twin.entries = self.commit_synced, self.first, list(self.entries)
         twin.level = self.level
         return twin
 
     def put_back(self, image: DurableLog) -> None:
-        """Damage: an old image replaces the disk. Only the oracles know what it had promised
+        """Replace the disk by an old image. Only the oracles remember what the member promised
         since."""
         self.lost |= dict.fromkeys(range(image.first, self.snapshot.index + 1), 0)
         self.lose_from(self.first)
@@ -117,7 +118,7 @@ class DurableLog:
         self.hard_state = replace(state, commit_index=self.commit_synced)
 
     def become(self, found: DurableState, state: Any) -> None:
-        """Takes over what a recovery has read; others judge it."""
+        """Take over the state that a recovery has read, without checking it."""
         self.snapshot, self.state = found.snapshot, state
         self.first = found.snapshot.index + 1
         self.entries = list(found.entries)
@@ -135,7 +136,7 @@ class DurableLog:
 
 
 class LogDisk:
-    """One member's writes.
+    """The simulated disk of one member, which makes its writes durable in order.
 
     For each durable record, in order, it calls `on_durable(record, problem)`, then
     `on_flushed(seq)` for the group. A failed fsync calls `on_failed(record)`, any other failure
@@ -164,11 +165,11 @@ class LogDisk:
 
     @property
     def is_low(self) -> bool:
-        """Whether hardly any space is left."""
+        """Return whether hardly any space is left."""
         return self.full
 
     def open(self) -> bool:
-        """A process starts and reads the disk. False if it cannot.
+        """Read the disk for a starting process. Return False if it is unreadable.
 
         Raises `ConfigurationError` if the disk needs a newer build.
         """
@@ -178,11 +179,12 @@ class LogDisk:
 
     @property
     def level(self) -> int:
-        """Builds that do not support it cannot open this disk."""
+        """Return the level that a build must support to open this disk."""
         return self.durable.level
 
     def need_level(self, level: int) -> None:
-        """It is durable at once, before the first record that needs it."""
+        """Record durably that the disk needs `level`, before the first record of that level is
+        written."""
         self.durable.level = max(self.durable.level, level)
 
     def save_snapshot(self, meta: SnapshotMeta, state: Any) -> bool:
@@ -191,7 +193,7 @@ class LogDisk:
         return True
 
     def load_snapshot(self) -> Any:
-        """The newest state. None, after `on_broken()`, if it is unreadable."""
+        """Return the newest state. None, after `on_broken()`, if it is unreadable."""
         return self.durable.state
 
     def compact(self, keep_from: int) -> None:
@@ -199,12 +201,12 @@ class LogDisk:
 
     @property
     def may_have_lost(self) -> bool:
-        """Whether damage ever hit this disk."""
+        """Return whether damage ever hit this disk."""
         return self.durable.is_damaged
 
     @property
     def oldest_issued_ms(self) -> int | None:
-        """When the oldest undurable record was issued, in the node's milliseconds."""
+        """Return when the oldest undurable record was issued, in the node's milliseconds."""
         return self._lane[0][2] if self._lane else None
 
     def submit(self, record: Persist, state: Any, now_ms: int) -> None:
@@ -213,7 +215,8 @@ class LogDisk:
             self._flush()
 
     def latency_ns(self) -> int:
-        """Limited, because slow is not stuck: `stall` is."""
+        """Draw the latency of a write. It is bounded, because only `stall` stops a disk
+        completely."""
         return min(
             WRITE_MAX_NS,
             self.slowness
@@ -221,7 +224,7 @@ class LogDisk:
         )
 
     def crash(self) -> int:
-        """A prefix of the waiting records survives. Returns how many."""
+        """Keep a random prefix of the waiting records, and return how many survived."""
         word = self._draw()
         survivors = (word >> 32) * (len(self._lane) + 1) >> 32
         for _ in range(survivors):

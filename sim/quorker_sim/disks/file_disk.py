@@ -88,7 +88,8 @@ class Backup:
 
 
 class FileDisk(LogDisk):
-    """`damaged`: what was done to the data at rest. Only then may a recovery lose anything.
+    """A member's real storage on simulated files. `damaged` says what was done to the data at rest;
+    without damage, a recovery may lose nothing.
 
     A member of three or more may start anew after damage, without a vote. If it refuses, or cannot
     notice a loss, an operator tells it at its next start.
@@ -140,7 +141,8 @@ class FileDisk(LogDisk):
     # ------------------------------------------------------------------ starts and crashes
 
     def open(self) -> bool:
-        """Recovers. The first attempt may crash, too."""
+        """Run the real recovery, and return whether it succeeded. The first attempt may itself
+        crash."""
         before = self.fs.image()
         if self._found_damaged is None and self.damaged:
             self._found_damaged = self.fs.at_rest()
@@ -187,7 +189,7 @@ class FileDisk(LogDisk):
         self._attempt(lambda: storage.need_level(level))
 
     def _identity(self) -> Identity:
-        """A recreated directory has a new id."""
+        """Return the identity of the directory. A recreated directory has a new id."""
         name = mix(self._file_key ^ mix(self._file_draws)).to_bytes(8, "big")
         return Identity(CLUSTER_ID, self._node_id, name * 2)
 
@@ -278,7 +280,7 @@ class FileDisk(LogDisk):
         self.storage = storage
 
     def _begins_anew(self, found: Held, forgotten: DataLoss) -> bool:
-        """Whether a damaged disk gave up its data, said so, and still tells the truth."""
+        """Return whether a damaged disk gave up its data, said so, and still tells the truth."""
         if not self.damaged or not forgotten or found.entries or found.snapshot != NO_SNAPSHOT:
             return False
         promises = [(ledger.hard_state.term, ledger.hard_state.voted_for) for ledger in self._candidates()]
@@ -297,7 +299,8 @@ class FileDisk(LogDisk):
             raise Violation("the mark survives", f"{self._name} forgot that it may have forgotten promises")
 
     def _candidates(self) -> Iterator[Ledger]:
-        """Allowed results: what was acknowledged, then with each doubtful record and snapshot."""
+        """Yield the states that a recovery may find: what was acknowledged, and then that state
+        with each unacknowledged record and snapshot."""
         bases = [self._acknowledged]
         if self._doubtful_snapshot is not None:
             with_snapshot = self._acknowledged.copy()
@@ -312,7 +315,8 @@ class FileDisk(LogDisk):
                 yield ledger
 
     def _explains(self, ledger: Ledger, found: Held) -> bool:
-        """A damaged disk may lose its newest snapshot and use the one before, with its log."""
+        """Return whether the ledger matches what recovery found. A damaged disk may lose its newest
+        snapshot and use the one before, with its log."""
         if found.snapshot != ledger.newest:
             if not self.damaged or found != ledger.held(found.snapshot):
                 return False
@@ -349,7 +353,7 @@ class FileDisk(LogDisk):
         self.trust = replace(self.trust, rejoin=True)
 
     def _check_kept(self, before: Mapping[str, bytes]) -> None:
-        """A recovery deletes nothing unreadable. It may rename files."""
+        """Check that the recovery deleted no unreadable file. It may rename files."""
         after = self.fs.image()
         for path, content in before.items():
             kept = [data for name, data in after.items() if name.startswith(path)]
@@ -357,7 +361,7 @@ class FileDisk(LogDisk):
                 raise Violation("damage is left as it is", f"{self._name} lost {path} as it started")
 
     def keep(self) -> Backup:
-        """A backup of now."""
+        """Return a backup of the directory as it is now."""
         return Backup(
             self.fs.image(),
             self.durable.image(),
@@ -450,7 +454,8 @@ class FileDisk(LogDisk):
         return saved
 
     def load_snapshot(self) -> Any:
-        """A damaged file ends the process. The next one uses the snapshot before."""
+        """Load the newest snapshot. A damaged file ends the process, and the next process uses the
+        snapshot before it."""
         storage, meta = self.storage, self.durable.snapshot
         assert storage is not None
         try:
@@ -501,7 +506,8 @@ class FileDisk(LogDisk):
     # ------------------------------------------------------------------ bytes and draws
 
     def _encode(self, state: Any) -> bytes:
-        """A bare member's state is a number: padding makes it fill several sectors."""
+        """Return the state as snapshot bytes. A bare member's state is a number, which is padded to
+        fill several sectors."""
         if isinstance(state, bytes):
             return state
         return b"" if state == self._empty else state.to_bytes(8, "big") + bytes(state % 4 * CHUNK_BYTES)

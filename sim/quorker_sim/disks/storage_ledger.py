@@ -1,5 +1,5 @@
-"""What a storage has acknowledged, as plain dictionaries that share no code with
-`quorker_core.wire`."""
+"""Records what a storage has acknowledged, in dictionaries that share no code with
+`quorker_core.disk`."""
 
 from __future__ import annotations
 
@@ -58,7 +58,8 @@ class Ledger:
             self.snapshots[meta] = state
 
     def held(self, snapshot: SnapshotMeta | None = None) -> Held | None:
-        """Everything from `snapshot` on (default: the newest). None if it is no possible start."""
+        """Return what the disk must hold from `snapshot` on, by default from the newest. Return
+        None if the log cannot be replayed from there."""
         base = self.newest if snapshot is None else snapshot
         if base not in self.snapshots:
             return None
@@ -81,7 +82,7 @@ class Ledger:
 
 
 def held_by(storage: LogStorage) -> Held:
-    """What a storage found when it opened."""
+    """Return what a storage found when it opened."""
     durable = storage.durable
     meta = durable.snapshot
     state = b"" if meta == NO_SNAPSHOT else b"".join(storage.open_snapshot(meta))

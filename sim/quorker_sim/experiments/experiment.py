@@ -72,16 +72,16 @@ class Run:
 
     @property
     def sometimes(self) -> dict[str, int]:
-        """Rare situations, with their counts."""
+        """Return the rare situations that the run reached, with their counts."""
         return self.report.sometimes
 
     def noted(self, *words: str) -> dict[str, int]:
-        """Those with one of these words in their name."""
+        """Return the counts of the situations that have one of these words in their name."""
         return {what: count for what, count in self.sometimes.items() if any(word in what for word in words)}
 
     @property
     def replay(self) -> str:
-        """The command that repeats this run on any machine."""
+        """Return the command that repeats this run on any machine."""
         return replay_line(self.case)
 
     def check(self) -> Run:
@@ -98,7 +98,7 @@ class Run:
 
     @cached_property
     def story(self) -> Story:
-        """All events with causes. The first access runs the case again."""
+        """Return all events with causes. The first access runs the case again."""
         story = Story()
         run_case(self.case, story=story)
         return story
@@ -108,7 +108,7 @@ class Run:
         return self.story.events
 
     def table(self, *kinds: Kind | str) -> list[dict[str, Any]]:
-        """Events of these kinds, or all, as rows for a data frame."""
+        """Return the events of these kinds, or all, as rows for a data frame."""
         wanted = [Kind(kind) for kind in kinds] or list(Kind)
         return [
             {**asdict(event), "kind": event.kind.value, "at_ms": event.at_ns / 1e6}
@@ -117,8 +117,8 @@ class Run:
         ]
 
     def at(self, instant: str | int) -> Moment:
-        """The world after everything of that instant: "13.4s", or nanoseconds. At most the end of
-        the run."""
+        """Return the world after everything of that instant: "13.4s", or nanoseconds. At most the
+        end of the run."""
         return Moment(self.case, _instant_ns(instant), self.violation)
 
 
@@ -134,7 +134,7 @@ def _instant_ns(instant: str | int) -> int:
 
 
 class _Reached(Exception):
-    """The instant has come."""
+    """Raised to stop a run at the requested instant."""
 
 
 class Moment:
@@ -167,7 +167,7 @@ class Moment:
 
     @property
     def nodes(self) -> list[NodeView]:
-        """All members, by number."""
+        """Return all members, by number."""
         return [view_of(host) for host in self._hosts.values()]
 
     def node(self, number: int) -> NodeView:
@@ -178,17 +178,17 @@ class Moment:
 
     @property
     def leader(self) -> NodeView | None:
-        """The running leader of the highest term."""
+        """Return the running leader of the highest term."""
         host = leader_of(self._hosts)
         return None if host is None else view_of(host)
 
     @property
     def commit_index(self) -> int:
-        """What any leader has ever committed."""
+        """Return the highest index that any leader has committed."""
         return self._cluster.world.oracles.commit_index
 
     def table(self) -> list[dict[str, Any]]:
-        """Members as rows for a data frame."""
+        """Return the members as rows for a data frame."""
         return [{name: getattr(node, name) for name in COLUMNS} for node in self.nodes]
 
     @property
@@ -229,16 +229,17 @@ class NodeView:
 
     @property
     def uncommitted(self) -> tuple[Entry, ...]:
-        """Entries behind its commit index, which another leader may replace."""
+        """Return the entries after the member's commit index, which another leader may still
+        replace."""
         return self.entries(self.commit_index + 1, self.last_index)
 
     def entries(self, first: int, last: int) -> tuple[Entry, ...]:
-        """Its log from `first` to `last`, both included, without compacted entries."""
+        """Return the member's entries from `first` to `last` inclusive, except compacted ones."""
         return tuple(row for row in self.log if first <= row.index <= last)
 
 
 def view_of(host: Host) -> NodeView:
-    """What a member shows now."""
+    """Return what a member shows now."""
     raft, durable = host.raft, host.disk.durable
     if raft is None:
         state = durable.hard_state

@@ -29,7 +29,7 @@ MESSAGES_MAX: Final = 1_500  # more arrows are unreadable
 def members_over_time(
     run: Run, begin_ms: float = 0, end_ms: float | None = None, *, messages: bool = False
 ) -> Any:
-    """One lane for each member: color is the term, height the role.
+    """Plot one row for each member, in which the color shows its term and the height its role.
 
     Gaps are crashes, red bands faults, dots commits. `messages` adds arrows.
     """
@@ -88,8 +88,8 @@ def _draw_messages(
 
 
 def overlaps(rows: Iterable[Overlap]) -> Any:
-    """Measured overlaps of two holders against wall clock skew, with the theoretical maximum as
-    lines."""
+    """Plot the measured overlaps of two holders against wall clock skew, with the theoretical
+    maximum as lines."""
     found = list(rows)
     _, axes = _plot.subplots(figsize=(8, 4.2))
     skews = sorted({row.skew_ms for row in found})
@@ -110,7 +110,8 @@ def overlaps(rows: Iterable[Overlap]) -> Any:
 
 
 def detection(found: dict[str, Sequence[int | None]]) -> Any:
-    """By bug, the share of searches that found it after a number of runs (None: not found)."""
+    """Plot, for each bug, the share of searches that had found it after a number of runs. None
+    stands for a search that failed."""
     _, axes = _plot.subplots(figsize=(8, 4.2))
     for name, runs in found.items():
         reached = sorted(count for count in runs if count is not None)
@@ -123,7 +124,7 @@ def detection(found: dict[str, Sequence[int | None]]) -> Any:
 
 
 def sizes(steps: Sequence[Any]) -> Any:
-    """How a failing case shrank: what was left after each number of runs."""
+    """Plot how a failing case shrank: what was left after each number of runs."""
     _, axes = _plot.subplots(figsize=(8, 3.2))
     runs = [step.runs for step in steps]
     for place, name in enumerate(("faults and traps", "operations", "members", "unusual knobs")):
@@ -135,7 +136,7 @@ def sizes(steps: Sequence[Any]) -> Any:
 
 
 def searches(mutant: Mutant, count: int = 10, runs_max: int = 60) -> list[int | None]:
-    """How many runs each of several searches for a planted bug took."""
+    """Return how many runs each of several searches for a planted bug took."""
     found = [hunt(mutant, runs_max, number * runs_max) for number in range(count)]
     return [each.runs if each.violation else None for each in found]
 

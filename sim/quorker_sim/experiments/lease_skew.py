@@ -65,7 +65,7 @@ class Overlap:
 
 
 def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> float:
-    """The longest possible overlap if the holder's wall clock is `skew_ms` behind.
+    """Return the longest possible overlap if the holder's wall clock is `skew_ms` behind.
 
     With submitter time the lease ends `lease - skew` after its renewal, but the holder believes in
     it for its share. With log time the lease outlasts the belief.
@@ -77,7 +77,7 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
 
 
 def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]) -> Iterator[Overlap]:
-    """One row for each run."""
+    """Run each skew with each seed, and yield the overlap of each run."""
     for skew_ms in skews_ms:
         for seed in seeds:
             yield measure_one(lease_time, skew_ms, seed)
@@ -92,7 +92,8 @@ def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:
 
 
 def holder_cut_off(skew_ms: int, seed: int) -> Case:
-    """Three members with a client each. One member is cut off repeatedly while its client works."""
+    """Return a case of three members with a client each. One member is cut off repeatedly while its
+    client works."""
     start_ns = SECOND + 4 * skew_ms * MS  # younger leases hide the skew
     cuts = tuple(
         Fault(start_ns + number * 2 * CUT_NS, FaultKind.ISOLATE, CUT_NS, Target.ANY, HOLDER)

@@ -31,7 +31,8 @@ LOG: Final = "wal/"
 
 
 class LogDamage(Faults):
-    """Fewer than half of each relevant voter set may have forgotten something at once."""
+    """Damages disks of records. Fewer than half of each voter set may have lost data at the same
+    time."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
         super().__init__(world, nodes)
@@ -75,7 +76,8 @@ class LogDamage(Faults):
         return end
 
     def _damage(self, node: Host, fault: Fault, spoil: Callable[[DurableLog], None]) -> End | None:
-        """The process ends first: damage under a running one is another fault."""
+        """Crash the member and then damage its disk. Damage under a running process is a different
+        fault."""
         others = [other for other in self._nodes.values() if other is not node and _may_have_forgotten(other)]
         if 2 * (len(others) + 1) >= self._smallest_set():
             return missed
@@ -85,7 +87,7 @@ class LogDamage(Faults):
         return None
 
     def _smallest_set(self) -> int:
-        """The size of the smallest voter set that any member, running or not, still uses."""
+        """Return the size of the smallest voter set that any member, running or not, still uses."""
         if not self._world.case.spares:
             return self._world.case.voters
         known = [seen.conf_state for seen in self._world.oracles.seen.values()]
@@ -98,7 +100,8 @@ def _may_have_forgotten(node: Host) -> bool:
 
 
 class FileFaults(Faults):
-    """`damaged`: members that used up the budget. Each is damaged once, to keep the evidence."""
+    """Damages disks of files. Each member is damaged at most once, to keep the evidence, and is
+    then listed in `damaged`."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
         super().__init__(world, nodes)
@@ -145,7 +148,7 @@ class FileFaults(Faults):
         return put_back
 
     def scan(self) -> None:
-        """At least one undamaged member must have everything."""
+        """Check that at least one undamaged member has all committed data."""
         for node in self._nodes.values():
             for what in _files_of(node).happened:
                 self._world.note(what)
@@ -158,7 +161,8 @@ class FileFaults(Faults):
             raise Violation("durability", f"index {last.index} is on none of the undamaged disks {whole}")
 
     def _can_afford(self, node: Host) -> bool:
-        """Whether the member may be damaged; if so, it counts."""
+        """Return whether the budget allows damaging this member, and count the member if it
+        does."""
         if node.id in self.damaged or len(self.damaged) >= self._budget:
             return False
         self.damaged.append(node.id)
@@ -199,7 +203,7 @@ def _files_of(node: Host) -> FileDisk:
 
 
 def rot(fs: ForgetfulFileSystem, word: int) -> str:
-    """Flips one proven bit."""
+    """Flip one bit in data that is proven to be durable."""
     places = proven(fs)
     if not places:
         return ""
@@ -247,7 +251,7 @@ def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
 
 
 def proven(fs: ForgetfulFileSystem, folder: str = "") -> dict[str, int]:
-    """How many bytes of each file another file proves durable."""
+    """Return how many bytes of each file another file proves durable."""
     files = fs.at_rest()
     slots = [decode_slot(files.get(name, b""), None) for name in SLOT_NAMES]
     if slots == [None, None]:
@@ -269,5 +273,5 @@ def _pick(places: Mapping[str, int], word: int) -> str:
 
 
 def _sector(word: int, size: int) -> int:
-    """The start of a random sector."""
+    """Return the start of a random sector."""
     return word % size // SECTOR_BYTES * SECTOR_BYTES

@@ -31,12 +31,13 @@ STRIKE_LATE: Final = frozenset({K.ROLL_BACK})
 
 
 class Nemesis:
-    """Each fault ends after its time, and all end with the chaos."""
+    """Starts the faults of a case. Each fault ends after its duration, or with the chaos phase."""
 
     def __init__(
         self, world: World, nodes: Mapping[NodeId, Host], others: Mapping[FaultKind, Strike] | None = None
     ) -> None:
-        """`others`: how to strike what is not a member."""
+        """Prepare the faults. `others` has the functions that strike anything other than a
+        member."""
         self._world = world
         self._nodes = nodes
         damage = FileFaults if world.case.disk.files else LogDamage
@@ -146,7 +147,8 @@ class HostFaults(Faults):
         return lambda: setattr(node, "apply_ns", self._world.case.machine.apply_ns)
 
     def transfer(self, node: Host, fault: Fault) -> None:
-        """An operator need not know the leader."""
+        """Request a leadership transfer. Like an operator, this may address a member that does not
+        lead."""
         asked = self._nodes.get(fault.amount % (len(self._nodes) + 1)) or leader_of(self._nodes)
         if asked is not None:
             asked.ask(lambda raft: raft.transfer(node.id))

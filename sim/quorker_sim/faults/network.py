@@ -21,11 +21,12 @@ Strike: TypeAlias = Callable[[Host, Fault], End | None]
 
 
 def missed() -> None:
-    """Returned by a fault that hit nothing, which does not count."""
+    """Mark a fault that struck nothing. A fault returns this function so that it is not counted."""
 
 
 class Faults:
-    """Some kinds of faults. The method named after a kind begins it."""
+    """The base class for a group of faults. The method that is named after a kind of fault starts
+    it."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
         self._world = world
@@ -35,7 +36,7 @@ class Faults:
         return {kind: getattr(self, name) for kind in FaultKind if hasattr(self, name := kind.name.lower())}
 
     def scan(self) -> None:
-        """The run is over."""
+        """Check the effects of these faults at the end of the run."""
 
     def _repeat(self, act: Callable[[], int], heal: End) -> End:
         """Calls `act` now, and again after as many ns as it returns, until the fault ends."""
@@ -54,7 +55,7 @@ class Faults:
 
 
 class NetworkFaults(Faults):
-    """The network itself heals at the end of the chaos."""
+    """Starts the faults of links. The network heals by itself at the end of the chaos phase."""
 
     # ------------------------------------------------------------------ cuts
 
@@ -186,7 +187,7 @@ class NetworkFaults(Faults):
         return self._to(node) + self._from(node)
 
     def _across(self, fault: Fault, spared: tuple[NodeId, ...]) -> Pairs:
-        """All links between two groups. Bit i of `amount` is the group of node i."""
+        """Return all links between two groups. Bit i of `amount` is the group of node i."""
         return [
             (one, other)
             for one in self._nodes
@@ -195,7 +196,7 @@ class NetworkFaults(Faults):
         ]
 
     def _other(self, fault: Fault) -> NodeId:
-        """The other end of a fault between two members."""
+        """Return the other end of a fault between two members."""
         return fault.peer or fault.amount % len(self._nodes) + 1
 
     def _draw(self, fault: Fault) -> Stream:
@@ -208,7 +209,8 @@ class NetworkFaults(Faults):
 
 
 def unseen(ring: Sequence[NodeId]) -> Pairs:
-    """Links to cut so that each member hears a majority, and no two the same one."""
+    """Return the links to cut so that each member reaches a majority, but no two reach the same
+    one."""
     count = len(ring)
     majority = count // 2 + 1
     heard = {

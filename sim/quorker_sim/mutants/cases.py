@@ -51,7 +51,8 @@ HASTY: Final = {"election_ms": 20, "heartbeat_ms": 4}
 
 
 def _changed(case: Case, **changes: Any) -> Case:
-    """A dict changes some knobs of the case."""
+    """Return the case with these fields replaced. A dict as a value changes only the knobs that it
+    names."""
     knobs = {
         name: replace(getattr(case, name), **value) if isinstance(value, dict) else value
         for name, value in changes.items()
@@ -60,7 +61,7 @@ def _changed(case: Case, **changes: Any) -> Case:
 
 
 def _staged(case: Case, **changes: Any) -> Case:
-    """Only the faults of `plan` occur."""
+    """Return the case with no faults other than those of `plan`."""
     return _changed(case, **{"dead_in_calm": 0, "plan": (), "traps": ()} | changes)
 
 
@@ -92,27 +93,27 @@ def short(seed: int) -> Case:
 
 
 def churning(seed: int) -> Case:
-    """Membership changes in every run."""
+    """Return a case with membership changes in every run."""
     return expand(seed, CHURN)
 
 
 def churning_at_work(seed: int) -> Case:
-    """The same with a job store."""
+    """Return a case with membership changes and a job store."""
     return expand(seed, JOBS_CHURN)
 
 
 def busy(seed: int) -> Case:
-    """Members with a job store, and clients that work."""
+    """Return a case of members with a job store, and clients that work."""
     return expand(seed, LONG_JOBS)
 
 
 def bursting(seed: int) -> Case:
-    """The same for a shorter time, with operations in bursts."""
+    """Return a short case with a job store, whose operations come in bursts."""
     return expand(seed, JOBS)
 
 
 def on_files(seed: int) -> Case:
-    """Disks are files."""
+    """Return a case whose disks are files."""
     return expand(seed, FILES)
 
 
@@ -130,23 +131,23 @@ def _collide(case: Case) -> Case:
 
 
 def colliding(seed: int) -> Case:
-    """Candidates in every term: short elections, a slow network, and voters that crash after
-    voting."""
+    """Return a case with several candidates in every term: short elections, a slow network, and
+    voters that crash after voting."""
     return _collide(expand(seed, TRIO))
 
 
 def colliding_five(seed: int) -> Case:
-    """The same with five members and many duplicates."""
+    """Return a case like `colliding`, with five members and many duplicated messages."""
     return _changed(_collide(expand(seed, FIVE)), network={"duplicate_ppm": 500_000})
 
 
 def colliding_politely(seed: int) -> Case:
-    """The same as `colliding`, with pre-votes."""
+    """Return a case like `colliding`, with pre-votes."""
     return _changed(colliding(seed), raft={"pre_vote": True})
 
 
 def steady(seed: int) -> Case:
-    """Three healthy members, then the steady phase."""
+    """Return a case of three healthy members, then the steady phase."""
     return _staged(
         expand(seed, TRIO),
         steady=True,
@@ -158,7 +159,8 @@ def steady(seed: int) -> Case:
 
 
 def diverging(seed: int) -> Case:
-    """Leaders are cut off in turn while all members propose, with one entry per append."""
+    """Return a case in which leaders are cut off in turn while all members propose, with one entry
+    per append."""
     draw, case = Stream(seed, "diverging"), expand(seed, FIVE if seed % 2 else TRIO)
     ops = [
         dealt(at_ns, OpKind.PROPOSE, draw.between(1, case.voters), draw.choice((1, 1, 4)))
@@ -180,7 +182,8 @@ def diverging(seed: int) -> Case:
 
 
 def installing(seed: int) -> Case:
-    """Frequent snapshots without a log, for members that are cut off and lose data."""
+    """Return a case of frequent snapshots without a log, for members that are cut off and lose
+    data."""
     return _changed(
         diverging(seed),
         machine=MachineKnobs(snapshot_every=3, apply_ns=MS),
@@ -191,7 +194,8 @@ def installing(seed: int) -> Case:
 
 
 def swapping(seed: int) -> Case:
-    """Isolated leaders exchange voters constantly, among members that apply late."""
+    """Return a case in which isolated leaders exchange voters constantly, among members that apply
+    late."""
     draw, case = Stream(seed, "swapping"), expand(seed, CHURN)
     nodes = case.voters + case.spares
     kinds = (OpKind.SWAP, OpKind.SWAP, OpKind.ADD_VOTER, OpKind.REMOVE, OpKind.PROPOSE)
@@ -209,7 +213,8 @@ def swapping(seed: int) -> Case:
 
 
 def breaking(seed: int) -> Case:
-    """Real bytes over connections that reset constantly, with snapshots and swapped voters."""
+    """Return a case that sends real bytes over connections that reset constantly, with snapshots
+    and swapped voters."""
     draw, case = Stream(seed, "breaking"), swapping(seed)
     resets = [
         Fault(at_ns, FaultKind.CONNECTION_RESET, MS, node=draw.between(1, len(case.nodes)))
@@ -223,7 +228,7 @@ def breaking(seed: int) -> Case:
 
 
 def reading(seed: int) -> Case:
-    """Leaders are cut off repeatedly, while all members serve reads."""
+    """Return a case in which leaders are cut off repeatedly, while all members serve reads."""
     draw, case = Stream(seed, "reading"), expand(seed, TRIO)
     ops = [
         dealt(at_ns, draw.choice((OpKind.READ, OpKind.READ, OpKind.PROPOSE)), draw.choice((0, 1, 2, 3)))
@@ -237,7 +242,8 @@ def reading(seed: int) -> Case:
 
 
 def forwarded_reads(seed: int) -> Case:
-    """Followers read and restart within milliseconds, while old answers are in flight."""
+    """Return a case in which followers read and restart within milliseconds, while old answers are
+    in flight."""
     draw = Stream(seed, "forwarded reads")
     ops: list[Op] = []
     at_ms = 150
@@ -261,7 +267,8 @@ def forwarded_reads(seed: int) -> Case:
 
 
 def asking(seed: int) -> Case:
-    """Clients of isolated, frozen or slow members read from their memory while others write."""
+    """Return a case in which clients of isolated, frozen or slow members read from their memory
+    while others write."""
     draw, case = Stream(seed, "asking"), expand(seed, LONG_JOBS)
     kinds = (OpKind.READ_LOCAL, OpKind.READ_LOCAL, OpKind.READ_LINEAR, OpKind.ENQUEUE)
     ops = _asked(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
@@ -277,7 +284,7 @@ def asking(seed: int) -> Case:
 
 
 def roaming(seed: int) -> Case:
-    """The same with clients that change members after a short silence."""
+    """Return a case of stale reads whose clients change members after a short silence."""
     return _changed(asking(seed), jobs={"colocated": 0, "stuck_ms": 60})
 
 
@@ -285,7 +292,8 @@ def roaming(seed: int) -> Case:
 
 
 def limited(seed: int) -> Case:
-    """Clients mostly enqueue limited jobs, and move, pull and delete them."""
+    """Return a case in which clients mostly enqueue limited jobs, and move, pull and delete
+    them."""
     case = busy(seed)
     kinds = (*[OpKind.LIMITED] * 4, OpKind.PULL, OpKind.DELETE, OpKind.FETCH)
     ops = _asked(Stream(seed, "limited"), _times(case, 200, 40), kinds, _clients_of(case))
@@ -293,13 +301,15 @@ def limited(seed: int) -> Case:
 
 
 def busy_at_level_3(seed: int) -> Case:
-    """Like `busy`, at the level at which wall time never goes back and each completion is sent
-    alone. At later levels, some of its bugs are no bugs, and another oracle sees others first."""
+    """Return a case like `busy`, at the level at which wall time never goes back and each
+    completion is sent alone. At later levels, some of its bugs are no bugs, and another oracle sees
+    others first."""
     return at_level(busy(seed), 3)
 
 
 def working(seed: int) -> Case:
-    """Clients write journals, change their slot allocation and pause each other."""
+    """Return a case in which clients write journals, change their slot allocation and pause each
+    other."""
     case = busy(seed)
     kinds = (*[OpKind.JOURNAL] * 2, OpKind.DIVIDE, OpKind.PAUSE_SERVER, *[OpKind.ENQUEUE] * 2)
     ops = _asked(Stream(seed, "working"), _times(case, 200, 25), kinds, _clients_of(case))
@@ -307,7 +317,7 @@ def working(seed: int) -> Case:
 
 
 def by_contract(seed: int) -> Case:
-    """Clients use the storage API beside plain jobs, without faults."""
+    """Clients use the storage API beside ordinary jobs, without faults."""
     case = busy(seed)
     kinds = (
         OpKind.CONTRACT, OpKind.CONTRACT, OpKind.OFFER, OpKind.FETCH, OpKind.FETCH, OpKind.OWNED_LOCK, OpKind.ENQUEUE,
@@ -318,7 +328,8 @@ def by_contract(seed: int) -> Case:
 
 
 def in_batches(seed: int) -> Case:
-    """Clients make batches, and start, delete and cancel members, without faults."""
+    """Return a case in which clients make batches, and start, delete and cancel members, without
+    faults."""
     case = busy(seed)
     kinds = (*[OpKind.BATCH] * 3, OpKind.JOIN, OpKind.CALL_OFF, OpKind.REQUEUE, OpKind.DELETE)
     ops = _asked(Stream(seed, "in batches"), _times(case, 200, 40), kinds, _clients_of(case))
@@ -326,7 +337,8 @@ def in_batches(seed: int) -> Case:
 
 
 def keeping_time(seed: int) -> Case:
-    """Clients edit, pause, trigger and remove recurring jobs, while leaders are cut off."""
+    """Return a case in which clients edit, pause, trigger and remove recurring jobs, while leaders
+    are cut off."""
     draw, case = Stream(seed, "keeping time"), expand(seed, replace(TRIO_JOBS, chaos_ms=(2_000, 3_000)))
     ops = [
         dealt(at_ns, OpKind.RECUR, draw.between(1, 3), draw.below(1 << 16)) for at_ns in _times(case, 200, 60)
@@ -341,14 +353,14 @@ def keeping_time(seed: int) -> Case:
 
 
 def keeping_dates(seed: int) -> Case:
-    """Like `keeping_time`, with a start date and an end date on every schedule."""
+    """Return a case like `keeping_time`, with a start date and an end date on every schedule."""
     case = keeping_time(seed)
     ops = [replace(op, start_ms=50, end_ms=300) if op.kind is OpKind.RECUR else op for op in case.ops]
     return replace(case, ops=tuple(ops))
 
 
 def wrong_for_good(seed: int) -> Case:
-    """All wall clocks are ahead for the rest of the time. Schedules fire meanwhile."""
+    """Return a case in which all wall clocks jump ahead and stay there, while schedules fire."""
     draw, case = Stream(seed, "wrong for good"), keeping_time(seed)
     declared = [
         replace(dealt(at_ms * MS, OpKind.RECUR, 1, 0), name=name, act=act)
@@ -367,7 +379,7 @@ def wrong_for_good(seed: int) -> Case:
 
 
 def cut_off(seed: int) -> Case:
-    """Workers are cut off repeatedly for about the length of a lease."""
+    """Return a case in which workers are cut off repeatedly for about the length of a lease."""
     draw, case = Stream(seed, "cut off"), expand(seed, TRIO_JOBS)
     stall = FaultKind.LINE_STALL
     ways = (FaultKind.ISOLATE, FaultKind.DEAF, stall, stall, FaultKind.CLIENT_PAUSE)
@@ -386,7 +398,8 @@ def cut_off(seed: int) -> Case:
 
 
 def overloaded(seed: int) -> Case:
-    """The same with a slow disk, one round at a time, small queues and too many requests."""
+    """Return a case like `cut_off`, with a slow disk, one round at a time, small queues and too
+    many requests."""
     case = cut_off(seed)
     return _changed(
         case,
@@ -402,7 +415,8 @@ def _enqueued(draw: Stream, times: range) -> list[Op]:
 
 
 def handing_over(seed: int) -> Case:
-    """Workers crash, and leaders are asked to transfer to a member that cannot take over."""
+    """Return a case in which workers crash, and leaders are asked to transfer to a member that
+    cannot take over."""
     case = cut_off(seed)
     plan = [
         *(Fault(at, FaultKind.CLIENT_CRASH, 3_000 * MS) for at in _times(case, 300, 700)),
@@ -413,7 +427,8 @@ def handing_over(seed: int) -> Case:
 
 
 def cut_off_from_leaders(seed: int) -> Case:
-    """Followers lose the leader repeatedly, while their clients wait only briefly."""
+    """Return a case in which followers lose the leader repeatedly, while their clients wait only
+    briefly."""
     draw, case = (
         Stream(seed, "cut off from leaders"),
         expand(seed, replace(TRIO_JOBS, chaos_ms=(1_500, 2_000))),
@@ -436,7 +451,7 @@ def cut_off_from_leaders(seed: int) -> Case:
 
 
 def crowded(seed: int) -> Case:
-    """A store for few jobs, in which ended ones make room for new ones."""
+    """Return a case with a small store, which evicts finished jobs to accept new ones."""
     draw = Stream(seed, "crowded")
     kinds = (OpKind.ENQUEUE, OpKind.ENQUEUE, OpKind.CHAIN, OpKind.BATCH, OpKind.DELETE)
     case = _staged(
@@ -458,14 +473,14 @@ def crowded(seed: int) -> Case:
 
 
 def editing(seed: int) -> Case:
-    """The same with plain jobs, and clients give jobs other arguments."""
+    """Return a case like `crowded`, whose jobs have no options and get their arguments edited."""
     case, draw = crowded(seed), Stream(seed, "editing")
     edits = _asked(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), _clients_of(case))
     return replace(case, ops=by_time((*case.ops, *edits)))
 
 
 def contending(seed: int) -> Case:
-    """All clients want the same two locks and are cut off meanwhile."""
+    """Return a case in which all clients request the same two locks and are cut off meanwhile."""
     draw, case = Stream(seed, "contending"), cut_off(seed)
     ops = [
         dealt(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
@@ -475,7 +490,7 @@ def contending(seed: int) -> Case:
 
 
 def lagging(seed: int) -> Case:
-    """Members with slow disks are cut off and catch up by snapshots."""
+    """Return a case in which members with slow disks are cut off and catch up by snapshots."""
     draw, case = Stream(seed, "lagging"), cut_off(seed)
     plan = [
         Fault(at_ns, FaultKind.ISOLATE, draw.between(100, 400) * MS, Target.FOLLOWER, draw.between(1, 3))
@@ -486,12 +501,14 @@ def lagging(seed: int) -> Case:
 
 
 def trimming(seed: int) -> Case:
-    """The same, with next to no log in memory, and snapshots only for members that need one."""
+    """Return a case like `lagging`, with almost no log in memory, and snapshots only for members
+    that need one."""
     return replace(lagging(seed), machine=MachineKnobs(keep_bytes=1))
 
 
 def visiting(seed: int) -> Case:
-    """Clients that take no jobs hold locks for longer than idle sessions stay open."""
+    """Return a case in which clients that take no jobs hold locks for longer than idle sessions
+    stay open."""
     draw, case = Stream(seed, "visiting"), expand(seed, TRIO_JOBS)
     ops = [
         replace(op, hold_ms=draw.between(500, 2_000))
@@ -502,7 +519,8 @@ def visiting(seed: int) -> Case:
 
 
 def stalling(seed: int) -> Case:
-    """Disks of followers stall, until a snapshot overtakes grants to workers that pull jobs too."""
+    """Return a case in which disks of followers stall, until a snapshot overtakes grants to workers
+    that pull jobs too."""
     draw, case = Stream(seed, "stalling"), cut_off(seed)
     plan = [
         Fault(at_ns, FaultKind.DISK_STALL, draw.between(100, 300) * MS, Target.FOLLOWER)
@@ -518,7 +536,8 @@ def stalling(seed: int) -> Case:
 
 
 def napping(seed: int) -> Case:
-    """Workers freeze after a request, wake to the answer and are then cut off."""
+    """Return a case in which workers freeze after a request, wake to the answer and are then cut
+    off."""
     draw, case = Stream(seed, "napping"), expand(seed, TRIO_JOBS)
     plan: list[Fault] = []
     ops = _enqueued(draw, _times(case, 200, 150))
@@ -543,7 +562,7 @@ def napping(seed: int) -> Case:
 
 
 def retiring(seed: int) -> Case:
-    """Three healthy members with a job store, until the leader is stopped."""
+    """Return a case of three healthy members with a job store, until the leader is stopped."""
     return _staged(
         expand(seed, replace(TRIO_JOBS, chaos_ms=(300, 600))),
         steady=True,
@@ -555,7 +574,7 @@ def retiring(seed: int) -> Case:
 
 
 def joining(seed: int) -> Case:
-    """An operator adds a fourth member."""
+    """Return a case in which an operator adds a fourth member."""
     case = retiring(seed)
     at_ns = Stream(seed, "joining").below(case.chaos_ns)
     ops = sorted((*case.ops, Op(at_ns, OpKind.ADD_MEMBER, 4)), key=lambda op: op.at_ns)
@@ -566,7 +585,8 @@ def joining(seed: int) -> Case:
 
 
 def damaged(seed: int) -> Case:
-    """Leaders crash and are damaged repeatedly, so a voter's lost promises matter at once."""
+    """Return a case in which leaders crash and are damaged repeatedly, so a voter's lost promises
+    matter at once."""
     case = expand(seed, replace(DAMAGE, sizes=(3,)))
     kinds = (FaultKind.LOSE_SUFFIX, FaultKind.CRASH, FaultKind.WIPE, FaultKind.ISOLATE)
     targets = (Target.FOLLOWER, Target.LEADER)
@@ -578,7 +598,8 @@ def damaged(seed: int) -> Case:
 
 
 def dying(seed: int) -> Case:
-    """Members with slow disks crash in turn and restart at once, while all propose."""
+    """Return a case in which members with slow disks crash in turn and restart at once, while all
+    propose."""
     case = expand(seed, FILES_TRIO)
     plan = [Fault(at_ns, FaultKind.CRASH, MS, node=1 + at_ns // MS % 3) for at_ns in _times(case, 30, 20)]
     return _staged(
@@ -592,12 +613,12 @@ def dying(seed: int) -> Case:
 
 
 def saving(seed: int) -> Case:
-    """The same with snapshots every few entries."""
+    """Return a case like `dying`, with a snapshot every few entries."""
     return replace(dying(seed), machine=MachineKnobs(snapshot_every=4))
 
 
 def damaging(seed: int) -> Case:
-    """Each run damages a disk and crashes its member."""
+    """Return a case in which each run damages a disk and crashes its member."""
     draw, case = Stream(seed, "damaging"), expand(seed, FILES_TRIO)
     at_ns = draw.between(case.chaos_ns // 4, case.chaos_ns)
     ways = (FaultKind.FILE_ROT, FaultKind.FILE_ROT, FaultKind.FILE_STALE, FaultKind.FILE_MISDIRECTED)
@@ -606,7 +627,8 @@ def damaging(seed: int) -> Case:
 
 
 def wiped(seed: int) -> Case:
-    """A disk is wiped, and its member crashes repeatedly while it rejoins."""
+    """Return a case in which a disk is wiped, and its member crashes repeatedly while it
+    rejoins."""
     draw, case = Stream(seed, "wiped"), expand(seed, FILES_TRIO)
     node, at_ns = draw.between(1, 3), draw.between(60, 150) * MS
     deaths = [Fault(at_ns + after * MS, FaultKind.CRASH, MS, node=node) for after in range(4, 60, 6)]

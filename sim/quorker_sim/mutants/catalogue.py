@@ -40,20 +40,20 @@ FAST_RUNS: Final = 60
 
 
 def mutant_named(name: str, where: str) -> Mutant:
-    """The planted bug of that name. Raises `InvalidInput`; `where` starts the message."""
+    """Return the planted bug of that name. Raises `InvalidInput`; `where` starts the message."""
     if name not in MUTANTS:
         raise InvalidInput(f"{where}: there is no planted bug {name!r}; `quorker sim ls` lists them")
     return MUTANTS[name]
 
 
 def fast() -> list[Mutant]:
-    """Bugs that a few runs find."""
+    """Return the bugs that a few runs find."""
     return [mutant for mutant in MUTANTS.values() if not mutant.equivalent and _cost(mutant) <= FAST_RUNS]
 
 
 def _cost(mutant: Mutant) -> int:
-    """A run with a job store costs three times as much, and ten times that if it uses up its
-    events."""
+    """Estimate the cost of finding a bug. A run with a job store costs three times as much as one
+    without, and ten times that if it uses up its events."""
     with_jobs = mutant.case(0).jobs is not None
     spends_events = with_jobs and "event budget" in mutant.oracles
     return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)

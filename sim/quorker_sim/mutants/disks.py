@@ -167,7 +167,8 @@ def _read_unchecked(data: bytes, offset: int, header: wal.RecordHeader, _: int) 
 
 
 def _crc_of_beginning(data: bytes, seed: int = 0) -> int:
-    """Of each piece of a payload; an entry has two, its term and its data."""
+    """Checksum only the beginning of each part of a payload. An entry has two parts, its term and
+    its data."""
     return crc32(data[:32], seed)
 
 

@@ -30,7 +30,8 @@ class HuntResult(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`report`: the run that broke a promise. `runs` includes it."""
+    """The result of a search for a planted bug. `report` is the run that broke a guarantee, and
+    `runs` includes that run."""
 
     mutant: Mutant
     runs: int
@@ -53,7 +54,8 @@ class Finding:
 
 
 def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> Finding:
-    """Runs the bug's cases by rising seeds. `runs_max` 0: its budget."""
+    """Run the bug's cases with rising seeds until one fails. If `runs_max` is 0, the bug's own
+    budget applies."""
     events = runs = 0
     with planted(mutant):
         for runs in range(1, (runs_max or mutant.budget) + 1):
@@ -74,7 +76,7 @@ def run_with(mutant: Mutant, cases: Sequence[Case], run: Callable[[Case], Report
 
 
 def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[Report]) -> str:
-    """Why these runs did not show the bug, or "".
+    """Return why these runs did not show the bug, or "".
 
     `expect.mutant` names the scenario's bug, `expect.oracle` the oracle that must report it.
     """
@@ -97,21 +99,23 @@ def replay(name: str, seed: int, sink: Callable[[str], None] | None = None) -> R
 
 
 def left_behind(report: Report) -> str:
-    """What two equal runs have in common."""
+    """Return a text that is the same for two runs if they took the same course."""
     return f"{report.digest} {report.violation}"
 
 
 def digests(seeds: Mapping[str, int]) -> dict[str, str]:
-    """The digest of each bug's run."""
+    """Return the digest of each bug's run."""
     return {name: left_behind(replay(name, seed)) for name, seed in seeds.items()}
 
 
 def digests_in(place: Place, seeds: Mapping[str, int]) -> dict[str, str]:
-    """The same in another process, with other hashes or another interpreter."""
+    """Return the digest of each bug's run, computed with another hash seed or another
+    interpreter."""
     found: dict[str, str] = ask(place, dict(seeds), f"from {__name__} import answer_stdin; answer_stdin()")
     return found
 
 
 def answer_stdin() -> None:
-    """The part of that process."""
+    """Compute the digests that standard input requests. The child process of `digests_in` calls
+    this."""
     json.dump(digests(json.load(sys.stdin)), sys.stdout)

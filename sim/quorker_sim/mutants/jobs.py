@@ -50,7 +50,7 @@ DIFFERENT: Final = ("replicas are equal [C5]",)
 
 
 def _unfenced(kind: type[Any]) -> Change:
-    """A report counts as if the current holder had sent it."""
+    """Return a change that accepts a command as if the job's current holder had sent it."""
 
     def judge(handle: Any, tables: Tables, command: Any) -> Reply:
         job = tables.jobs.get(command.job_id)
@@ -61,7 +61,7 @@ def _unfenced(kind: type[Any]) -> Change:
 
 
 def _restored(rows: Callable[[JobStore], Iterable[Any]], forget: Callable[[Any], None]) -> Change:
-    """A store restored from a snapshot lacks something."""
+    """Return a change that makes a store forget something when it is restored from a snapshot."""
 
     def restore(rebuild: Any, *args: Any) -> JobStore:
         store: JobStore = rebuild(*args)

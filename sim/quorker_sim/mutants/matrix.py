@@ -24,7 +24,8 @@ FOUND_PERCENT_MIN: Final = 90
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line. `faults`: what is left in the shrunk case."""
+    """The result for one planted bug. `faults` counts the faults that are left in the shrunk
+    case."""
 
     name: str
     area: str
@@ -69,7 +70,7 @@ def _shrunk_faults(mutant: Mutant, seed: int) -> int:
 
 
 def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = measure) -> Iterator[Row]:
-    """The rows in order of `names`, measured in several processes."""
+    """Yield the rows in order of `names`, measured in several processes."""
     if jobs <= 1:
         yield from map(measure_one, names)
         return
@@ -92,7 +93,7 @@ def replayed(rows: Sequence[Row], places: Sequence[Place], jobs: int) -> list[st
 
 
 def is_accepted(rows: Sequence[Row]) -> bool:
-    """Whether no wrong oracle reported a bug, and at least nine in ten were found."""
+    """Return whether no wrong oracle reported a bug, and at least nine in ten were found."""
     wanted = [row for row in rows if row.verdict != HuntResult.SILENT]
     found = sum(row.verdict == HuntResult.FOUND for row in wanted)
     mistaken = any(row.verdict == HuntResult.MISTAKEN for row in wanted)
@@ -111,7 +112,7 @@ def line_of(row: Row) -> str:
 
 
 def summary_of(rows: Sequence[Row]) -> str:
-    """How many bugs were found, and at what cost."""
+    """Return how many bugs were found, and at what cost."""
     wanted = [row for row in rows if row.verdict != HuntResult.SILENT]
     found = [row for row in wanted if row.verdict == HuntResult.FOUND]
     ordinary = [row for row in found if row.case in ("short", "busy") and row.runs <= 1_000]

@@ -33,7 +33,8 @@ COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in RULES.values())
 
 
 class PlantError(Exception):
-    """The place of a bug is missing: the code has moved, so the bug must follow."""
+    """Raised if the attribute that a bug replaces does not exist. The code has moved, so the bug
+    must follow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +74,8 @@ def _is_table(owner: object) -> bool:
 
 
 def _require_arguments(act: Any, original: Any, more: int) -> None:
-    """Otherwise the call would fail instead of showing the bug."""
+    """Check that `act` takes the arguments of the original. Otherwise the call would fail instead
+    of showing the bug."""
     if isfunction(act) and isfunction(original) and not act.__code__.co_flags & CO_VARARGS:
         wanted = original.__code__.co_argcount + more
         if act.__code__.co_argcount != wanted:
@@ -81,12 +83,13 @@ def _require_arguments(act: Any, original: Any, more: int) -> None:
 
 
 def instead(owner: Any, name: Any, value: Act | object) -> Change:
-    """Replaces it by `value`. A function gets the same arguments."""
+    """Return a change that replaces the attribute by `value`. A function gets the original's
+    arguments."""
     return Change(owner, name, value)
 
 
 def around(owner: Any, name: Any, act: Act) -> Change:
-    """Calls `act` with the original as first argument."""
+    """Return a change that calls `act` with the original as first argument."""
 
     def enclose(act: Any, original: Any) -> object:
         def call(*args: Any, **named: Any) -> Any:
@@ -98,7 +101,7 @@ def around(owner: Any, name: Any, act: Act) -> Change:
 
 
 def before(owner: Any, name: Any, act: Act) -> Change:
-    """Calls `act` first, with the same arguments."""
+    """Return a change that calls `act` before the original, with the same arguments."""
 
     def precede(act: Any, original: Any) -> object:
         def call(*args: Any, **named: Any) -> Any:
@@ -111,7 +114,7 @@ def before(owner: Any, name: Any, act: Act) -> Change:
 
 
 def after(owner: Any, name: Any, act: Act) -> Change:
-    """Calls `act` last, with the same arguments."""
+    """Return a change that calls `act` after the original, with the same arguments."""
 
     def follow(act: Any, original: Any) -> object:
         def call(*args: Any, **named: Any) -> Any:
@@ -127,8 +130,8 @@ def after(owner: Any, name: Any, act: Act) -> Change:
 def keeping(
     owner: Any, name: Any, attribute: str, meanwhile: Callable[[Any], object] = lambda value: value
 ) -> Change:
-    """Restores an attribute of the first argument after the call. `meanwhile` gives its value
-    during it."""
+    """Return a change that restores an attribute of the first argument after the call. `meanwhile`
+    gives its value during it."""
 
     def restore(original: Any, self: Any, *args: Any) -> Any:
         kept = getattr(self, attribute)
@@ -141,7 +144,7 @@ def keeping(
 
 
 def always(answer: object) -> Callable[..., Any]:
-    """A function with one answer."""
+    """Return a function that ignores its arguments and returns `answer`."""
 
     def answer_all(*_: object, **__: object) -> object:
         return answer
@@ -151,7 +154,8 @@ def always(answer: object) -> Callable[..., Any]:
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """`wrong`: what the bug does. `known`: who had it. `oracles`: which may report it.
+    """A planted bug. `wrong` says what it does, `known` which projects had it, and `oracles` which
+    oracles may report it.
 
     `budget`: it must be found within this many runs, about three times what it took. `case` makes
     the runs from seeds. `equivalent`: why no run can show a bug behind a second defence.
@@ -178,7 +182,7 @@ def bug(
     known: str = "",
     equivalent: str = "",
 ) -> Mutant:
-    """A row of a table of planted bugs."""
+    """Declare a planted bug, as one row of a table."""
     return Mutant(name, wrong, changes, oracles, budget, case, known, equivalent)
 
 

@@ -41,14 +41,16 @@ def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: Networ
 
 
 def exchanging_late(seed: int) -> Case:
-    """The leaving member applies the change late, and may still believe it is a voter."""
+    """Return a case in which the leaving member applies the change late, and may still believe it
+    is a voter."""
     split_ns = Stream(seed, "exchanging late").between(2, 30) * MS
     late = Fault(_CHANGED_NS - 5 * MS, FaultKind.SLOW_APPLIER, 250 * MS, node=3, amount=100 * MS)
     return _exchange(seed, split_ns, (late,), NetworkKnobs(median_ns=MS))
 
 
 def exchanging_forgetful(seed: int) -> Case:
-    """The leaving member has a slow disk, crashes with the change, restarts and campaigns first."""
+    """Return a case in which the leaving member has a slow disk, crashes with the change, restarts
+    and campaigns first."""
     draw = Stream(seed, "exchanging forgetful")
     split_ns = draw.between(10, 25) * MS
     plan = (
@@ -60,13 +62,15 @@ def exchanging_forgetful(seed: int) -> Case:
 
 
 def exchanging_unheard(seed: int) -> Case:
-    """The split comes before the others learn that the change is committed."""
+    """Return a case in which the split comes before the others learn that the change is
+    committed."""
     split_ns = Stream(seed, "exchanging unheard").between(16, 50) * MS // 2
     return _exchange(seed, split_ns, (), NetworkKnobs(median_ns=6 * MS))
 
 
 def reborn(seed: int) -> Case:
-    """A leader whose disk stalls crashes and leads again, without what only 2 has.
+    """Return a case in which a leader with a stalled disk crashes and leads again, without the
+    entries that only member 2 has.
 
     2 is deaf and 3 gets no appends. Acknowledgements of 2 to the former incarnation are still in
     flight.
@@ -93,8 +97,8 @@ def reborn(seed: int) -> Case:
 
 
 def waking(seed: int) -> Case:
-    """A follower wakes to appends of two leaders: one that only it hears, and the one that the
-    others elected."""
+    """Return a case in which a frozen follower wakes up to appends from two leaders: an old one
+    that reaches nobody else, and the new one."""
     draw = Stream(seed, "waking")
     plan = (
         Fault(15 * MS, FaultKind.CAMPAIGN, MS, node=1),
@@ -114,7 +118,8 @@ def waking(seed: int) -> Case:
 
 
 def shuffled(seed: int) -> Case:
-    """A new member gets a long log entry by entry, out of order and with duplicates."""
+    """Return a case in which a new member gets a long log entry by entry, out of order and with
+    duplicates."""
     ops = [Op(at_ns, OpKind.PROPOSE, 0, count=4) for at_ns in range(100 * MS, 200 * MS, 4 * MS)]
     return Case(
         seed=seed,
@@ -129,8 +134,8 @@ def shuffled(seed: int) -> Case:
 
 
 def overwritten(seed: int) -> Case:
-    """A follower with a stalled disk gets entries of an isolated leader, then those of the next
-    one.
+    """Return a case in which a follower with a stalled disk gets entries of an isolated leader,
+    then those of the next one.
 
     The first write finishes before the second. By then the new entries are committed elsewhere.
     """

@@ -38,7 +38,8 @@ def _upgraded(
     changes: Iterable[Op] = (),
     steps_ms: tuple[int, ...] = (500, 800, 1_100),
 ) -> Case:
-    """Three members are upgraded in turn; a spare one is not. Commits are slow."""
+    """Return a case with slow commits, in which three members are upgraded in turn and a spare one
+    is not."""
     steps = [Fault(at * MS, FaultKind.UPGRADE, 0, node=node) for node, at in enumerate(steps_ms, 1)]
     work = [Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 20 % 3) for at_ms in range(100, 1_900, 20)]
     return Case(
@@ -58,7 +59,8 @@ def _upgraded(
 
 
 def taken_back(seed: int) -> Case:
-    """The last member is away until its upgrade. Around the raise, another one is downgraded."""
+    """Return a case in which the last member is down until its upgrade, and another is downgraded
+    while the level rises."""
     draw = Stream(seed, "taken back")
     away = Fault(850 * MS, FaultKind.CRASH, 400 * MS, node=3)
     back = Fault(draw.between(1_350, 1_385) * MS, FaultKind.DOWNGRADE, 0, node=draw.between(1, 3), amount=1)
@@ -66,13 +68,13 @@ def taken_back(seed: int) -> Case:
 
 
 def long_away(seed: int) -> Case:
-    """The last member is away while the others could raise the level."""
+    """Return a case in which the last member is down while the others could raise the level."""
     away = Fault(400 * MS, FaultKind.CRASH, 1_600 * MS, node=3)
     return _upgraded(seed, [away], steps_ms=(600, 900, 1_900))
 
 
 def joining_old(seed: int) -> Case:
-    """The spare member becomes a learner and leaves, repeatedly."""
+    """Return a case in which the spare member becomes a learner and leaves, repeatedly."""
     every_ms = Stream(seed, "joining old").between(110, 140)
     kinds = (OpKind.ADD_LEARNER, OpKind.REMOVE)
     times = range(1_000, 1_800, every_ms)
@@ -80,7 +82,7 @@ def joining_old(seed: int) -> Case:
 
 
 def dying_members(seed: int) -> Case:
-    """All begin at the newest level. One after the other is away for half a second."""
+    """Return a case at the newest level, in which each member in turn is down for half a second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
     jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)  # some stay free for a few entries

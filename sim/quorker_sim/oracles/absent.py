@@ -1,6 +1,7 @@
-"""A leader that knows that a member is gone hands no new job to the sessions behind it [T5].
+"""Checks that a leader grants no new job to the sessions of a member that it knows to be gone [T5].
 
-What they run stays theirs until their lease ends. They are back with their next command.
+These sessions keep their running jobs until their leases end. A session gets jobs again after its
+next command.
 """
 
 from __future__ import annotations
@@ -17,26 +18,26 @@ from quorker_sim.oracles.late_ends import ROOMY_BYTES
 
 ROOMY_GROUPS: Final = 1_000
 ON_THE_WAY: Final = 3
-"""Entries of clients that the leader may add before the one that stops the grants. Upkeep goes
-before both."""
+"""The leader may append this many entries of clients before the entry that stops the grants.
+Maintenance entries do not count."""
 
 
 def may_refuse(replica: Replica) -> bool:
-    """Whether the log has so little room that the command must be repeated later."""
+    """Return whether the log is so full that the command may have to be repeated later."""
     config = replica.config
     return config.reserved_groups < ROOMY_GROUPS or 0 < config.raft.max_uncommitted_bytes < ROOMY_BYTES
 
 
 class AbsentSessions:
-    """By session: when its member was gone, in which term, and how many entries with commands of
-    clients followed."""
+    """Remembers for each session when its member disconnected, in which term, and how many entries
+    of clients followed."""
 
     def __init__(self) -> None:
         self._gone: dict[int, tuple[int, int, int]] = {}
         self._ways: dict[int, tuple[Replica, NodeId]] = {}  # the leader, and the member that is gone
 
     def on_member_gone(self, replica: Replica, peer: NodeId, now_ns: int) -> None:
-        """Called with what the member `replica` has just noticed."""
+        """Record that `replica` has noticed that `peer` is gone."""
         leader, store = replica.raft.acting_as, replica.store
         if not isinstance(leader, Leader) or leader.transfer_to != NOBODY:  # it would add nothing
             return
@@ -51,13 +52,14 @@ class AbsentSessions:
                 self._ways[session_id] = replica, peer
 
     def _came_another_way(self, session_id: int) -> bool:
-        """Then it is back, also if the leader has refused its commands."""
+        """Return whether the session has reached the leader by another route. It then counts as
+        connected, even if its commands were refused."""
         leader, peer = self._ways[session_id]
         return leader.heard_through.get(session_id, peer) != peer
 
     def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
-        """`spoke`: sessions with commands in this entry, 0 for the leader. `granted`: those with a
-        new job."""
+        """Check the grants of an entry. `spoke` lists the sessions with commands in it, with 0 for
+        the leader, and `granted` those that got a job."""
         for session_id, (gone_ns, gone_term, followed) in list(self._gone.items()):
             if session_id in spoke or term != gone_term or self._came_another_way(session_id):
                 del self._gone[session_id]

@@ -18,7 +18,8 @@ from quorker_sim.world.kernel import MS
 
 
 class RealTime:
-    """`newest`: the highest log index that any client knows."""
+    """Checks that replies and reads respect real time. `newest` is the highest log index that any
+    client knows."""
 
     def __init__(self) -> None:
         self.newest = 0
@@ -73,13 +74,14 @@ class Ages:
         self.told = 0
 
     def on_applied(self, index: int, now_ns: int) -> None:
-        """Only the first member that applies an index counts."""
+        """Record when an index was first applied by any member."""
         if not self._newest or index > self._newest[-1]:
             self._when_ns.append(now_ns)
             self._newest.append(index)
 
     def on_answer(self, node_id: int, index: int, age_ms: int, now_ns: int) -> None:
-        """A member answers as of `index`, which may be `age_ms` old."""
+        """Check an answer that reflects the log up to `index` and claims to be at most `age_ms`
+        old."""
         if age_ms == UNKNOWN:
             return
         self.told += 1
@@ -112,7 +114,7 @@ class ToldEnds:
         self._ended.setdefault(session, index)
 
     def on_told(self, who: str, session: int, reason: str) -> None:
-        """`who` says or believes that the session has ended."""
+        """Check that the log has ended a session that `who` reports as ended."""
         self.told += 1
         if session not in self._ended:
             raise Violation("told ends are true", f"{who}: session {session} ended ({reason}), but it lives")

@@ -15,7 +15,8 @@ from quorker_sim.world.world import World
 
 
 class Believer(Protocol):
-    """A process. `waking`: it was frozen, and has not read its clock yet."""
+    """A process that may hold jobs or locks. `waking` means that it was frozen and has not read its
+    clock since."""
 
     id: int
     paused: bool
@@ -30,7 +31,7 @@ class Belief:
 
 
 class Beliefs:
-    """Who believes to hold which job or lock, in true time."""
+    """Tracks which process believes that it holds which job or lock, in true time."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -39,7 +40,8 @@ class Beliefs:
         self._begun: set[int] = set()
 
     def revoke(self, what: str, token: int) -> None:
-        """The store took it away on purpose; the holder may not know yet."""
+        """Record that the store has revoked a job or lock on purpose. Its holder may not know
+        yet."""
         self._revoked.add(token)
         self.let_go(what, token)
 
@@ -70,7 +72,7 @@ class Beliefs:
             self._tell_end(what, belief)
 
     def forget(self, holder: Believer) -> None:
-        """The process crashed."""
+        """Forget what a crashed process believed."""
         for what, held in self._held.items():
             for token in [token for token, belief in held.items() if belief.holder is holder]:
                 self._tell_end(what, held.pop(token))

@@ -37,7 +37,8 @@ FIRST: Final = 1  # the index of the snapshot that every member starts from
 
 
 class Violation(Exception):
-    """A broken promise. `oracle`: its name in `names`. `detail`: what was seen."""
+    """Raised when a run breaks a guarantee. `oracle` is a name from `names`, and `detail` says what
+    was observed."""
 
     def __init__(self, oracle: str, detail: str) -> None:
         super().__init__(oracle, detail)
@@ -49,7 +50,7 @@ class Violation(Exception):
 
 
 class MemberView(Protocol):
-    """What the checks read of a running member. `Raft` has it."""
+    """The attributes of a running `Raft` that the checks read."""
 
     @property
     def term(self) -> int: ...
@@ -75,14 +76,14 @@ class Seen:
 
 
 def majorities_of(conf_state: ConfState) -> tuple[tuple[NodeId, ...], ...]:
-    """The voter sets that must each agree."""
+    """Return the voter sets that must each agree."""
     if conf_state.voters_outgoing:
         return conf_state.voters, conf_state.voters_outgoing
     return (conf_state.voters,)
 
 
 def next_state(state: int, entry: Entry) -> int:
-    """A digest of everything applied so far, in order."""
+    """Return a digest of everything applied so far, in order."""
     return crc32(entry.data, state ^ entry.term) ^ entry.index
 
 
@@ -105,11 +106,12 @@ class Oracles:
 
     @property
     def commit_index(self) -> int:
-        """The highest index that any leader ever committed."""
+        """Return the highest index that any leader ever committed."""
         return FIRST + len(self.committed)
 
     def uncommitted(self) -> list[Entry]:
-        """Written entries behind the commit index; some may still be committed."""
+        """Return the written entries after the commit index. Some of them may still be
+        committed."""
         return [entry for (index, _), (entry, _) in self._written.items() if index > self.commit_index]
 
     # ------------------------------------------------------------------ starts and leaders
@@ -123,7 +125,7 @@ class Oracles:
         seen.applied_index, seen.conf_state = applied_index, raft.conf_state
 
     def on_leader(self, node_id: NodeId, term: int, raft: MemberView) -> None:
-        """Election safety (§5.2) and leader completeness (§5.4)."""
+        """Check election safety (§5.2) and leader completeness (§5.4)."""
         other = self.leaders.setdefault(term, node_id)
         if other != node_id:
             raise Violation("election safety", f"n{other} and n{node_id} both lead term {term}")
@@ -138,7 +140,7 @@ class Oracles:
         self._must_hold(node_id, term, raft, index)
 
     def _must_be_elected(self, node_id: NodeId, term: int, conf_state: ConfState) -> None:
-        """A majority of each voter set voted for the leader (§5.2, §6)."""
+        """Check that a majority of each voter set voted for the leader (§5.2, §6)."""
         seen = self.seen
         for voters in majorities_of(conf_state):
             by = [voter for voter in voters if voter == node_id or seen[voter].granted.get(term) == node_id]
@@ -188,7 +190,8 @@ class Oracles:
             )
 
     def _commit(self, node_id: NodeId, seen: Seen, raft: MemberView, commit_index: int, leads: bool) -> None:
-        """A member commits first: it must lead, and the entry must be on a durable majority."""
+        """Check the first commit of an entry: the member must lead, and a majority must hold the
+        entry durably."""
         if not leads:
             raise Violation("only leaders commit", f"n{node_id} commits {commit_index} and does not lead")
         term = raft.log.term_at(commit_index)
@@ -235,7 +238,7 @@ class Oracles:
     # ------------------------------------------------------------------ disk and network
 
     def on_persist(self, node_id: NodeId, record: Persist, previous_term: int | None) -> None:
-        """Log matching (§5.3): an index and a term name one entry with one predecessor."""
+        """Check log matching (§5.3): an index and a term name one entry with one predecessor."""
         written = self._written
         for entry in record.entries:
             name = (entry.index, entry.term)
@@ -249,7 +252,8 @@ class Oracles:
             previous_term = entry.term
 
     def _must_be_the_only_change(self, node_id: NodeId, change: Entry, previous_term: int | None) -> None:
-        """A change is first written when the one before it is committed (§6)."""
+        """Check that a configuration change is written only after the previous one is committed
+        (§6)."""
         index, term = change.index - 1, previous_term
         while index > self.commit_index and term is not None:
             earlier, before = self._written[index, term]
@@ -265,7 +269,7 @@ class Oracles:
             raise Violation("persist lane", f"n{node_id} {problem}")
 
     def on_send(self, node_id: NodeId, message: Message) -> None:
-        """Everything that a message promises is already durable."""
+        """Check that everything that a message promises is already durable."""
         disk = self.disks[node_id]
         if disk.hard_state.forgotten is not NOTHING and _has_a_say(message):
             raise Violation("no say", f"n{node_id} may have forgotten something, and sends {message}")
@@ -302,7 +306,7 @@ class Oracles:
         seen.applied_index = index
 
     def on_state(self, node_id: NodeId, index: int, state: int) -> None:
-        """The state machine at `index` is the same on all members."""
+        """Check that the state machine at `index` is the same on all members."""
         if state != self.states[index - FIRST]:
             raise Violation("replicas are equal", f"n{node_id} has {state:x} at {index}")
 
@@ -315,14 +319,15 @@ class Oracles:
         seen.applied_index = snapshot.index
 
     def on_read(self, node_id: NodeId, index: int, floor: int) -> None:
-        """`floor`: the commit index when the read was requested (§6.4)."""
+        """Check that a read's index is at least `floor`, the commit index when the read was
+        requested (§6.4)."""
         if index < floor:
             raise Violation("linearizable read", f"n{node_id} reads at {index}, {floor} was committed before")
 
     # ------------------------------------------------------------------ the end
 
     def scan(self) -> None:
-        """Everything ever committed can be recovered from the disks."""
+        """Check that everything ever committed can be recovered from the disks."""
         index = self.commit_index
         if index == FIRST:
             return
@@ -340,7 +345,7 @@ class Oracles:
                 raise Violation("durability", f"n{node_id} holds {entry} as committed")
 
     def scan_states(self) -> None:
-        """Each snapshot holds the state of its index."""
+        """Check that each snapshot holds the state of its index."""
         for node_id, disk in self.disks.items():
             index = disk.snapshot.index
             if index >= FIRST and disk.state != self.states[index - FIRST]:
@@ -348,7 +353,7 @@ class Oracles:
 
 
 def _differ(one: int | None, other: int | None) -> bool:
-    """Whether two terms differ; None stands for a compacted one."""
+    """Return whether two terms differ; None stands for a compacted one."""
     return one != other and one is not None and other is not None
 
 
@@ -356,7 +361,8 @@ def _differ(one: int | None, other: int | None) -> bool:
 
 
 def _has_a_say(message: Message) -> bool:
-    """Whether another member may count the message as a vote, a candidacy or an acknowledgement."""
+    """Return whether another member may count the message as a vote, a candidacy or an
+    acknowledgement."""
     if isinstance(message, VoteResponse):
         return message.granted
     if isinstance(message, (AppendResponse, HeartbeatResponse)):
@@ -365,7 +371,8 @@ def _has_a_say(message: Message) -> bool:
 
 
 def _is_bound(disk: DurableLog, term: int, vote: NodeId) -> bool:
-    """Whether the vote survives any crash. One write may hold a vote and the end of its term."""
+    """Return whether the vote survives any crash. One write may hold a vote and the end of its
+    term."""
     return disk.votes.get(term, vote) == vote if disk.hard_state.term > term else disk.votes.get(term) == vote
 
 

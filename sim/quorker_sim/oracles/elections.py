@@ -14,7 +14,8 @@ CAMPAIGNING = (Role.CANDIDATE, Role.PRE_CANDIDATE)
 
 @dataclass(slots=True)
 class Elections:
-    """`led`: terms that have or had a leader. `note` receives the situations."""
+    """Reports rare courses of elections to `note`. `led` has the terms that have or had a
+    leader."""
 
     led: Container[int]
     note: Callable[[str], None]
@@ -22,7 +23,8 @@ class Elections:
     _roles: dict[NodeId, tuple[Role, int]] = field(default_factory=dict[NodeId, tuple[Role, int]])
 
     def on_role(self, node_id: NodeId, role: Role, term: int, raft: Raft, *, is_stalled: bool) -> None:
-        """`is_stalled`: a stalled disk is another reason to step down."""
+        """Note a change of role. `is_stalled` tells a leader that stepped down for its disk from
+        one that lost its quorum."""
         before, term_before = self._roles.get(node_id, (Role.FOLLOWER, 0))
         self._roles[node_id] = (role, term)
         if role is Role.CANDIDATE:
@@ -36,7 +38,7 @@ class Elections:
             self._on_deposed(raft, of_itself=term == term_before and is_voter and not is_stalled)
 
     def on_config(self, node_id: NodeId, conf_state: ConfState) -> None:
-        """A removed leader applies its removal before it steps down."""
+        """Note a new configuration. A removed leader applies its removal before it steps down."""
         role, _ = self._roles.get(node_id, (Role.FOLLOWER, 0))
         if role is Role.LEADER and not _is_voter(node_id, conf_state):
             self.note("leader left the configuration")

@@ -72,7 +72,8 @@ EDITED: Final = b", edited "
 
 
 def name_in(args: bytes) -> bytes:
-    """What names a job for the oracles, whoever has edited its arguments."""
+    """Return the part of the arguments that identifies a job for the oracles, even after an
+    edit."""
     return args.partition(EDITED)[0]
 
 
@@ -116,22 +117,24 @@ class JobOracles:
 
     @property
     def wt(self) -> int:
-        """The newest wall time in the log, ms."""
+        """Return the newest wall time in the log, ms."""
         return self._last[2]
 
     @property
     def are_running(self) -> bool:
-        """Whether any session holds a job."""
+        """Return whether any session holds a job."""
         return self.model is not None and any(each.held for each in self.model.state.sessions.values())
 
     # ------------------------------------------------------------------ members
 
     def on_asked(self, at_wt: int) -> None:
-        """A client asks for a job at this time. The log may get it long afterwards."""
+        """Record that a client has requested a job for this time. The request may reach the log
+        much later."""
         self.latest_due_wt = max(self.latest_due_wt, at_wt)
 
     def on_made(self, record: Persist, now_ns: int) -> None:
-        """The first member that sends or writes an entry is the leader that made it now."""
+        """Record when an entry was created. The first member that sends or writes it is the leader
+        that just created it."""
         for entry in record.entries:
             self._made_ns.setdefault((entry.index, entry.term), now_ns)
 
@@ -153,7 +156,8 @@ class JobOracles:
             raise Violation("replicas are equal [C5]", f"the snapshot of n{node_id} differs at {index}")
 
     def look_inside(self, node_id: NodeId, store: JobStore) -> None:
-        """Indexes and counters agree with the records. All members share one restored store."""
+        """Check that a store's indexes and counters agree with its records. All members are
+        compared with one restored store."""
         if self._restored.applied_index != store.applied_index:
             self._restored = JobStore.restore(store.snapshot().chunks())
         try:
@@ -162,12 +166,12 @@ class JobOracles:
             raise Violation("store invariant", f"n{node_id} at {store.applied_index}: {error!r}") from error
 
     def on_restored(self, node_id: NodeId, index: int, store: JobStore) -> None:
-        """A store that was restored from a snapshot equals the saved one."""
+        """Check that a store that was restored from a snapshot equals the saved one."""
         if index > FIRST:
             self.on_state(node_id, store.applied_index, store)
 
     def on_read(self, query: SimQuery, index: int, value: Any) -> None:
-        """The value is that of the store at `index` [C4]."""
+        """Check that a query returned the value that the store had at `index` [C4]."""
         if self.model is not None:
             self.model.on_read(query.name, query.about, index, value)
 
@@ -191,7 +195,7 @@ class JobOracles:
         self._gone.update(outcome.evicted)
 
     def _pass_raises(self, index: int) -> None:
-        """The rules may have changed between the newest batch and the one at `index`."""
+        """Follow the raises of the level between the newest batch and the one at `index`."""
         for entry in self._raft.committed[max(0, self._last[0] - FIRST) : index - FIRST - 1]:
             if level := level_in(entry):
                 if level >= WALL_FOLLOWS and not self._wall_follows:
@@ -220,7 +224,7 @@ class JobOracles:
             self.late_ends.on_batch(entry.term, lt, now_ns)
 
     def _judge_commands(self, batch: CommandBatch, outcome: ApplyResult, term: int) -> None:
-        """Each command has its reply, and takes effect once."""
+        """Check that each command has its reply, and takes effect once."""
         replies = iter(outcome.replies)
         for group in map(decode_group, batch.groups):
             for seq, wire in group.commands:
@@ -301,7 +305,8 @@ class JobOracles:
     # ------------------------------------------------------------------ the end
 
     def scan(self, store: JobStore) -> None:
-        """Acknowledged jobs are there [J1], once [C2]; refused ones are not [C3]."""
+        """Check that each acknowledged job is in the store [J1] exactly once [C2], and that no
+        refused job is [C3]."""
         found: dict[bytes, list[str]] = {}
         for job in store.jobs.values():
             found.setdefault(name_in(job.spec.args), []).append(job.id)
@@ -320,23 +325,24 @@ class JobOracles:
                 raise Violation(WHOLE, f"{payload!r} became {ids}, without its whole batch")
 
     def compare(self, store: JobStore) -> None:
-        """The store equals the model."""
+        """Check that the store equals the model."""
         self._pass_raises(store.applied_index + 1)
         if self.model is not None:
             self.model.compare(store)
 
     def unfinished(self, store: JobStore) -> list[str]:
-        """Jobs that still have to run."""
+        """Return the jobs that still have to run."""
         return OwedJobs(store, self._foreign).unfinished()
 
     @property
     def _foreign(self) -> dict[str, None]:
-        """Jobs that storage API calls moved: their end is up to the caller."""
+        """Return the jobs that calls of the storage API have moved. Finishing them is up to the
+        caller."""
         return {} if self.model is None else self.model.state.foreign
 
 
 def meetings_of(job: ModelJob, term: int) -> list[str]:
-    """The situations in which `job` starts under the leader of `term`."""
+    """Return the situations in which `job` starts under the leader of `term`."""
     spec, rules = job.spec, job.spec.start or StartRules()
     known = {
         "lost": job.lost > 0,

@@ -35,7 +35,7 @@ from quorker_sim.world.kernel import MS
 PPM: Final = 1_000_000
 ROUNDING_MS: Final = 3  # of readings of a clock in whole milliseconds
 ROOMY_BYTES: Final = 1 << 20
-"""With less room for uncommitted entries, one entry may block the next."""
+"""With a lower limit on uncommitted bytes than this, one entry may block the next."""
 UPKEEP: Final = frozenset(
     each.OP for each in (ExpireSessions, ReleaseDue, ExpireRecords, Maintain, SetLimits, AdvanceRecurring)
 )
@@ -78,7 +78,7 @@ class Pace:
 
 
 def slowest_ppm(case: Case) -> int:
-    """How much too slow the monotonic clock of any member of this run ever is, at most."""
+    """Return how much too slow the monotonic clock of any member of this run ever is, at most."""
     return -min(case.rates_ppm)
 
 
@@ -101,7 +101,8 @@ class LateEnds:
     # ------------------------------------------------------------------ the log, once
 
     def on_batch(self, term: int, lt: int, written_ns: int) -> None:
-        """An entry is applied first: log time has passed since the last one or the takeover."""
+        """Check, when an entry is first applied, that log time has advanced since the previous
+        entry or the election."""
         last_term, last_lt, last_ns = self._last
         since_ns = last_ns if term == last_term else self._took_over_ns.get(term, written_ns)
         least_ms = self._least_ms(written_ns - since_ns)
@@ -113,7 +114,7 @@ class LateEnds:
         self._last = term, lt, written_ns
 
     def on_upkeep(self, written_ns: int) -> None:
-        """The leader's own entry ended something that was due."""
+        """Record that a maintenance entry of the leader has ended something that was due."""
         self._maintained_ns = written_ns
 
     # ------------------------------------------------------------------ a leader
@@ -123,7 +124,8 @@ class LateEnds:
         return Leadership(term, now_ns, now_ns)
 
     def on_made(self, leadership: Leadership, entries: Iterable[Entry], now_ns: int) -> None:
-        """The leader proposes `entries`, so it had room for what is due."""
+        """Check that nothing is overdue when the leader proposes `entries`, because it could have
+        proposed that instead."""
         for entry in entries:
             if entry.kind is EntryKind.NORMAL and entry.data and entry.term == leadership.term:
                 self._judge_order(leadership, entry, now_ns)
@@ -151,7 +153,8 @@ class LateEnds:
                 leadership.hindered_ns = now_ns
 
     def look(self, leadership: Leadership, now_ns: int, *, hindered: bool) -> None:
-        """The leader reads its clock, after it did all that it wanted.
+        """Check that no session is overdue when the leader has done all its work and reads its
+        clock.
 
         `hindered`: it hands over, was removed, or has applied no entry of its term.
         """
@@ -173,11 +176,11 @@ class LateEnds:
         return self._pace.patience_ms * MS * PPM // (PPM - self._pace.slow_ppm)
 
     def _least_ms(self, elapsed_ns: int) -> int:
-        """What a clock shows at least after `elapsed_ns`."""
+        """Return the least number of milliseconds by which any clock advances in `elapsed_ns`."""
         return elapsed_ns * (PPM - self._pace.slow_ppm) // PPM // MS - ROUNDING_MS
 
     def _late(self, leadership: Leadership, now_ns: int) -> tuple[int, int] | None:
-        """The session that is most overdue, and by how much."""
+        """Return the session that is most overdue, and by how much."""
         term, lt, written_ns = self._last
         if term > leadership.term:
             return None  # the log time of a newer leader counts
@@ -188,7 +191,8 @@ class LateEnds:
         return (session, lt - end_lt) if lt - end_lt > self._pace.patience_ms else None
 
     def _is_blocked(self, leadership: Leadership) -> bool:
-        """Whether all rounds are in flight, or upkeep, of which there is one at a time."""
+        """Return whether the leader cannot propose maintenance, because all rounds or another
+        maintenance entry are in flight."""
         under_way = leadership.under_way
         return len(under_way) >= self._pace.rounds or any(is_upkeep(entry) for entry, _ in under_way.values())
 
@@ -198,7 +202,7 @@ class LateEnds:
 
 
 def is_upkeep(entry: Entry) -> bool:
-    """Whether the leader made the entry to end what is due."""
+    """Return whether the leader made the entry to end what is due."""
     for data in decode_entry(entry.data).groups:
         group = decode_group(data)
         if not group.session and any(wire[0] in UPKEEP for _, wire in group.commands):

@@ -23,7 +23,7 @@ NOT_APPLIED: Final = frozenset(
 
 
 def fastest_ppm(case: Case) -> int:
-    """How much too fast the monotonic clock of any member of this run ever is, at most."""
+    """Return how much too fast the monotonic clock of any member of this run ever is, at most."""
     return max(case.rates_ppm)
 
 
@@ -39,7 +39,8 @@ class LeaseGaps:
         self._expired: dict[int, tuple[int, int]] = {}  # session -> (time to live in ms, end)
 
     def on_sent(self, session: int, seqs: Iterable[int], now_ns: int) -> None:
-        """Only the first sending counts: any copy may renew the session."""
+        """Record when commands were first sent. Later copies do not count, because any copy may
+        renew the session."""
         for seq in seqs:
             self._sent.setdefault((session, seq), now_ns)
 
@@ -48,7 +49,8 @@ class LeaseGaps:
         self._renewals.add((session, seq))
 
     def on_asked_again(self, session: int, seqs: Iterable[int]) -> None:
-        """A client reconnected, so answers to its earlier commands are lost."""
+        """Record that a client has reconnected, so that the replies to its earlier commands are
+        lost."""
         if not self._renewals.isdisjoint((session, seq) for seq in seqs):
             self._note("renewal lost but applied")
 
@@ -61,7 +63,8 @@ class LeaseGaps:
             self._renew(session, self._sent.get((session, seq), 0))
 
     def on_expired(self, session: int, ttl_ms: int, now_ns: int) -> None:
-        """The leader made the entry that gives the session's jobs away."""
+        """Check that the lease lasted long enough before the leader made the entry that ends the
+        session."""
         self._expired[session] = ttl_ms, now_ns
         self._judge(session)
 

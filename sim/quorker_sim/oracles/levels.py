@@ -10,13 +10,13 @@ from quorker_sim.oracles.checks import Violation
 
 
 class Levels:
-    """The level checks of one run. A build `supports` all levels up to one."""
+    """Checks the levels of one run. A build supports all levels up to its `supports`."""
 
     def __init__(self) -> None:
         self._states: dict[int, tuple[int, bytes]] = {}  # index -> level and chain
 
     def on_read(self, node_id: NodeId, supports: int, level: int, what: str) -> None:
-        """A member gets entries or a snapshot of this level."""
+        """Check that a member supports the level of the entries or the snapshot that it gets."""
         if level > supports:
             raise Violation(
                 "builds apply what they get",
@@ -24,7 +24,8 @@ class Levels:
             )
 
     def on_raise(self, level: int, members: Iterable[NodeId], connected: Mapping[NodeId, int]) -> None:
-        """A leader proposes a raise. `members`: also those about to join.
+        """Check that all `members`, including those about to join, support the level that a leader
+        proposes.
 
         `connected`: the levels that the leader's connected members support.
         """

@@ -25,7 +25,7 @@ AT_REST: Final = 16  # of each kind, in a healthy cluster
 
 
 def weigh(node_id: int, replica: Replica) -> None:
-    """Checks one member."""
+    """Check that the queues and stored replies of one member are within their limits."""
     inside: Any = replica
     config, raft = replica.config, replica.raft
     groups, held = inside._groups, sum(len(group.bytes) for group in inside._groups)
@@ -71,7 +71,7 @@ class LogShare:
         self._saved: deque[int] = deque(maxlen=SNAPSHOTS_HELD_BACK)
 
     def on_saved(self, node_id: int, index: int, first_index: int, last_index: int) -> None:
-        """A snapshot to `index` is durable, and the log was trimmed."""
+        """Check that the log was trimmed after a snapshot up to `index` became durable."""
         self._saved.append(index)
         kept_max = last_index - self._saved[0] + self._keep_entries
         _at_most(node_id, "entries behind its snapshots", last_index - first_index + 1, kept_max)
@@ -99,7 +99,7 @@ def weigh_at_rest(node_id: int, replica: Replica) -> None:
 
 
 def weigh_client(client_id: int, session: ClientSession) -> None:
-    """An idle client waits for one renewal and the results of its jobs at most."""
+    """Check that an idle client waits for one renewal and the results of its jobs at most."""
     if session.unanswered > AT_REST:
         raise Violation("bounded memory [L6]", f"c{client_id} waits for {session.unanswered} answers at rest")
 

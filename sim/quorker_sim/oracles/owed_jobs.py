@@ -19,7 +19,8 @@ WAITING: Final = frozenset({"Enqueued", "Scheduled", "Processing", "Awaiting"})
 
 
 class OwedJobs:
-    """`foreign`: jobs that storage API calls moved."""
+    """Finds the jobs that must still run. `foreign` has the jobs that calls of the storage API have
+    moved."""
 
     def __init__(self, store: JobStore, foreign: Container[str]) -> None:
         self._store = store
@@ -27,7 +28,7 @@ class OwedJobs:
         self._path: list[str] = []  # the jobs being checked, each for the one before
 
     def unfinished(self) -> list[str]:
-        """The id and state of each."""
+        """Return the id and state of each job that must still run."""
         return [
             f"{job.id} {job.state}"
             for job in self._store.jobs.values()
@@ -35,7 +36,7 @@ class OwedJobs:
         ]
 
     def _waits_for_good(self, job: Job) -> bool:
-        """Whether it waits for an end that may never come."""
+        """Return whether the job waits for something that may never finish."""
         if job.id in self._path:
             return True  # a batch waits for its own member
         self._path.append(job.id)
@@ -57,7 +58,8 @@ class OwedJobs:
         return parent.id in self._foreign or self._waits_for_good(parent)
 
     def _waits_for_batch(self, job: Job) -> bool:
-        """For good, if the batch failed or a member may never end."""
+        """Return whether the job waits for a batch that has failed or has a member that may never
+        finish."""
         store = self._store
         batch = store.batches.get(job.spec.parent_id.removeprefix(BATCH_REFERENCE))
         if batch is None or not batch.pending:
@@ -69,7 +71,7 @@ class OwedJobs:
         )
 
     def _waits_for_a_fetch(self, job: Job) -> bool:
-        """A fetched job holds its limit key, and its fetcher may never report."""
+        """Return whether a fetched job holds this job's limit key. Its fetcher may never report."""
         key = job.spec.start.key if job.spec.start is not None else ""
         leases = self._store.leases
         return bool(key) and any(leases[token].limit_key == key for token in self._store.fetched)

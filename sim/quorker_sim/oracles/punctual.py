@@ -27,7 +27,8 @@ SLOWEST: Final = 10  # a monotonic clock loses at most one part in so many
 
 
 class Punctual:
-    """`judged`: whether anything could have been late."""
+    """Checks that due jobs are enqueued in time. `judged` says whether anything could have been
+    late."""
 
     def __init__(self, schedules: Schedules) -> None:
         self.judged = False
@@ -40,7 +41,8 @@ class Punctual:
         self._made_ms[index] = now_ns // MS
 
     def look(self, now_ns: int, term: int, store: JobStore) -> None:
-        """All wall clocks are right. `term`, `store`: those of the leader."""
+        """Check the leader's `store` for overdue jobs. Call this only while all wall clocks are
+        right."""
         now_ms = now_ns // MS
         if store.level < WALL_FOLLOWS or term != self._term:
             self._term, self._since_ms = term, now_ms

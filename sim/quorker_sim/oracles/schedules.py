@@ -44,9 +44,12 @@ PATIENCE_MS: Final = 500
 
 @dataclass(slots=True)
 class Schedule:
-    """`period_ms`: 0 if it never fires. `floor_wt`: slots up to here may not fire; 0 while
-    paused. `last`: the newest fired slot. `anew`: the clock was set back since then. `fired`: all
-    slots of a cron expression."""
+    """What the oracle knows of one recurring job.
+
+    `period_ms` is 0 if it never fires. No slot up to `floor_wt` may fire, which is 0 while it is
+    paused. `last` is the newest fired slot, and `anew` says that the clock was set back since then.
+    `fired` has all fired slots of a cron expression.
+    """
 
     period_ms: int
     anchor_wt: int
@@ -86,7 +89,7 @@ class Schedules:
     # ------------------------------------------------------------------ the log, once
 
     def on_command(self, command: Any, reply: Reply, wt: int, term: int) -> None:
-        """A command about recurring jobs, and its reply."""
+        """Record a command about recurring jobs, and its reply."""
         if reply[0]:
             return
         value: Any = reply[1]
@@ -121,7 +124,7 @@ class Schedules:
                 schedule.fired = {schedule.last, *known.get(name, ())}
 
     def on_set_back(self) -> None:
-        """The wall clock of the log."""
+        """Record that the wall time in the log has gone back."""
         for schedule in self._entries.values():
             schedule.anew = True
 
@@ -159,7 +162,8 @@ class Schedules:
             self._made.setdefault(job_id, (("quorker-recurring", name), ("quorker-slot", str(slot))))
 
     def _last_before(self, schedule: Schedule, wt: int) -> int:
-        """Others may be ahead of a clock that was set back."""
+        """Return the newest fired slot up to `wt`. Later slots may have fired before the clock was
+        set back."""
         return min(schedule.last, wt) if self.wall_follows else schedule.last
 
     def _last_of(self, name: str, schedule: Schedule) -> int:
@@ -185,13 +189,14 @@ class Schedules:
     # ------------------------------------------------------------------ jobs and the end
 
     def on_granted(self, grant: JobGrant) -> None:
-        """Workers rely on these headers."""
+        """Check the slot headers of a granted job, on which workers rely."""
         headers = self._made.get(grant.job_id)
         if headers is not None and grant.headers != headers:
             raise Violation(REAL, f"{grant.job_id} is of {headers} and says {grant.headers}")
 
     def owed(self, wall_ms: int, since_wt: int) -> list[str]:
-        """Schedules that are overdue by this wall clock, or have not fired since `since_wt`."""
+        """Return the schedules that are overdue by this wall clock, or have not fired since
+        `since_wt`."""
         return [
             f"{name} after {self._last_of(name, schedule)}"
             for name, schedule in self._entries.items()
@@ -199,7 +204,8 @@ class Schedules:
         ]
 
     def late(self, wall_ms: int, since_wt: int, lag_ms: int) -> list[str]:
-        """Schedules whose next slot after `since_wt` is overdue by a right wall clock."""
+        """Return the schedules whose next slot after `since_wt` is overdue by a right wall
+        clock."""
         return [
             f"{name} after {schedule.last}"
             for name, schedule in self._entries.items()
@@ -213,7 +219,8 @@ class Schedules:
 
 
 def _is_as_declared(schedule: Schedule, first: int, slot: int, wt: int) -> bool:
-    """`first`: the slot after the last one that fired."""
+    """Return whether firing `slot` obeys the misfire policy. `first` is the slot after the last one
+    that fired."""
     if schedule.misfire == "all":
         return slot == first
     if schedule.misfire == "once":
@@ -225,12 +232,13 @@ def _is_as_declared(schedule: Schedule, first: int, slot: int, wt: int) -> bool:
 
 
 def _next_slot(schedule: Schedule, wall_ms: int, since_wt: int) -> int:
-    """At the latest. The last slot may be ahead of the clock."""
+    """Return the latest time at which the next slot is due. The last slot may be ahead of the
+    clock."""
     begin = max(since_wt, schedule.floor_wt, schedule.last if schedule.last <= wall_ms else 0)
     return max(schedule.after(begin), begin + schedule.period_ms)
 
 
 def _must_fire(schedule: Schedule) -> bool:
-    """Whether it is due every few seconds, and late slots are not skipped."""
+    """Return whether the schedule is due every few seconds and does not skip late slots."""
     soon = 0 < schedule.period_ms <= max(PERIODS_MS.values()) and not schedule.start_wt + schedule.end_wt
     return soon and not schedule.paused and (schedule.misfire != "skip" or schedule.grace_ms > PATIENCE_MS)

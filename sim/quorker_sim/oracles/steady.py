@@ -34,7 +34,8 @@ WRITE: Final = 1 << 43  # a context that no workload uses
 
 
 def obstacle(case: Case) -> str:
-    """Why a run cannot promise this, or "". For example, two voters need each other."""
+    """Return why the case cannot have a steady phase, or "". For example, two voters need each
+    other."""
     if case.voters < VOTERS_MIN or case.spares or any(op.kind in CHANGES for op in case.ops):
         return f"needs {VOTERS_MIN} voters or more that stay the same"
     if case.dead_in_calm:
@@ -55,7 +56,8 @@ class TermLeader:
 
 
 class Steadiness:
-    """Runs the steps; each judges the one before. `done` after the last."""
+    """Runs the steps of the steady phase. Each step checks the outcome of the one before, and the
+    last sets `done`."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
         self._world = world
@@ -67,12 +69,12 @@ class Steadiness:
 
     @property
     def longest_ns(self) -> int:
-        """The longest time from the start to the last step."""
+        """Return the longest time from the start to the last step."""
         return self._late_ns + self._upper_ns * (AWAY + 9 * SETTLES + 2 * HANDOVER + 2 * SUCCESSION + 1)
 
     def start(self) -> None:
-        """Messages delayed by the chaos arrive first: an old transfer request may end a
-        leadership."""
+        """Start once the messages that the chaos delayed have arrived, because an old transfer
+        request may depose a leader."""
         kernel, network = self._world.kernel, self._world.network
         network.set_knobs(EVEN)
         self._late_ns = network.quiet_at_ns - kernel.now
@@ -124,7 +126,7 @@ class Steadiness:
         self._after(SETTLES, self._deafen if self._world.case.jobs is None else self._fill)
 
     def _fill(self) -> None:
-        """Alone on a full disk, a leader must leave new jobs to a member with room."""
+        """Fill the leader's disk. It must hand over to a member with free space."""
         self._leadership = self._look()
         leader = self._nodes[self._leadership.leader]
         self._tell(f"the disk of n{leader.id} is full")
@@ -139,7 +141,8 @@ class Steadiness:
         self._after(SETTLES, self._deafen)
 
     def _deafen(self) -> None:
-        """A deaf leader must step down: members that hear it elect no other."""
+        """Drop all messages to the leader. It must step down, because members that get its
+        heartbeats elect no other."""
         self._leadership = self._look()
         leader = self._leadership.leader
         self._tell(f"n{leader} is deaf")
@@ -152,7 +155,7 @@ class Steadiness:
         self._after(SETTLES, self._kill if self._world.case.jobs is None else self._stop)
 
     def _stop(self) -> None:
-        """Judged before any member can miss the stopped leader."""
+        """Stop the leader. It must have a successor before any election timeout passes."""
         self._leadership = self._look()
         leader, raft, kernel = self._nodes[self._leadership.leader], self._world.case.raft, self._world.kernel
         self._tell(f"n{leader.id} is stopped")
@@ -193,7 +196,7 @@ class Steadiness:
     # ------------------------------------------------------------------ how
 
     def _look(self) -> TermLeader:
-        """The leader now, in the latest term."""
+        """Return the leader now, in the latest term."""
         leader = leader_of(self._nodes)
         terms = [node.raft.term for node in self._nodes.values() if node.raft is not None]
         return TermLeader(leader.id if leader is not None else 0, max(terms))

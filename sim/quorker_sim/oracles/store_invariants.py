@@ -99,7 +99,7 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
 
 
 def _places(store: JobStore) -> dict[str, set[Place]]:
-    """Without the order in which a job came to them."""
+    """Return the index positions of each job, regardless of the order in which they were added."""
     ids = {*store.jobs, *store.jobs.places}
     return {job_id: {*places} for job_id in ids if (places := store.jobs.places_of(job_id))}
 
@@ -116,19 +116,22 @@ def check_successors(old: Tables, new: Tables) -> None:
 
 
 def _contents(value: Any) -> Any:
-    """Its values as lists and dicts, without the order of insertion where it means nothing."""
+    """Return the value as lists and dicts, ignoring the order of insertion where that has no
+    meaning."""
     form = FORMS.get(value.__class__)
     return value if form is None else form(value)
 
 
 @lru_cache(maxsize=1)
 def _contents_once(restored: JobStore) -> Any:
-    """Nothing changes a restored store, and each member is compared with it."""
+    """Return the contents of a restored store, cached because it never changes and every member is
+    compared with it."""
     return _contents(restored)
 
 
 def _of_dict(table: dict[Any, Any]) -> Any:
-    """Without empty values. If all values are None, the order of the keys counts."""
+    """Return the contents of a dict without its empty values. If all values are None, the order of
+    the keys is kept."""
     first = next(iter(table.values()), None)
     if first is None:
         return list(table)
@@ -185,7 +188,7 @@ def _jobs(store: Tables) -> Iterator[str]:
 
 
 def _overdue(store: Tables, job: Job, parent_state: str) -> bool:
-    """Whether an ended parent has decided this continuation, and nothing will release it."""
+    """Return whether an ended parent has decided this continuation, and nothing will release it."""
     parent_id, on = job.spec.parent_id, job.spec.on
     if job.id not in store.index.children.get(parent_id, ()) or parent_id in store.unresolved:
         return False
@@ -193,7 +196,8 @@ def _overdue(store: Tables, job: Job, parent_state: str) -> bool:
 
 
 def _batches(store: Tables) -> Iterator[str]:
-    """Counts match the members. Evicted members may have ended any way, but none is pending."""
+    """Yield a problem for each batch whose counts do not match its members. An evicted member may
+    have ended in any way, but is not pending."""
     members: dict[str, list[str]] = {}
     for job in store.jobs.values():
         members.setdefault(job.spec.batch_id, []).append(job.state)

@@ -65,24 +65,25 @@ class Host(ABC):
 
     @property
     def now_ms(self) -> int:
-        """The monotonic clock. It may run too fast or too slow."""
+        """Return the monotonic clock. It may run too fast or too slow."""
         return self.machine.clock.monotonic_ms(self.machine.world.kernel.now)
 
     @property
     def wall_ms(self) -> int:
-        """Milliseconds since 1970, as this host believes."""
+        """Return the milliseconds since 1970, as this host believes."""
         return self.machine.clock.wall_ms(self.machine.world.kernel.now)
 
 
 def send(world: World, source: int, to: int, message: Any) -> None:
-    """Puts a copy on the network. The draws depend on its type, not on its contents."""
+    """Send a copy of the message. Its fate on the network depends on its type, not on its
+    contents."""
     name = BETWEEN_MEMBERS << KIND_SHIFT | crc32(type(message).__qualname__.encode())
     world.network.send(source, to, name, (Foreign(deepcopy(message)), None))
 
 
 class Machine:
-    """Runs one process after the other. `process`: the current one, or None. `connects`: what it
-    sends and hears is lost when a process ends."""
+    """A simulated machine, which runs one process at a time. `process` is the current one, or None.
+    With `connects`, messages in flight are lost when a process ends."""
 
     raft: Final = None  # faults look for a leader here; this protocol need not have one
 
@@ -149,18 +150,18 @@ class Machine:
             self.world.kernel.after(restart_after_ns, self._restart, self._starts)
 
     def _disconnect(self) -> None:
-        """No connection outlives a process."""
+        """Break all connections of the process that has ended."""
         if self._connects:
             others = [other for other in (CLIENT, *self.world.case.nodes) if other != self.id]
             pairs = [pair for other in others for pair in ((self.id, other), (other, self.id))]
             self.world.network.reset(pairs)
 
     def may_lose_power(self) -> bool:
-        """Half of the crashes are those of whole machines."""
+        """Draw whether a crash also cuts the machine's power, as half of them do."""
         return self._draw.below(2) == 1
 
     def _cut_power(self) -> None:
-        """Nothing unsynced survives, or a random part of it."""
+        """Lose all unsynced data, or a random part of it."""
         draw = self._draw
         self.files.power_cut(draw.below if draw.below(2) else lambda _: 0)
 
@@ -175,7 +176,7 @@ class Machine:
             self._story.begin(f"n{self.id}", Kind.PAUSE, "is frozen")
 
     def resume(self) -> None:
-        """It handles all that arrived meanwhile."""
+        """Resume the frozen process, which then handles everything that arrived meanwhile."""
         if not self.paused:
             return
         self.paused = False
@@ -248,7 +249,8 @@ class Machine:
         self.trouble(operation, path)
 
     def fail_fsync(self) -> None:
-        """The next one fails, and what was written since the last one never reaches the disk."""
+        """Make the next fsync fail. What was written since the previous one never reaches the
+        disk."""
         self.trouble.failing_sync = True
         self._fault = self._story.cause if self._story is not None else NOTHING
 
@@ -261,12 +263,13 @@ class Machine:
         self._reach(Point.DURABLE if is_sync else Point.PERSIST_ISSUED)
 
     def _require(self, process: Host | None) -> None:
-        """The dead do nothing, not even in `finally`."""
+        """Raise `Died` if the process has crashed, so that not even its `finally` blocks have an
+        effect."""
         if process is None or process is not self.process:
             raise Died
 
     def _reach(self, point: Point) -> None:
-        """Dies here if there is a trap."""
+        """Crash the process if a trap waits at this point."""
         trap = self.world.traps.reach(point)
         if trap is None:
             return

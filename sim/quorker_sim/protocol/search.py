@@ -25,13 +25,13 @@ def run(service: type[Service], case: Case | str, sink: Callable[[str], None] | 
 
 
 def find(service: type[Service], seeds: int = 1_000) -> Report | None:
-    """The first of these runs that breaks a promise."""
+    """Return the first of these runs that breaks a promise."""
     reports = (_run(service, drawn(service, seed)) for seed in range(seeds))
     return next((report for report in reports if report.violation is not None), None)
 
 
 def shrink(service: type[Service], case: Case) -> shrinking.Shrunk:
-    """The smallest case found that breaks the same promise."""
+    """Return the smallest case found that breaks the same promise."""
 
     def run_alike(candidate: Case) -> Report:
         if len(candidate.nodes) != len(case.nodes):  # a service needs all its hosts
@@ -42,7 +42,7 @@ def shrink(service: type[Service], case: Case) -> shrinking.Shrunk:
 
 
 def tell(service: type[Service], case: Case, limit: int = LINES_MAX) -> str:
-    """What led to the broken promise, in lines."""
+    """Return an explanation of what led to the broken promise."""
     story = Story()
     _run(service, case, story=story)
     return "\n".join(explain(story, limit=limit))
@@ -63,7 +63,8 @@ def check(service: type[Service], seeds: int = 1_000) -> None:
 
 
 def drawn(service: type[Service], seed: int) -> Case:
-    """The case of a seed: that of bare members of quorker, without what only they have."""
+    """Return the case of a seed, without the faults and operations that only quorker's members
+    have."""
     profile = Profile("protocol", (len(service.hosts),), (300, 900), 16, 40, 0, files_ppm=0, steady_ppm=0)
     case = expand(seed, profile)
     return replace(

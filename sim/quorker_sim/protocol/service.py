@@ -69,16 +69,17 @@ class Service(ABC):
         """A message of host `source` to the client arrives."""
 
     def has_recovered(self) -> bool:
-        """Whether everything works again. Called every 10 ms after all faults have ended."""
+        """Return whether everything works again. Called every 10 ms after all faults have ended."""
         return True
 
     @abstractmethod
     def judge(self, hosts: Mapping[int, Any]) -> None:
-        """The end: all hosts lost power and started again, without a network."""
+        """Check the promises at the end, after all hosts have lost power and restarted without a
+        network."""
 
     @property
     def now_ms(self) -> int:
-        """True time since the start of the run."""
+        """Return the true time since the start of the run."""
         return self.world.kernel.now // MS
 
     def send(self, to: int, message: Any) -> None:
@@ -118,7 +119,8 @@ class ServiceRun(Phases[Any]):
         return {K.CRASH: _crash, K.FSYNC_ERROR: _fail_fsync}
 
     def run(self) -> None:
-        """Raises Violation, named after the line that raised anything else."""
+        """Run the case. Any error of the protocol is raised as a `Violation` that is named after
+        its line."""
         try:
             super().run()
         except Violation:
@@ -215,7 +217,7 @@ def _accusation(error: Exception) -> Violation:
 
 
 def beyond_simulator(error: BaseException) -> TracebackType | None:
-    """The traceback from the first line of the protocol on."""
+    """Return the traceback from the first line of the protocol on."""
     trace = error.__traceback__
     while trace and trace.tb_next and Path(trace.tb_frame.f_code.co_filename).is_relative_to(SIMULATOR):
         trace = trace.tb_next

@@ -1,1 +1,1 @@
-"""Recordings of real members, replayed through the core and told as one story."""
+"""Replays recordings of real members through the core, and merges them into one story."""

@@ -62,7 +62,7 @@ def replay(
 
 
 def start(recording: Recording) -> Replica:
-    """The core at the start of the recording. Raises `CorruptionError`."""
+    """Return the core at the start of the recording. Raises `CorruptionError`."""
     beginning = recording.beginning
     try:
         config = from_plain(ReplicaConfig, beginning.config)

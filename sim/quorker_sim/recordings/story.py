@@ -35,7 +35,7 @@ QUIET: Final = frozenset({InputKind.OBSERVE_TIME, InputKind.TICK})
 
 @dataclass(slots=True)
 class Told:
-    """One member's part. `sent`, `heard`: its events by message."""
+    """One member's part of a story, with the events that sent and received each message."""
 
     node_id: int
     story: Story = field(default_factory=Story)
@@ -117,7 +117,8 @@ class _Teller:
                 self._sent(send.to, self._encoder.encode(send.message), send.message)
 
     def _drained(self, effects: Sequence[ReplicaEffect]) -> None:
-        """The effects follow from all inputs since the last drain, or else from the clock."""
+        """Record drained effects. Their causes are all inputs since the last drain, or else the
+        clock."""
         raft, since, first = self._replica.raft, self._since, len(self._story.events)
         self._since = []
         self._story.cause = since[-1] if since else NOTHING
@@ -161,7 +162,8 @@ class _Teller:
 
 
 def tell(recording: Recording) -> Told:
-    """One member's part, up to its end or the first difference."""
+    """Return one member's part of the story, up to the end of its recording or the first
+    difference."""
     teller = _Teller(recording)
     teller.told.difference = replay(recording, teller.begin, teller.on_input)
     told, lane = teller.told, f"n{teller.told.node_id}"
@@ -184,8 +186,8 @@ def ending_of(recording: Recording) -> str:
 
 
 def merged(parts: Sequence[Told]) -> Story:
-    """One story in which deliveries follow from their sendings. `sent` of a delivery names its
-    sending."""
+    """Merge the parts into one story, in which the cause of each delivery is the event that sent
+    the message."""
     shifts = _shifts(parts)
     sendings = _sendings(parts, shifts)
     story = Story()
@@ -214,7 +216,7 @@ Place: TypeAlias = tuple[int, int]
 
 
 def _shifts(parts: Sequence[Told]) -> list[int]:
-    """How far each part's clock is ahead of the first one's."""
+    """Return how far each part's clock is ahead of the first one's."""
     shifts: dict[int, int] = {0: 0} if parts else {}
     waiting = [0] if parts else []
     while waiting:
@@ -228,13 +230,13 @@ def _shifts(parts: Sequence[Told]) -> list[int]:
 
 
 def _ahead(one: Told, other: Told) -> int | None:
-    """How far the clock of `other` is ahead, if messages went both ways."""
+    """Return how far the clock of `other` is ahead, if messages went both ways."""
     there, back = _fastest(one, other), _fastest(other, one)
     return None if there is None or back is None else (there - back) // 2
 
 
 def _fastest(sender: Told, receiver: Told) -> int | None:
-    """The shortest travel time of messages that were sent and received exactly once."""
+    """Return the shortest travel time of messages that were sent and received exactly once."""
     times = [
         receiver.at(heard[0]) - sender.at(sent[0])
         for key, sent in sender.sent.items()
@@ -244,7 +246,7 @@ def _fastest(sender: Told, receiver: Told) -> int | None:
 
 
 def _sendings(parts: Sequence[Told], shifts: Sequence[int]) -> dict[Place, Place]:
-    """The sending of each delivery: among equal messages, the next one that was not lost."""
+    """Return the sending of each delivery: among equal messages, the next one that was not lost."""
     sent = _by_message(parts, shifts, [part.sent for part in parts])
     found: dict[Place, Place] = {}
     for key, heard in _by_message(parts, shifts, [part.heard for part in parts]).items():
@@ -256,7 +258,7 @@ def _sendings(parts: Sequence[Told], shifts: Sequence[int]) -> dict[Place, Place
 def _by_message(
     parts: Sequence[Told], shifts: Sequence[int], events: Sequence[dict[Key, list[int]]]
 ) -> dict[Key, list[tuple[int, int, int]]]:
-    """When and where each message was sent or received, in order of time."""
+    """Return when and where each message was sent or received, in order of time."""
     found: dict[Key, list[tuple[int, int, int]]] = {}
     for place, part in enumerate(parts):
         for key, numbers in events[place].items():
@@ -266,7 +268,7 @@ def _by_message(
 
 
 def _paired(sent: Sequence[tuple[int, int, int]], heard_ns: Sequence[int]) -> Iterator[Place]:
-    """One sending for each delivery, in order; those that are too old were lost."""
+    """Yield one sending for each delivery, in order; those that are too old were lost."""
     place = 0
     for at_ns in heard_ns:
         while place + 1 < len(sent) and sent[place + 1][0] <= at_ns and at_ns - sent[place][0] > LOST_NS:
@@ -280,7 +282,7 @@ def _paired(sent: Sequence[tuple[int, int, int]], heard_ns: Sequence[int]) -> It
 def _in_order(
     parts: Sequence[Told], shifts: Sequence[int], sendings: dict[Place, Place]
 ) -> dict[Place, None]:
-    """All events by time, but no delivery before its sending."""
+    """Return all events by time, but no delivery before its sending."""
     order: dict[Place, None] = {}
     next_of = [1] * len(parts)
     while True:

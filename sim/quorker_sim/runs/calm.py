@@ -50,7 +50,7 @@ class Calm:
         self._world.kernel.after(self._interval_ns, self._look)
 
     def verdict(self) -> Violation:
-        """Why the run is not done when its time is over."""
+        """Return the violation that says why the cluster has not recovered in time."""
         shown = ", ".join(
             f"n{node.id} {node.raft.role.value if node.raft else 'down'} term {node.raft.term if node.raft else 0} "
             f"applied {node.applied_index} probe {self._probes[node.id]}"
@@ -101,7 +101,7 @@ class Calm:
         self._scanned = self._world.oracles.commit_index
 
     def _proposer(self, node: SimNode) -> SimNode:
-        """The member itself if it forwards proposals, otherwise the leader."""
+        """Return the member itself if it forwards proposals, otherwise the leader."""
         leader = leader_of(self._nodes)
         forwards = self._world.case.raft.forwarding
         return node if forwards or leader is None else leader

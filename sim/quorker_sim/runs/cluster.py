@@ -79,7 +79,7 @@ class Cluster(Phases[SimNode]):
 
 
 def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
-    """The world of a case at its start."""
+    """Return the world of a case at its start."""
     return Cluster(case, trace) if case.jobs is None else JobsCluster(case, trace)
 
 

@@ -43,7 +43,7 @@ JUDGED_NS: Final = 8_000 * MS  # how long clocks are right before they are set t
 
 
 class JobsCluster(Phases[ReplicaNode]):
-    """`clients` are numbered from 1."""
+    """A run of members with a job store, and of their clients, which are numbered from 1."""
 
     empty_state = b""
 
@@ -74,7 +74,8 @@ class JobsCluster(Phases[ReplicaNode]):
             self.world.kernel.after(op.at_ns, self._perform, op)
 
     def _on_lease_expired(self, session_id: int) -> None:
-        """Expected for a dead process. A living one was cut off."""
+        """Note an expired lease. That is expected if its process is dead, and means a partition if
+        it is alive."""
         holders = [client for client in self.clients.values() if client.session.session_id == session_id]
         if any(holder.alive and not holder.paused for holder in holders):
             self.world.note("lease expired while its holder was alive")
@@ -99,7 +100,7 @@ class JobsCluster(Phases[ReplicaNode]):
             client.perform(call.payload)
 
     def _change(self, op: Op) -> None:
-        """The leader gets membership changes: others would drop them."""
+        """Send a membership change to the leader, because other members would drop it."""
         leader = leader_of(self.nodes)
         if leader is None:
             return
@@ -137,7 +138,7 @@ class JobsCluster(Phases[ReplicaNode]):
         clock.jump_wall(by_ms)
 
     def _client(self, fault: Fault) -> SimClient:
-        """A client with its own process, if there is one."""
+        """Return a client with its own process, if there is one."""
         clients = list(self.clients.values())
         return clients[max(fault.node % len(clients), min(self.knobs.colocated, len(clients) - 1))]
 
@@ -199,7 +200,7 @@ class JobsCluster(Phases[ReplicaNode]):
 
     @property
     def judges_lateness(self) -> bool:
-        """Whether the recovery begins with right clocks."""
+        """Return whether all wall clocks are right when the recovery phase begins."""
         return any(fault.kind is FaultKind.CLOCK_WRONG_FOR_GOOD for fault in self.case.plan)
 
     def _correct_walls(self) -> None:
@@ -226,7 +227,7 @@ class JobsCluster(Phases[ReplicaNode]):
             node.clock.jump_wall(latest - node.clock.wall_ms(now))
 
     def hire_probe(self, node: ReplicaNode) -> SimClient:
-        """A client in a member's process, which tests whether the member serves it."""
+        """Return a client in a member's process, which tests whether the member serves it."""
         return self._hire(100 + node.id, node)
 
     def scan(self) -> None:
@@ -247,7 +248,7 @@ class JobsCluster(Phases[ReplicaNode]):
 
 
 def what_it_applies(durable: DurableLog, commit_index: int) -> Hashable:
-    """Equal for disks from which the same store is recovered."""
+    """Return a key that is equal for disks from which the same store is recovered."""
     entries = [
         (entry.index, entry.term, entry.data) for entry in durable.entries if entry.index <= commit_index
     ]
@@ -255,8 +256,8 @@ def what_it_applies(durable: DurableLog, commit_index: int) -> Hashable:
 
 
 def recovered(durable: DurableLog, commit_index: int, term: int) -> JobStore | None:
-    """The store on this disk, if it has the last committed entry. Another `term` in that place is
-    that of a deposed leader."""
+    """Return the store on this disk, or None if it lacks the last committed entry. An entry of
+    another `term` at that index came from a deposed leader."""
     if durable.snapshot.index > commit_index or not durable.holds(commit_index, term):
         return None
     store = JobStore.restore([durable.state]) if durable.state else JobStore()
@@ -272,12 +273,13 @@ def recovered(durable: DurableLog, commit_index: int, term: int) -> JobStore | N
 
 
 def is_expired(job: Job) -> bool:
-    """Whether the job was not started in time."""
+    """Return whether the job was not started in time."""
     return job.current is not None and job.state == DELETED and job.current.reason.startswith("expired")
 
 
 class JobsCalm:
-    """`done` when each core member served its own client, all jobs ended and stores are equal."""
+    """Watches the recovery phase. It is `done` when each member has served its own client, all jobs
+    have finished and the stores are equal."""
 
     def __init__(self, cluster: JobsCluster, core: list[NodeId]) -> None:
         self.done = False
@@ -308,7 +310,8 @@ class JobsCalm:
         return max(node.clock.wall_ms(self._world.kernel.now) for node in self._nodes.values())
 
     def _judge_lateness(self) -> None:
-        """While clocks are right. Then they show the time that the last job waits for."""
+        """Check for overdue jobs while the clocks are right. Then set the clocks to the time for
+        which the last job waits."""
         now, punctual, leader = self._world.kernel.now, self._cluster.jobs.punctual, leader_of(self._nodes)
         if leader is not None and leader.raft is not None and leader.replica.has_applied_own_term:
             punctual.look(now, leader.raft.term, leader.replica.store)
@@ -361,7 +364,7 @@ class JobsCalm:
                     node.crash(None)
 
     def _owed(self, leader: ReplicaNode, members: list[ReplicaNode]) -> str:
-        """What is missing, in order."""
+        """Return the first thing that the cluster still has to do, or ""."""
         unread = [node for node in members if node.id not in self._read]
         for node in unread:
             self._contexts += 1
@@ -405,7 +408,8 @@ class JobsCalm:
         return ""
 
     def _recurring(self, leader: ReplicaNode) -> str:
-        """All of them must fire again. Then they are removed, so that jobs end."""
+        """Return which schedule has yet to fire again, or "". Once all have fired they are removed,
+        so that the jobs run out."""
         wall_ms = leader.clock.wall_ms(self._world.kernel.now)
         owed = self._cluster.jobs.schedules.owed(wall_ms, self._since_wt)
         if owed:
@@ -417,7 +421,8 @@ class JobsCalm:
         return f"recurring jobs {left} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:
-        """Repeated, because a late copy of an old command may pause them again."""
+        """Resume the paused queues. This is repeated, because a late copy of an old command may
+        pause them again."""
         client = next(iter(self._clients.values()))
         for queue in leader.replica.store.queues.values():
             if queue.paused:

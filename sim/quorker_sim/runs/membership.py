@@ -48,8 +48,8 @@ def address_of(node: NodeId) -> str:
 
 
 def planned(op: Op, view: ClusterView) -> MemberPlan | None:
-    """The leader's proposal for an operation, or None if it refuses. Only `add-member` asks like an
-    operator."""
+    """Return the leader's proposal for an operation, or None if it refuses. Only `add-member` asks
+    like an operator."""
     change = CHANGES[op.kind](op)
     if op.kind is not OpKind.ADD_MEMBER:
         return MemberPlan(change, rows_of(change))
@@ -60,7 +60,7 @@ def planned(op: Op, view: ClusterView) -> MemberPlan | None:
 
 
 def rows_of(change: ConfigChange) -> bytes:
-    """The address rows that go with this change."""
+    """Return the address rows that go with this change."""
     return rows_group(
         {
             step.node_id: None

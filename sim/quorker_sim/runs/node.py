@@ -28,7 +28,8 @@ FEW_BYTES: Final = 200  # an append of so many carries one or two entries
 
 
 class SimNode(Host):
-    """`state`: the digest up to `applied_index`."""
+    """A Raft member without a job store. Its `state` is a digest of the entries up to
+    `applied_index`."""
 
     def __init__(self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> None:
         super().__init__(world, node_id, clock, disk)
@@ -72,7 +73,7 @@ class SimNode(Host):
         self._core.tick(now_ms)
 
     def crawl(self, events: int) -> None:
-        """Skipped if nothing arrived and nothing is due."""
+        """Run like a starved process, unless nothing has arrived and nothing is due."""
         if not self.paused or self.inbox or self.disk.oldest_issued_ms is not None:
             super().crawl(events)
             return
@@ -161,7 +162,7 @@ class SimNode(Host):
         self.world.oracles.on_state(self.id, self._applied_index, self.state)
 
     def save_snapshot(self) -> None:
-        """The log is trimmed once the snapshot is durable."""
+        """Save a snapshot, and trim the log once it is durable."""
         if self.raft is None or self._saving or self._applied_index <= self.disk.durable.snapshot.index:
             return
         term = self._core.log.term_at(self._applied_index)

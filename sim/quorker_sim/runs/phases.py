@@ -41,7 +41,7 @@ class Recovery(Protocol):
     def start(self) -> None: ...
 
     def verdict(self) -> Violation:
-        """Why it is not done when its time is over."""
+        """Return the violation that says why the cluster has not recovered in time."""
         ...
 
 
@@ -78,7 +78,7 @@ class Phases(ABC, Generic[HostT]):
 
     @abstractmethod
     def strikes(self) -> Mapping[FaultKind, Strike]:
-        """How to strike targets that are not members."""
+        """Return the functions that strike targets other than members, by kind of fault."""
 
     @abstractmethod
     def begin(self) -> None:
@@ -108,7 +108,7 @@ class Phases(ABC, Generic[HostT]):
         self._demand_steadiness()
 
     def _look_at_disks(self) -> None:
-        """After a power cut."""
+        """Cut the power of all members, and check what their disks hold."""
         for node in self.nodes.values():
             node.crash(None)
             node.disk.scan()
@@ -132,7 +132,8 @@ class Phases(ABC, Generic[HostT]):
         self.phase("chaos", self.case.chaos_ns)
 
     def _formatted(self, node_id: NodeId) -> DurableLog:
-        """A disk before the first start. Founders know each other, spare nodes know nobody."""
+        """Return a disk before the first start. Founders know each other, spare nodes know
+        nobody."""
         if node_id > self.case.voters:
             return DurableLog(HardState(), SnapshotMeta(), self.empty_state)
         first = SnapshotMeta(FIRST, 1, self._first)
@@ -187,8 +188,8 @@ class Phases(ABC, Generic[HostT]):
         return self.recovery([node_id for node_id in self.nodes if node_id not in lost])
 
     def _lose(self, node_id: NodeId, draw: Stream) -> None:
-        """Leaves them dead, deaf or mute. Deaf and mute ones need PreVote and CheckQuorum
-        (§9.6)."""
+        """Keep a member crashed, or unable to receive or to send. The last two need PreVote and
+        CheckQuorum (§9.6)."""
         network, knobs = self.world.network, self.case.raft
         way = draw.below(3) if knobs.pre_vote and knobs.check_quorum else 0
         story = self.world.trace.story

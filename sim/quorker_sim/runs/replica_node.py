@@ -67,7 +67,7 @@ MAINTENANCE_MS: Final = 10  # as real members look for what is due
 
 
 class ReplicaNode(Host):
-    """`replica` exists while `raft` does."""
+    """A simulated member with a job store. `replica` and `raft` exist while its process runs."""
 
     def __init__(
         self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk, jobs: JobOracles
@@ -110,7 +110,7 @@ class ReplicaNode(Host):
         }
 
     def _persist(self, record: Persist) -> None:
-        """Checked here, because `drain` may still have entries to apply."""
+        """Write a record. The checks run here, because `drain` may still have entries to apply."""
         if self._reign is not None and self.jobs.late_ends is not None:
             self.jobs.late_ends.on_made(self._reign, record.entries, self.world.kernel.now)
         super()._persist(record)
@@ -136,7 +136,8 @@ class ReplicaNode(Host):
         return self.replica.raft
 
     def _store_of(self, content: bytes) -> JobStore:
-        """The founders' first snapshot has no bytes: its store is empty."""
+        """Return the store in a snapshot. The first snapshot of a new cluster has no bytes, and its
+        store is empty."""
         size = self.world.case.machine.chunk_bytes
         chunks = [content[start : start + size] for start in range(0, len(content), size)]
         if len(chunks) > 1:
@@ -144,7 +145,8 @@ class ReplicaNode(Host):
         return JobStore.restore(chunks, self.limits()) if content else JobStore(self.limits())
 
     def limits(self) -> Limits:
-        """After the chaos an operator makes room, because a full store owes nothing."""
+        """Return the store's limits. They are raised after the chaos phase, because a full store
+        need not make progress."""
         room = JobsKnobs() if self.world.calm else self.knobs
         return Limits(
             max_jobs=room.max_jobs,
@@ -170,7 +172,7 @@ class ReplicaNode(Host):
         )
 
     def _room(self) -> dict[str, int]:
-        """The leader's queue limits. Most runs use the core's own."""
+        """Return the leader's queue limits. Most runs use the core's own."""
         groups = self.knobs.pending_groups
         return {"pending_groups_max": groups, "reserved_groups": groups} if groups else {}
 
@@ -249,7 +251,7 @@ class ReplicaNode(Host):
         return max(self.member.next_deadline(), self.now_ms + 1)  # the real loop never spins either
 
     def observe_core(self, now_ms: int) -> None:
-        """A real member reads both clocks before it makes an entry."""
+        """Pass both clocks to the core, as a real member does before it makes an entry."""
         self.replica.observe_time(now_ms)
         self.replica.wall_ms = self.clock.wall_ms(self.world.kernel.now)
 
@@ -307,7 +309,7 @@ class ReplicaNode(Host):
 
     @property
     def connected(self) -> list[NodeId]:
-        """Twin of `Driver.connected`."""
+        """Return the peers that this member is connected to, like `Driver.connected`."""
         running, network = self.world.running, self.world.network
         members = self.replica.raft.configuration.members()
         return [
@@ -369,7 +371,7 @@ class ReplicaNode(Host):
             self._do(lambda: self.member.attach(connection, session_id))
 
     def on_query(self, connection: SimConnection, query: SimQuery) -> None:
-        """Answered once the state is new enough."""
+        """Answer a client's query once the state is new enough."""
 
         def begin() -> None:
             floor = self.world.oracles.commit_index if query.linearizable else 0
@@ -401,7 +403,7 @@ class ReplicaNode(Host):
             connection.break_now()
 
     def stall_connections(self) -> Callable[[], None]:
-        """Returns the function that ends the stall."""
+        """Stall the connections of clients, and return the function that ends the stall."""
         connections = self.member.clients
         for connection in connections:
             connection.stall()

@@ -43,7 +43,7 @@ REFUSED_NS: Final = 20 * MS  # until the needed build is installed
 
 
 def has_upgrades(case: Case) -> bool:
-    """Whether the members' level can rise."""
+    """Return whether the members' level can rise."""
     is_new = case.jobs is not None and case.jobs.supports > FIRST_LEVEL
     return is_new or case.changes_versions
 
@@ -57,8 +57,8 @@ class Builds:
 
 
 class UpgradableNode(ReplicaNode):
-    """`installed`: the highest level of its next process. `supports`: that of the current one.
-    `newest`, `oldest`: that of the builds that an upgrade and a downgrade install."""
+    """A member whose build can be replaced. `supports` is the highest level of its current process,
+    and `installed` that of the next. An upgrade installs `newest`, and a downgrade `oldest`."""
 
     def __init__(
         self,
@@ -124,7 +124,8 @@ class UpgradableNode(ReplicaNode):
     # ------------------------------------------------------------------ other members
 
     def _can_reach(self, peer: NodeId) -> bool:
-        """Whether neither refuses the other. A stopped member refuses nobody."""
+        """Return whether this member and `peer` accept each other's level. A stopped member refuses
+        nobody."""
         other = self._parties.get(peer)
         return other is None or other.can_share_log(self._parties[self.id])
 
@@ -169,7 +170,8 @@ class UpgradableNode(ReplicaNode):
     # ------------------------------------------------------------------ levels
 
     def _need_level(self, effect: LevelNeeded) -> None:
-        """Older builds can no longer open this disk or stay connected."""
+        """Record a higher level, after which older builds can neither open this disk nor stay
+        connected."""
         self._levels.on_read(self.id, self.supports, effect.level, "something")
         self.disk.need_level(effect.level)
         if self.raft is None:
@@ -218,7 +220,7 @@ class UpgradableNode(ReplicaNode):
 
 
 def strikes() -> dict[FaultKind, Strike]:
-    """An operator installs another version on a member."""
+    """Return the faults that install another version on a member."""
 
     def install(host: Host, fault: Fault) -> End | None:
         node = cast("UpgradableNode", host)
@@ -229,7 +231,7 @@ def strikes() -> dict[FaultKind, Strike]:
 
 
 def owed_raise(leader: ReplicaNode) -> str:
-    """Why the leader has not raised the level, although all members support the next one.
+    """Return why the leader has not raised the level, although all members support the next one.
 
     Nothing is owed without the two settings that real members always have: a removed member may
     then unseat each leader before it has waited long enough.

@@ -22,7 +22,7 @@ _NUMBERED: Final = re.compile(r"([a-z])(\d+)$")
 
 
 def page_of(story: Story, title: str, subtitle: str = "") -> str:
-    """The page as text. Title and subtitle are plain text."""
+    """Return the page as text. Title and subtitle are plain text."""
     folder = files("quorker_sim.stories") / ASSETS
     page = (folder / "page.html").read_text(encoding="utf-8")
     scripts = "\n".join((folder / name).read_text(encoding="utf-8") for name in SCRIPTS)
@@ -37,12 +37,12 @@ def page_of(story: Story, title: str, subtitle: str = "") -> str:
 
 
 def _as_script(content: dict[str, Any]) -> str:
-    """JSON that cannot end the script element."""
+    """Return the content as JSON that cannot close a script element."""
     return json.dumps(content, separators=(",", ":"), ensure_ascii=False).replace("<", "\\u003c")
 
 
 def content_of(story: Story) -> dict[str, Any]:
-    """What the page draws: events as columns, with lanes, kinds and messages as indexes."""
+    """Return what the page draws: events as columns, with lanes, kinds and messages as indexes."""
     lanes = lanes_of(story)
     kinds = [str(kind) for kind in Kind]
     messages = sorted({str(event.details["message"]) for event in story.events if "message" in event.details})
@@ -94,7 +94,8 @@ def _details(event: Event) -> dict[str, Any]:
 
 
 def lanes_of(story: Story) -> list[str]:
-    """From top to bottom: nemesis, run, clients, each member above its disk, log."""
+    """Return the rows of the diagram from top to bottom: nemesis, run, clients, each member above
+    its disk, and the log."""
     found = {event.lane for event in story.events}
     found |= {str(event.details["to"]) for event in story.events if "to" in event.details}
     return sorted(found, key=_place)

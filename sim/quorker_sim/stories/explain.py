@@ -32,9 +32,9 @@ RARE: Final = frozenset(
     }
 )
 OF_THINGS: Final = frozenset({Kind.VIOLATION, Kind.HOLD, Kind.LET_GO, Kind.DECISION, Kind.OPERATION})
-"""Kinds whose texts name what the run is about."""
+"""The texts of these kinds of events name the jobs, tokens and entries of a run."""
 ROUTINE: Final = frozenset({Kind.SEND, Kind.DELIVER, Kind.PERSIST, Kind.DURABLE, Kind.TIMER})
-"""Only shown as direct causes."""
+"""These kinds of events are shown only if they are direct causes."""
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # 000000000P002, 1048577; no member
 NAMING: Final = 3  # so many of the last direct causes say what the event is about
 COMMON: Final = 40  # a name in more events says nothing
@@ -47,7 +47,7 @@ class NothingToExplain(ValueError):
 
 
 def violation_of(story: Story) -> Event:
-    """The event of the violation."""
+    """Return the event of the violation."""
     for event in reversed(story.events):
         if event.kind is Kind.VIOLATION:
             return event
@@ -55,7 +55,8 @@ def violation_of(story: Story) -> Event:
 
 
 def previous_events(story: Story) -> list[int]:
-    """By number, the previous event of the same process since its start; index 0 is unused."""
+    """Return, by event number, the previous event of the same process since its start. Index 0 is
+    unused."""
     before: list[int] = [NOTHING]
     last: dict[str, int] = {}
     for event in story.events:
@@ -66,7 +67,7 @@ def previous_events(story: Story) -> list[int]:
 
 
 def causal_past(story: Story, number: int) -> list[int]:
-    """Everything that happened before the event, and itself, in order."""
+    """Return the event and everything that happened before it, in order."""
     if story[number].kind is Kind.VIOLATION and story[number].lane in (NEMESIS, RUN):
         return list(range(1, number + 1))  # a promise of the whole cluster
     before = previous_events(story)
@@ -74,7 +75,7 @@ def causal_past(story: Story, number: int) -> list[int]:
 
 
 def direct_past(story: Story, number: int) -> list[int]:
-    """Only its direct and indirect causes, and itself, in order."""
+    """Return the event and its direct and indirect causes, in order."""
     return sorted(_reached(number, lambda each: story[each].causes))
 
 
@@ -90,7 +91,7 @@ def _reached(number: int, back: Callable[[int], Iterable[int]]) -> set[int]:
 
 
 def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
-    """At most `limit` events of the causal past, in order, and how many there are in all."""
+    """Return at most `limit` events of the causal past, in order, and how many there are in all."""
     past = causal_past(story, number)
     if len(past) <= limit:
         return past, len(past)
@@ -110,7 +111,8 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
 
 
 def _same_things(story: Story, direct: Sequence[int], others: Iterable[int]) -> list[int]:
-    """Those of the others that name the same jobs, tokens or log entries as the direct causes."""
+    """Return the events of `others` that name the same jobs, tokens or log entries as the direct
+    causes."""
     naming = [each for each in direct if story[each].kind in OF_THINGS][-NAMING:]
     names = {name for each in naming for name in NAME.findall(story[each].text)}
     named = {each: names.intersection(NAME.findall(story[each].text)) for each in others}
@@ -119,7 +121,7 @@ def _same_things(story: Story, direct: Sequence[int], others: Iterable[int]) -> 
 
 
 def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) -> Iterator[str]:
-    """Lines that tell what led to the violation, or to event `number`."""
+    """Yield lines that explain what led to the violation, or to event `number`."""
     if limit < 1:
         raise NothingToExplain(f"the limit is {limit} events: it must be at least 1")
     if number is not None and not 1 <= number <= len(story.events):

@@ -14,7 +14,8 @@ Key: TypeAlias = tuple[str, str, str]
 
 @dataclass(slots=True)
 class Span:
-    """`number`: the event that began it. A "life" is a member's time in one role of one term."""
+    """A period in a story, begun by the event `number`. A span of the kind "life" is a member's
+    time in one role of one term."""
 
     kind: str
     lane: str
@@ -26,7 +27,7 @@ class Span:
 
 
 def spans_of(story: Story) -> list[Span]:
-    """All spans, by their start."""
+    """Return all spans, by their start."""
     spans = _Spans(story.events[-1].at_ns if story.events else 0)
     for event in story.events:
         spans.take(event)
@@ -35,7 +36,8 @@ def spans_of(story: Story) -> list[Span]:
 
 
 class _Spans:
-    """Open spans end with the story; a fault lasts no longer than its time."""
+    """Collects spans. An open span ends with the story, and a fault lasts no longer than its
+    duration."""
 
     def __init__(self, end_ns: int) -> None:
         self.done: list[Span] = []
@@ -84,7 +86,7 @@ class _Spans:
             self._end(key, self._end_ns)
 
     def _begin(self, kind: str, event: Event, name: Any = "", text: str = "", term: int = 0) -> Span:
-        """Ends an open span of the same key."""
+        """Begin a span, after ending an open span with the same key."""
         key = (kind, event.lane, str(name))
         self._end(key, event.at_ns)
         span = Span(kind, event.lane, event.at_ns, event.at_ns, event.number, text, term)

@@ -24,7 +24,8 @@ LOG: Final = "log"  # decisions of the replicated state machine
 
 
 class Kind(StrEnum):
-    """SEND and DELIVER are for all messages, between members and to clients."""
+    """The kind of an event. SEND and DELIVER cover all messages, both between members and to
+    clients."""
 
     SEND = "send"
     DELIVER = "deliver"
@@ -55,12 +56,14 @@ class Kind(StrEnum):
 
 
 ARRIVES: Final = frozenset({Kind.DELIVER, Kind.OPERATION, Kind.PAUSE, Kind.RESUME})
-"""What happens to a process, whatever it knows."""
+"""These kinds of events come from outside a process, so they do not depend on its earlier
+events."""
 
 
 @dataclass(slots=True)
 class Event:
-    """`lane`: n1 is a member, d1 its disk, c1 a client. `causes`: event numbers."""
+    """One event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its disk and c1
+    a client. `causes` has event numbers."""
 
     number: int
     at_ns: int
@@ -72,7 +75,7 @@ class Event:
 
 
 def line_of(event: Event) -> str:
-    """The event as one line."""
+    """Return the event as one line."""
     return f"{event.at_ns / 1e6:12.6f} ms  {event.lane} {event.text}"
 
 
@@ -114,7 +117,7 @@ class Story:
         return number
 
     def append(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
-        """Records an incomplete event; `tell` comes later."""
+        """Record an event whose text is not complete yet, without passing it to the sink."""
         if self._pending is not None:
             (waiting, why), self._pending = self._pending, None
             self.cause = self.add(waiting, Kind.TIMER, why)
@@ -125,7 +128,7 @@ class Story:
         return number
 
     def acts_on_what_it_took(self) -> None:
-        """The next events follow from all inputs that the process has taken."""
+        """Make all inputs that the process has taken the causes of the next events."""
         self.also, self.taken = self.taken, ()
         self.cause = self.also[-1] if self.also else self.cause
 
@@ -135,7 +138,7 @@ class Story:
         return self.cause
 
     def enter(self, lane: str, kind: Kind, text: str, **details: Any) -> int:
-        """Like `begin`, for what nothing in the run has caused."""
+        """Record an event that has no cause in the run, and that causes the next events."""
         self.cause, self._pending = NOTHING, None
         return self.begin(lane, kind, text, **details)
 
@@ -166,13 +169,13 @@ class Story:
         self._requests.update(dict.fromkeys(requests, number))
 
     def asked(self, requests: Iterable[tuple[int, int]]) -> list[int]:
-        """The events that last requested these."""
+        """Return the events that last requested these pairs of session and sequence."""
         return [self._requests[request] for request in requests if request in self._requests]
 
     # ------------------------------------------------------------------ members
 
     def look(self, node_id: int, term: int, commit_index: int) -> None:
-        """A member's term and commit index after a step."""
+        """Record a member's term and commit index after a step."""
         lane = f"n{node_id}"
         if term != self._terms.get(lane):
             self._terms[lane] = term
@@ -206,7 +209,8 @@ class Story:
     # ------------------------------------------------------------------ the state machine
 
     def decide(self, text: str) -> None:
-        """A decision of the current entry, told by the first member that applies it."""
+        """Record a decision of the current entry. The first member that applies the entry calls
+        this."""
         self._last_decision = self.add(LOG, Kind.DECISION, text, (self._last_decision,))
         self._undated.append(self._last_decision)
 
@@ -223,7 +227,7 @@ class Story:
         self._issued[node_id, seq] = self.add(f"d{node_id}", Kind.PERSIST, text, seq=seq)
 
     def durable(self, node_id: int, seq: int) -> None:
-        """What follows was waiting for this write."""
+        """Record that a write is durable, as the cause of what was waiting for it."""
         issued = self._issued.pop((node_id, seq), NOTHING)
         self.cause = issued or self.cause
         text = f"write {seq} is durable"
@@ -241,7 +245,7 @@ class Story:
         self.begin(NEMESIS, Kind.FAULT_END, f"{text} ends", (fault,), began=fault)
 
     def violation(self, oracle: str, detail: str, lanes: Iterable[str]) -> int:
-        """A broken promise. Its causes are the current event and the last one of each lane."""
+        """Record a violation. Its causes are the current event and the last event of each lane."""
         named = list(lanes)
         last = [number for lane in named if (number := self.last_of(lane))]
         lane = self[self.cause].lane if self.cause else RUN
@@ -250,7 +254,7 @@ class Story:
         return self.begin(lane, Kind.VIOLATION, f"breaks {oracle}: {detail}", last, oracle=oracle)
 
     def last_of(self, lane: str) -> int:
-        """The last event of a lane."""
+        """Return the last event of a lane."""
         for event in reversed(self.events):
             if event.lane == lane:
                 return event.number

@@ -16,7 +16,7 @@ from quorker_sim.world.network import Network
 
 
 class TellingKernel(Kernel):
-    """What is scheduled follows from the current event."""
+    """An event queue in which the current event becomes the cause of whatever is scheduled."""
 
     def __init__(self, story: Story) -> None:
         super().__init__()
@@ -80,7 +80,7 @@ class TellingNetwork(Network):
         self._cutting.clear()
 
     def _mark_lost(self, number: int, source: int, target: int) -> None:
-        """A lost message also follows from the fault that cut its link."""
+        """Mark a message as lost, with the fault that cut its link as a further cause."""
         event = self._story[number]
         cutting = self._cutting.get((source, target), [])
         event.causes = tuple(dict.fromkeys((*event.causes, *(cause for cause in cutting if cause))))
@@ -107,7 +107,8 @@ class TellingNetwork(Network):
 
 
 class TellingInbox(list[Callable[[], None]]):
-    """What arrived at a frozen process. What the process does next follows from all of it."""
+    """Holds what arrives at a frozen process. All of it becomes the cause of what the process does
+    next."""
 
     def __init__(self, story: Story) -> None:
         super().__init__()
@@ -168,5 +169,5 @@ def across(
 
 
 def _released_by(cause: int, sent: int) -> tuple[int, ...]:
-    """The event that released a delayed message."""
+    """Return the event that released a delayed message."""
     return (cause,) if cause not in (sent, NOTHING) else ()

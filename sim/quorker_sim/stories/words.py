@@ -33,13 +33,13 @@ class Forwarded:
 
 @dataclass(frozen=True, slots=True)
 class Foreign:
-    """What hosts of another protocol say to each other (`quorker_sim.protocol`)."""
+    """A message between the hosts of another protocol (see `quorker_sim.protocol`)."""
 
     said: Any
 
 
 def lanes_named(text: str) -> list[str]:
-    """The members and clients that a text names."""
+    """Return the members and clients that a text names."""
     return list(dict.fromkeys(_LANE.findall(text)))
 
 
@@ -66,7 +66,7 @@ def entries_words(entries: Sequence[m.Entry]) -> str:
 
 
 def entry_words(entry: m.Entry) -> str:
-    """The commands, level or membership change in an entry; "" if unreadable."""
+    """Return the commands, level or membership change in an entry; "" if unreadable."""
     if entry.kind is m.LEVEL:
         return f"{entry.index}: level {entry.data[0]}"
     if entry.kind is not m.EntryKind.NORMAL:
@@ -121,7 +121,7 @@ _SAID: Final[dict[type, Callable[[Any], str]]] = {
 
 
 def message_words(message: Any) -> str:
-    """What one member sends to another."""
+    """Describe a message between members."""
     kind = message.__class__
     said = _SAID.get(kind)
     if said is not None:
@@ -133,7 +133,7 @@ def message_words(message: Any) -> str:
 
 
 def message_details(message: Any) -> dict[str, Any]:
-    """For filters and colors."""
+    """Return the properties by which the diagram filters and colors a message."""
     if isinstance(message, Foreign):
         return {"message": type(message.said).__name__}
     name = type(message).__name__
@@ -144,7 +144,7 @@ def message_details(message: Any) -> dict[str, Any]:
 
 
 def group_words(group: bytes) -> str:
-    """The session and its commands."""
+    """Describe a group by its session and commands."""
     try:
         session, _, commands = _codec.unpackb(group, strict_map_key=False)
         named = [f"{_COMMANDS.get(wire[0], 'command')} {seq}" for seq, wire in commands]
@@ -155,12 +155,14 @@ def group_words(group: bytes) -> str:
 
 
 def _of_no_session(commands: Sequence[tuple[int, Any]]) -> str:
-    """The leader's upkeep has no session; a client opens a session with a nonce."""
+    """Describe commands without a session: the leader's maintenance, or a client that opens a
+    session."""
     return "a new session" if any(seq for seq, _ in commands) else "the leader"
 
 
 def asks(act: str, arguments: tuple[Any, ...]) -> list[tuple[int, int]]:
-    """(session, sequence) of what a client requests; session 0 opens one."""
+    """Return the session and sequence of each command that a client sends. Session 0 opens a
+    session."""
     if act != "on_submit":
         return []
     try:
@@ -171,7 +173,7 @@ def asks(act: str, arguments: tuple[Any, ...]) -> list[tuple[int, int]]:
 
 
 def answered(act: str, arguments: tuple[Any, ...]) -> list[tuple[int, int]]:
-    """(session, sequence) of what a member answers."""
+    """Return the session and sequence of each command that a member answers."""
     if act == "on_opened":
         return [(0, arguments[0])]
     return [(arguments[0], arguments[1])] if act == "on_reply" else []
@@ -183,7 +185,7 @@ def shortened(names: Sequence[str], shown: int = COMMANDS_SHOWN) -> str:
 
 
 def persist_words(record: Persist) -> str:
-    """What a write makes durable."""
+    """Describe what a write makes durable."""
     parts: list[str] = []
     if record.truncate_from is not None:
         parts.append(f"cut from {record.truncate_from}")
@@ -204,7 +206,7 @@ def reply_words(reply: Any) -> str:
 
 
 def notice_words(notice: Notice) -> str:
-    """What a member sends a client unasked."""
+    """Describe a notice that a member pushes to a client."""
     match notice.payload:
         case JobGrant() as grant:
             return f"job {grant.job_id} is yours by {grant.token}"
@@ -228,7 +230,7 @@ _ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[tuple[Any, ...]], str]]]] = 
 
 
 def line_words(act: str, arguments: tuple[Any, ...]) -> tuple[str, dict[str, Any]]:
-    """The text and details of a call between a client and a member."""
+    """Return the text and details of a call between a client and a member."""
     if act not in _ON_A_LINE:
         return f"{act}: ", {"message": act}
     name, words = _ON_A_LINE[act]

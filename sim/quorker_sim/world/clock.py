@@ -14,7 +14,8 @@ STOPPED_PPM: Final = -1_000_000  # the rate of a frozen wall clock
 
 
 class NodeClock:
-    """`rate_ppm`: how much too fast the monotonic clock runs (below 0: too slow)."""
+    """The two clocks of a machine. The monotonic clock runs too fast by `rate_ppm`, or too slow if
+    that is negative."""
 
     __slots__ = (
         "_anchor_local_ns",
@@ -40,12 +41,13 @@ class NodeClock:
         return (self._anchor_local_ns + elapsed) // NS_PER_MS
 
     def true_ns(self, monotonic_ms: int) -> int:
-        """When `monotonic_ms()` reaches this reading, at the current rate."""
+        """Return the true time at which the monotonic clock will show this reading, at its current
+        rate."""
         ahead_ns = monotonic_ms * NS_PER_MS - self._anchor_local_ns
         return self._anchor_true_ns - (-ahead_ns * 1_000_000 // self._rate)
 
     def wall_ms(self, true_ns: int) -> int:
-        """Milliseconds since the Unix epoch, as this machine believes."""
+        """Return the milliseconds since the Unix epoch, as this machine believes."""
         wall_ms = EPOCH_MS + true_ns // NS_PER_MS + self.wall_offset_ms
         return wall_ms + self._slewed_ms(true_ns) if self._slewed_ppm else wall_ms
 

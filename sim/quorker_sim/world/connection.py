@@ -39,12 +39,13 @@ class SimQuery:
 
 
 class SimConnection:
-    """`client`, `member`: the current processes. Their successors never use this connection."""
+    """A connection between one `client` process and one `member` process. It ends when either
+    restarts."""
 
     def __init__(
         self, world: World, number: int, client: SimClient, member: ReplicaNode, *, near: bool
     ) -> None:
-        """`near`: both ends are in one process, so calls take no time."""
+        """Open the connection. With `near`, both ends are in one process and calls take no time."""
         self.up = True
         self.stalled = False
         self.client = client
@@ -65,7 +66,7 @@ class SimConnection:
         self._say(0, act, arguments)
 
     def break_now(self) -> None:
-        """Nothing more arrives. Each end notices after its own delay."""
+        """Break the connection. Nothing more arrives, and each end notices after its own delay."""
         if not self.up:
             return
         self.up = False

@@ -88,11 +88,11 @@ class Host(ABC):
     @property
     @abstractmethod
     def applied_index(self) -> int:
-        """The last index applied to the state machine."""
+        """Return the last index applied to the state machine."""
 
     @abstractmethod
     def performers(self) -> dict[type, Callable[[Any], None]]:
-        """Functions for the effects that only this kind of member has."""
+        """Return the functions for the effects that only this kind of member has."""
 
     @abstractmethod
     def boot(self) -> Raft:
@@ -100,7 +100,7 @@ class Host(ABC):
 
     @abstractmethod
     def forget(self) -> None:
-        """Memory is lost."""
+        """Drop everything that the crashed process held in memory."""
 
     # These are called for every event, so a host may have them from its core as they are.
     drain: Callable[[], Sequence[object]]  # the effects to perform now
@@ -231,7 +231,7 @@ class Host(ABC):
     # ------------------------------------------------------------------ inputs
 
     def deliver(self, item: tuple[Any, Any]) -> None:
-        """A message from the network, with its snapshot's content."""
+        """Receive a message from the network, with its snapshot's content."""
         raft = self.raft
         if raft is None:
             return
@@ -264,7 +264,8 @@ class Host(ABC):
         return self.ask(lambda raft: raft.read(context))
 
     def later(self, delay_ns: int, question: Callable[[Raft], None]) -> None:
-        """An input caused by this driver: never during an effect, nor in a later process."""
+        """Give the core an input after a delay. It never arrives during an effect, or after a
+        restart."""
         incarnation = self.incarnation
 
         def ask(call: Call) -> None:
@@ -305,7 +306,7 @@ class Host(ABC):
         self.settle()
 
     def _arm(self, deadline: int) -> None:
-        """Only one timer is scheduled; later deadlines wait for it."""
+        """Schedule the timer, unless an earlier one is scheduled already."""
         self._timer_ms = deadline
         self._timers += 1
         kernel = self._kernel
@@ -411,7 +412,7 @@ class Host(ABC):
         self.on_connection_lost(peer)
 
     def on_connection_lost(self, peer: NodeId) -> None:
-        """The core learns of it a moment later."""
+        """Notify the core, a moment later, that the connection to `peer` is lost."""
         self.later(MS, lambda raft: raft.peer_unreachable(peer))
 
     def _transmit_snapshot(self, to: NodeId, message: InstallSnapshot) -> None:
@@ -539,7 +540,7 @@ class Host(ABC):
 
 
 def leader_of(nodes: Mapping[NodeId, HostT]) -> HostT | None:
-    """The running leader of the highest term."""
+    """Return the running leader of the highest term."""
     leading = [
         (raft.term, node.id)
         for node in nodes.values()
@@ -549,4 +550,4 @@ def leader_of(nodes: Mapping[NodeId, HostT]) -> HostT | None:
 
 
 def ignore(*_: object) -> None:
-    """The default for callbacks."""
+    """Do nothing. This is the default for callbacks."""

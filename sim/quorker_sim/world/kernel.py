@@ -56,7 +56,7 @@ class Kernel(Timeline):
         heappush(self._queue, (self.now + delay_ns, rank, next(self._eid), Call(function, payload)))
 
     def latest(self, *functions: Callable[[Call], None]) -> int:
-        """When the last scheduled call of these functions runs, or now."""
+        """Return when the last scheduled call of these functions runs, or now."""
         # A story wraps whatever is planned.
         planned = [
             at

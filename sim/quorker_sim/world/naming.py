@@ -29,16 +29,16 @@ _HEADS: Final = {of: (kind << 50, about) for of, (kind, about) in _ABOUT.items()
 NAMES: Final = {kind: of.__name__ for of, (kind, _) in _ABOUT.items()}
 BETWEEN_MEMBERS: Final = 20  # what members say to each other beside Raft
 FILTERED: Final = {**NAMES, BETWEEN_MEMBERS: "between members"}
-"""All kinds, as filters name them."""
+"""These are the names by which a filter fault selects a kind of message."""
 
 
 def name_of(message: Any) -> int:
-    """A number below 2**56 from kind, term and what else identifies the message."""
+    """Return a number below 2**56 from kind, term and what else identifies the message."""
     head, about = _HEADS[type(message)]
     term: int = message.term
     return head | (term & 0xFFFF) << 34 | about(message) & 0x3FFFFFFFF
 
 
 def kind_of(name: int) -> str:
-    """The kind of the message with this name."""
+    """Return the kind of the message with this name."""
     return NAMES.get(name >> 50, "a message between members")

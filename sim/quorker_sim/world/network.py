@@ -31,8 +31,8 @@ class Hardship:
     idle_at_ns: int = 0  # when everything sent so far has left
 
     def wait_ns(self, now_ns: int, size: int) -> int:
-        """A token bucket: an idle link takes a burst, then messages queue. -1: the queue is
-        full."""
+        """Return how long a message waits for bandwidth, or -1 if the queue is full. As in a token
+        bucket, an idle link takes a burst at once."""
         widths = self.widths
         width = widths[0] if len(widths) == 1 else min(widths)
         idle_at_ns = max(self.idle_at_ns, now_ns - BURST_BYTES * SECOND // width)
@@ -44,7 +44,7 @@ class Hardship:
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """Messages on it arrive until it breaks."""
+    """A connection on a link. Its messages arrive until it breaks."""
 
     codec: Wire | None
     torn: bool = False  # it ended in the middle of a message
@@ -132,16 +132,16 @@ class Network:
 
     @property
     def is_cut(self) -> bool:
-        """Whether any link is cut."""
+        """Return whether any link is cut."""
         return any(link.cuts for link in self._links.values())
 
     def is_up(self, one: int, other: int) -> bool:
-        """Whether a connection between these nodes can exist."""
+        """Return whether a connection between these nodes can exist."""
         return not (self.link(one, other).cuts or self.link(other, one).cuts)
 
     @property
     def quiet_at_ns(self) -> int:
-        """When everything now in flight has arrived."""
+        """Return when everything now in flight has arrived."""
         return self._kernel.latest(self._deliver, self._arrive)
 
     def link(self, source: int, target: int) -> Link:
@@ -174,7 +174,7 @@ class Network:
                 self._release(link)
 
     def hardships(self, pairs: Iterable[tuple[int, int]]) -> list[Hardship]:
-        """The faults on these links, to change them."""
+        """Return the faults on these links, to change them."""
         found: list[Hardship] = []
         for source, target in pairs:
             link = self.link(source, target)
@@ -199,7 +199,7 @@ class Network:
             self._release(link)
 
     def _endure(self, hardship: Hardship, kind: int, item: object) -> int:
-        """The extra delay of a message; -1 if it is lost."""
+        """Return the extra delay of a message; -1 if it is lost."""
         if hardship.swallowed.get(kind):
             return -1
         wait_ns = hardship.wait_ns(self._kernel.now, self.size_of(item)) if hardship.widths else 0
@@ -260,4 +260,4 @@ class Network:
 
 
 def _unheard(_: int) -> None:
-    """The default callback."""
+    """Do nothing. This is the default callback."""

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 def key(seed: int, *purpose: int | str) -> int:
-    """The 64-bit key of one purpose in one run."""
+    """Return the 64-bit key of one purpose in one run."""
     material = "/".join(map(str, (seed, *purpose))).encode()
     return int.from_bytes(blake2b(material, digest_size=8).digest(), "little")
 
@@ -40,11 +40,11 @@ class Stream:
         self._bits = Random(key(seed, *purpose)).getrandbits
 
     def below(self, limit: int) -> int:
-        """An integer in 0..limit-1, `limit` at most 2**32."""
+        """Return an integer in 0..limit-1, `limit` at most 2**32."""
         return self._bits(32) * limit >> 32
 
     def between(self, low: int, high: int) -> int:
-        """An integer in low..high, both included."""
+        """Return an integer in low..high, both included."""
         return low + self._bits(64) * (high - low + 1) // (WORD + 1)
 
     def chance(self, per_million: int) -> bool:
@@ -54,8 +54,8 @@ class Stream:
         return options[self.below(len(options))]
 
     def log_uniform(self, low: int, high: int) -> int:
-        """An integer in low..high with a uniform magnitude: short times are as likely as long
-        ones."""
+        """Return an integer in low..high with a uniform magnitude: short times are as likely as
+        long ones."""
         doublings = max(1, (high // low).bit_length())
         floor = low << self.below(doublings)
         return min(high, floor + self._bits(64) % floor)
@@ -66,7 +66,7 @@ class Stream:
             items[last], items[other] = items[other], items[last]
 
     def sample(self, items: Sequence[T], count: int) -> list[T]:
-        """`count` different items, in random order."""
+        """Return `count` different items, in random order."""
         pool = list(items)
         self.shuffle(pool)
         return pool[:count]
@@ -92,7 +92,7 @@ LATENCIES: Final[dict[str, tuple[int, ...]]] = {
 
 
 def latency_ns(table: tuple[int, ...], median_ns: int, draw16: int) -> int:
-    """The delay at quantile `draw16` / 65536 of the distribution."""
+    """Return the delay at quantile `draw16` / 65536 of the distribution."""
     cell, rest = draw16 >> 11, draw16 & 2047
     low = table[cell]
     return median_ns * (low + ((table[cell + 1] - low) * rest >> 11)) // 1000

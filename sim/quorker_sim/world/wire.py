@@ -32,7 +32,7 @@ ORACLE: Final = "wire"
 
 
 def records_of(message: Any, state: Any) -> list[PeerMessage]:
-    """The protocol's records for this message. `state`: the content of its snapshot."""
+    """Return the protocol's records for this message. `state`: the content of its snapshot."""
     match message:
         case Forwarded(_, group):
             return [Propose(Role.CLIENT, (group,))]
@@ -43,7 +43,7 @@ def records_of(message: Any, state: Any) -> list[PeerMessage]:
 
 
 def content_of(state: Any) -> bytes:
-    """The bytes of a snapshot. A bare member's state is a number."""
+    """Return the bytes of a snapshot. A bare member's state is a number."""
     return state if isinstance(state, bytes) else b"%d" % state
 
 
@@ -66,7 +66,7 @@ class Wire:
         self._reader = FrameReader(LIMITS.frame_peer_bytes)
 
     def write(self, item: tuple[Any, Any]) -> bytes:
-        """The bytes of this message."""
+        """Return the bytes of this message."""
         return self._writer.join(self._encoder.encode(record) for record in records_of(*item))
 
     def read(self, data: bytes, said: tuple[Any, Any], word: int) -> None:
@@ -110,7 +110,7 @@ def pieces(data: bytes, word: int) -> Iterator[bytes]:
 
 
 def size_of(item: tuple[Any, Any]) -> int:
-    """The approximate size of a message, without encoding it."""
+    """Return the approximate size of a message, without encoding it."""
     message, state = item
     if type(message) is InstallSnapshot:
         return HEAD_BYTES + len(content_of(state))

@@ -43,7 +43,7 @@ class Died(BaseException):
 
 
 class LostProcess(BaseException):
-    """The job's own process has died. Its worker lives on."""
+    """Raised when the job's worker process has died, while its worker lives on."""
 
 
 class Process:
@@ -104,7 +104,7 @@ class Caller:
 
     @contextmanager
     def observed(self, what: str, subject: Subject) -> Generator[Event]:
-        """Around a call to the outside or the store."""
+        """Record a call to the outside or the store, and let faults strike before and after it."""
         self.reach("before", what, subject)
         event = self.run.story.tell(self.who, subject, what, user_line())
         try:
@@ -148,7 +148,8 @@ class Caller:
                 self.process.ahead_ms += CLOCK_JUMPS.get(fault, 0)
 
     def _shut_down(self) -> None:
-        """Async code is cancelled where it waits next, a process of a plain task is killed."""
+        """Stop the job as a shutdown does: async code is cancelled at its next await, and the
+        process of a sync task is killed."""
         self.process.scope.cancel()
         if self._is_plain:
             self.wait(trio.sleep_forever)
@@ -183,7 +184,7 @@ class Caller:
             raise Died from None
 
     def sleep(self, seconds: float) -> None:
-        """`time.sleep` in its code."""
+        """Replace `time.sleep` in this caller's code."""
         self.wait(partial(trio.sleep, seconds))
 
     # ------------------------------------------------------------------ running it
@@ -211,7 +212,7 @@ class Caller:
         return value
 
     async def _end(self) -> None:
-        """Its worker is being cancelled, or kills only this job. Raises `LostProcess`."""
+        """End the code of a dead job, with its worker's cancellation or with `LostProcess`."""
         if self._has_lost_process:
             raise LostProcess
         if self.is_dead:
@@ -236,7 +237,8 @@ class Caller:
         tasks: list[asyncio.Task[Any]] = []
 
         def sleep(seconds: float | None) -> None:
-            """Cancelling the job cancels the asyncio task, which may clean up."""
+            """Sleep for the asyncio loop. Cancelling the job cancels its asyncio task, which may
+            then clean up."""
             if self.is_dead:
                 raise Died
             if seconds is None:

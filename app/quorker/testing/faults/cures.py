@@ -1,4 +1,4 @@
-"""The usual cure for what a story shows."""
+"""Suggests the usual fix for the failure that a story shows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REPEAT: Final = "make each step safe to repeat, and mark the work as done last."
 
 
 def usual_cure(events: Sequence[Event]) -> str:
-    """The most specific one that fits."""
+    """Return the most specific advice that fits these events."""
     last = [event for event in events if event.kind == "fault"][-1]
     if "clock" in last.text:
         return CLOCK
@@ -38,12 +38,12 @@ def usual_cure(events: Sequence[Event]) -> str:
 
 
 def is_write(event: Event) -> bool:
-    """Calls that return something are taken for reads."""
+    """Return whether a call looks like a write. A call that returns a value is taken for a read."""
     return event.kind == "enqueue" or (event.kind == "call" and " -> " not in event.text)
 
 
 def repeated(events: Sequence[Event]) -> Iterator[Event]:
-    """What the same job or request has done before."""
+    """Yield the events that repeat what the same job or request has done before."""
     seen: set[tuple[str, str]] = set()
     for event in filter(is_write, events):
         if (event.who.job, event.text) in seen:
@@ -52,7 +52,8 @@ def repeated(events: Sequence[Event]) -> Iterator[Event]:
 
 
 def late(events: Sequence[Event]) -> Iterator[Event]:
-    """What an attempt does after the start of a newer one of the same job."""
+    """Yield the events of attempts that continue after a newer attempt of the same job has
+    started."""
     newest: dict[str, int] = {}
     for event in events:
         if is_write(event) and event.who.attempt < newest.get(event.who.job, 0):

@@ -81,7 +81,7 @@ class Explorer:
         self._draw = random.Random(0)
 
     def explore(self, runs: int, seconds: float) -> Tried:
-        """All single faults, then some pairs, then more faults at a time."""
+        """Try all single faults, then some pairs, then more faults at a time."""
         __tracebackhide__ = True
         until = time.process_time() + seconds
         calm = self.run({})
@@ -105,7 +105,7 @@ class Explorer:
         return Tried(self._runs, singles)
 
     def run(self, plan: Plan) -> Ran:
-        """A run whose logs and output nobody sees."""
+        """Run the scenario under a plan, with its logs and output hidden."""
         self._runs += 1
         with quiet():
             return self._run(plan)
@@ -150,7 +150,7 @@ class Explorer:
 
 
 def report(ran: Ran, number: int, *, is_steady: bool) -> str:
-    """The story of a run, and how to repeat it."""
+    """Return the story of a run, and how to repeat it."""
     events = ran.simulation.story.events
     struck = sum(event.kind == "fault" for event in events)
     told = {0: "It fails without any fault", 1: "One fault is enough"}
@@ -164,7 +164,7 @@ def report(ran: Ran, number: int, *, is_steady: bool) -> str:
 
 
 def one_more_fault(ran: Ran) -> list[Plan]:
-    """The plan of the run, with another fault after its last one; the plainest first."""
+    """Return the plans that add one fault after the last fault of this run, the simplest first."""
     points = few_of_each_group(ran.simulation.later)
     return [
         {**ran.plan, point.name: fault}
@@ -175,7 +175,7 @@ def one_more_fault(ran: Ran) -> list[Plan]:
 
 
 def few_of_each_group(points: Sequence[Point]) -> list[Point]:
-    """Of a loop the first two turns, the middle one and the last."""
+    """Sample the points of each loop: its first two iterations, the middle one and the last."""
     groups: dict[str, list[Point]] = {}
     for point in points:
         groups.setdefault(point.group, []).append(point)

@@ -63,7 +63,8 @@ def require_thread(thread: int, what: str) -> None:
 
 
 def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
-    """Reading is no point for faults: nothing depends on it but the code after it."""
+    """Return the context in which faults strike a request. Reads get no faults, because only the
+    code after them depends on them."""
     match ask:
         case Submit(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):
             return caller.observed(f"enqueue {_jobs_text(jobs)}", "enqueue")

@@ -9,7 +9,7 @@ from typing import Any
 
 
 def each_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> None:
-    """Everything expected is there once, in any order, and nothing else."""
+    """Assert that `seen` has each expected item exactly once, in any order, and nothing else."""
     __tracebackhide__ = True
     found, wanted = Counter(seen), Counter(expected)
     _require("missing", wanted - found)
@@ -17,7 +17,7 @@ def each_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> None:
 
 
 def at_least_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> None:
-    """Everything expected is there, and nothing else."""
+    """Assert that `seen` has each expected item at least once, and nothing else."""
     __tracebackhide__ = True
     found, wanted = set(seen), set(expected)
     _require("missing", wanted - found)
@@ -25,13 +25,13 @@ def at_least_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> Non
 
 
 def no_orphans(children: Iterable[Hashable], parents: Iterable[Hashable]) -> None:
-    """Each child names one of the parents."""
+    """Assert that each child names one of the parents."""
     __tracebackhide__ = True
     _require("without a parent", set(children) - set(parents))
 
 
 def in_order(seen: Iterable[Any]) -> None:
-    """Nothing comes after something greater."""
+    """Assert that no item of `seen` comes after a greater one."""
     __tracebackhide__ = True
     for before, after in pairwise(seen):
         if after < before:

@@ -9,8 +9,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from quorker_core.errors import InvalidInput, Unknown
 
 Subject: TypeAlias = Literal["call", "enqueue", "request", "clock"]
-"""What happens at a point: a call to the outside, a new job, another request to the store, a look
-at the wall clock."""
+"""Says what happens at a point: a call to the outside, an enqueue, another request to the store, or
+a read of the wall clock."""
 When: TypeAlias = Literal["at the start", "before", "after", "at the end"]
 Plan: TypeAlias = Mapping[str, str]
 """The name of a fault by the name of its point."""
@@ -19,7 +19,7 @@ SLOW_SECONDS: Final = 1.0
 LEASE_SECONDS: Final = 10.0
 FROZEN_SECONDS: Final = 15.0  # longer than a lease
 LOST_PROCESS: Final = "loses its process"
-"""Only plain tasks run in a process of their own."""
+"""This fault kills a worker process, so it can strike only sync tasks."""
 CLOCK_JUMPS: Final = {
     "has a clock that jumps an hour ahead": 3600_000,
     "has a clock that jumps an hour back": -3600_000,
@@ -38,11 +38,11 @@ FAULTS: Final[dict[str, set[str]]] = {
     LOST_PROCESS: {*_AROUND_CALLS, *_AROUND_ENQUEUES},
     **{key: {"before clock"} for key in CLOCK_JUMPS},
 }
-"""Where each can strike. The plainest come first."""
+"""Lists the faults that can strike at each kind of point, the simplest first."""
 
 
 def fault_text(fault: str, when: When, what: str, subject: Subject | None) -> str:
-    """What the report says of a fault that strikes there."""
+    """Return what the report says of a fault that strikes there."""
     if fault == "raises":
         name = type(error_at(when, what, subject)).__name__
         lost = {"enqueue": ("request to", "reply to"), "call": ("call of", "answer of")}
@@ -53,7 +53,7 @@ def fault_text(fault: str, when: When, what: str, subject: Subject | None) -> st
 
 
 def error_at(when: When, what: str, subject: Subject | None) -> Exception:
-    """What a call raises that did nothing, or whose answer is lost."""
+    """Return the error of a call that had no effect, or whose reply was lost."""
     if subject == "enqueue":
         return Unknown(f"{what}: the cluster did not answer in time")
     if when == "before":
@@ -62,8 +62,8 @@ def error_at(when: When, what: str, subject: Subject | None) -> Exception:
 
 
 class Point(NamedTuple):
-    """`name`: no other point of the run has it. `group`: the same for all turns of a loop.
-    `place`: a key of `FAULTS`. `has_process`: see `LOST_PROCESS`."""
+    """A point in user code where a fault can strike. Its `name` is unique in the run, and its
+    `group` is the same for all iterations of a loop. `place` is a key of `FAULTS`."""
 
     name: str
     group: str
@@ -76,13 +76,13 @@ def place_of(when: When, subject: Subject | None) -> str:
 
 
 def to_replay(plan: Plan) -> str | list[str]:
-    """The value of `replay=` that strikes with the same faults."""
+    """Return the value of `replay=` that strikes with the same faults."""
     steps = [f"{point} | {fault}" for point, fault in plan.items()]
     return steps[0] if len(steps) == 1 else steps
 
 
 def from_replay(replay: str | Sequence[str]) -> Plan:
-    """Raises `InvalidInput`."""
+    """Return the plan that a value of `replay=` describes. Raises `InvalidInput`."""
     plan: dict[str, str] = {}
     for step in [replay] if isinstance(replay, str) else replay:
         point, _, fault = step.rpartition(" | ")
@@ -101,7 +101,8 @@ TEXT_CHARS_MAX: Final = 60
 
 
 def call_text(name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
-    """`charge(7, 20)`, the same in every run: without addresses and ids."""
+    """Format a call, such as `charge(7, 20)`. Addresses and ids are left out, so that the text is
+    the same in every run."""
     given = [*map(short, args), *(f"{key}={short(value)}" for key, value in kwargs.items())]
     return f"{name}({', '.join(given)})"
 

@@ -96,7 +96,7 @@ class Simulation:
     # ------------------------------------------------------------------ faults
 
     def fault_at(self, caller: Caller, when: When, what: str, subject: Subject | None) -> str:
-        """The fault that strikes at this point, or ""."""
+        """Return the fault that strikes at this point, or ""."""
         name = f"{caller.label}: {when} {what}".rstrip()
         self._times_seen[name] += 1
         name += f" #{self._times_seen[name]}" if self._times_seen[name] > 1 else ""
@@ -109,7 +109,8 @@ class Simulation:
         return self.unstruck.pop(name)
 
     def mend_later(self, process: Process, seconds: float) -> None:
-        """Its code is faster than its connection, which notices lost jobs."""
+        """Reconnect a process later. Its code resumes first, before its connection notices that
+        jobs were lost."""
 
         async def mend() -> None:
             await trio.sleep(seconds + 0.001)
@@ -173,7 +174,7 @@ class Simulation:
             await self._processes.pop().connection.close()
 
     async def _let_time_pass(self, clock: MockClock, least_ms: int) -> None:
-        """To this time, and until no job can run."""
+        """Advance the clock to `least_ms`, and then until no job can run."""
         since_ms = self._ms
         while True:
             await wait_all_tasks_blocked()
@@ -199,7 +200,8 @@ class Simulation:
             self.memory.advance(step)
 
     def _skip(self, clock: MockClock, least_ms: int) -> int:
-        """To the next slot of a recurring job, or to the end. Returns the time then."""
+        """Advance the clock to the next slot of a recurring job, or to the end. Return the new
+        time."""
         _, due_wt = self.memory.store.next_due()
         step = least_ms - self._ms
         if due_wt is not None:
@@ -210,8 +212,8 @@ class Simulation:
         return self._ms
 
     def _next_step(self) -> tuple[int, bool]:
-        """The time until the next alarm of the event loop or the store, and whether code waits for
-        it: sessions always have alarms."""
+        """Return the time until the next alarm of the event loop or the store, and whether code
+        waits for it: sessions always have alarms."""
         seconds = trio.lowlevel.current_statistics().seconds_to_next_deadline
         due = self.memory.next_due_lt()
         alarms = [] if math.isinf(seconds) else [math.ceil(seconds * 1000)]
@@ -229,7 +231,7 @@ class Simulation:
         return self._processes[-1]
 
     async def _keep_worker(self) -> None:
-        """A worker that ends is started again."""
+        """Run a worker, and start it again whenever it ends."""
         while True:
             process = self._start_process("worker")
             executor = GreenletExecutor(self, process, self._app.payload_bytes_max)
@@ -266,7 +268,7 @@ class Simulation:
 
 
 def _read_clock(now_ms: int) -> int:
-    """`time.time` in user code, which is a point for faults."""
+    """Replace `time.time` in user code. A fault can strike here."""
     caller = here.get(None)
     if caller is None:
         return now_ms
@@ -276,7 +278,7 @@ def _read_clock(now_ms: int) -> int:
 
 
 def _sleep(seconds: float) -> None:
-    """`time.sleep` in user code."""
+    """Replace `time.sleep` in user code."""
     caller = here.get(None)
     if caller is not None:
         caller.sleep(seconds)

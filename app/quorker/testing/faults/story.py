@@ -23,7 +23,8 @@ Kind: TypeAlias = Literal["start", "call", "enqueue", "request", "clock", "fault
 
 
 class Who(NamedTuple):
-    """`job`: the id of the job, or "" for a web request. `attempt` counts all that have started."""
+    """Identifies an attempt or a web request. `job` is the job's id, or "" for a request, and
+    `attempt` counts all that have started."""
 
     process: str
     job: str
@@ -32,7 +33,7 @@ class Who(NamedTuple):
 
 @dataclass(slots=True)
 class Event:
-    """`place`: the line of user code, or ""."""
+    """One line of a story. `place` is the line of user code that caused it, or ""."""
 
     ms: int
     who: Who
@@ -63,7 +64,7 @@ class Story:
         return event
 
     def __str__(self) -> str:
-        """At most a screen: the first events, those around each fault, and the last ones."""
+        """Return at most a screen: the first events, those around each fault, and the last ones."""
         count = len(self.events)
         struck = [number for number, event in enumerate(self.events) if event.kind == "fault"]
         wanted = [*struck, *(near for fault in struck for near in (fault - 1, fault - 2, fault + 1))]
@@ -80,13 +81,14 @@ class Story:
 
 
 def is_called_by_user() -> bool:
-    """Whether user code calls quorker, without a library in between."""
+    """Return whether user code calls quorker, without a library in between."""
     frame = _caller_outside((_OWN,))
     return frame is not None and not frame.f_code.co_filename.startswith(_NOT_OF_USERS)
 
 
 def user_line() -> str:
-    """`shop.py:15`: the line of user code that calls this; "" without one."""
+    """Return the line of user code that led to this call, such as `shop.py:15`, or "" if there is
+    none."""
     frame = _caller_outside(_NOT_OF_USERS)
     return "" if frame is None else f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
 

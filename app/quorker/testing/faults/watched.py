@@ -13,7 +13,8 @@ from quorker.testing.faults.gateway import require_thread
 from quorker.testing.faults.plan import call_text
 
 CLEAN_UPS: Final = frozenset({"close", "aclose", "rollback", "__exit__", "__aexit__"})
-"""No fault strikes there, and the dead call them too: their locks end with their process."""
+"""No fault strikes at these methods. Dead processes call them too, because their locks end with
+them."""
 
 
 def _by_name(method: str) -> Callable[..., Any]:
@@ -46,7 +47,7 @@ def _class_of(watched: Any) -> object:
 
 
 class Watched:
-    """Behaves like `target`. `name`: what the report calls it."""
+    """A proxy for `target`, at whose calls faults can strike. Reports call it `name`."""
 
     __class__: Any = property(_class_of)  # for isinstance
 
@@ -74,7 +75,7 @@ class Watched:
 
 
 class Target(NamedTuple):
-    """What is watched. `thread`: where it may be called."""
+    """The object behind a `Watched` proxy, with the only `thread` that may call it."""
 
     real: Any
     name: str

@@ -87,7 +87,8 @@ class World:
         self._simulation.checks.append(check)
 
     def request(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> Request:
-        """A web request, which the next `run` serves in a process of its own. It is never repeated.
+        """Return a web request, which the next `run` serves in a process of its own. It is never
+        repeated.
 
         `async def` functions run on asyncio.
         """
@@ -108,7 +109,7 @@ class World:
 
     @property
     def now(self) -> datetime:
-        """The wall clock of the store, in UTC."""
+        """Return the wall clock of the store, in UTC."""
         return datetime.fromtimestamp(self._memory.wt / 1000, UTC)
 
     def jobs(
@@ -119,7 +120,7 @@ class World:
         queue: str | None = None,
         tag: str | None = None,
     ) -> list[JobRow]:
-        """See `AppUnderTest.jobs`."""
+        """Return the matching jobs, oldest first, as `AppUnderTest.jobs` describes."""
         return job_rows(self._memory, self._connection, state, task, queue, tag)
 
 

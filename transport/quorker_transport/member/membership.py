@@ -75,7 +75,7 @@ class Membership:
         self._listener = listener
         self._leave = leave
         self._removed: frozenset[NodeId] = frozenset()
-        self._announced = ""
+        self._own_address = ""
         self._asked = 0
         self._answered = trio.Event()
         roster.as_of = self._change_after
@@ -110,8 +110,8 @@ class Membership:
         table = table_in(self._driver.replica.store)
         self._book.settle(table)
         former, self._removed = self._removed, table.removed.difference(self.members)
-        former, self._announced = self._announced, self.address_of(self._own)
-        if former != self._announced:  # members that know only the former address cannot answer
+        former, self._own_address = self._own_address, self.address_of(self._own)
+        if former != self._own_address:  # members that know only the former address cannot answer
             self._links.introduce_again()
         self._connect()
         for node in self._removed - former:

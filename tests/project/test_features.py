@@ -24,9 +24,12 @@ STARTS_THREE: Final = re.compile(
 
 @cache
 def definitions(file: Path) -> dict[str, ast.stmt]:
-    """The top-level definitions of a test file and of the conftest.py beside it, by name."""
+    """Return the top-level definitions of a test file and of its conftest.py files, by name."""
     found: dict[str, ast.stmt] = {}
-    for path in (file.with_name("conftest.py"), file):
+    for path in (
+        *(folder / "conftest.py" for folder in reversed(file.parents) if ROOT in folder.parents),
+        file,
+    ):
         for node in ast.parse(path.read_text()).body if path.exists() else []:
             found |= dict.fromkeys(names_of(node), node)
     return found
@@ -73,7 +76,7 @@ def test_feature_is_tested_on_three_members(test):
     ("file", "test"),
     [
         ("test_node.py", "test_node_in_trio_code"),
-        ("test_testing.py", "test_delayed_job_waits_for_the_clock"),
+        ("testing/test_app_under_test.py", "test_delayed_job_waits_for_the_clock"),
     ],
 )
 def test_fewer_members_are_noticed(file, test):

@@ -34,7 +34,7 @@ from tests.support.raft_members import TIMEOUT, VOTERS, Cluster, accept, flush, 
 
 TESTS: Final = Path(__file__).resolve().parents[2]
 ELSEWHERE: Final = {
-    "E2 a second thread raises the term": "test_tidy.py::test_core_does_no_io",
+    "E2 a second thread raises the term": "project/test_tidy.py::test_core_does_no_io",
     "E8 a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
     "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_missing_sync_is_detected",
     "S5 damage is taken for a torn end": "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_batch",

@@ -206,6 +206,7 @@ class OpKind(StrEnum):
     CANCEL_LOCK = "cancel-lock"  # the client waits for a lock, and stops waiting
     STRANGE = "strange"  # send the next malformed or extreme command of a list, from number `draw` on
     SPREAD = "spread"  # enqueue a job in each of 300 queues that no worker serves, and pull from some
+    ADMINISTER = "administer"  # act as an operator on a job that this client made; needs level 5
     MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
 
 

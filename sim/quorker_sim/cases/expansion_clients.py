@@ -188,4 +188,8 @@ def using_level_5(case: Case) -> Case:
             return replace(op, start_ms=draw.choice((0, 1, 150, 600)), end_ms=draw.choice((0, 400, 1_500)))
         return op
 
-    return replace(case, ops=tuple(map(changed, case.ops)))
+    case = replace(case, ops=tuple(map(changed, case.ops)))
+    operator = Stream(case.seed, "operator")
+    if not operator.chance(250_000):
+        return case
+    return _with_ops(case, _asked(operator, case, (K.ADMINISTER,), operator.between(4, 16)))

@@ -110,8 +110,8 @@ class Membership:
         table = table_in(self._driver.replica.store)
         self._book.settle(table)
         former, self._removed = self._removed, table.removed.difference(self.members)
-        former, self._own_address = self._own_address, self.address_of(self._own)
-        if former != self._own_address:  # members that know only the former address cannot answer
+        former_address, self._own_address = self._own_address, self.address_of(self._own)
+        if former_address != self._own_address:  # members that know only that address cannot answer
             self._links.introduce_again()
         self._connect()
         for node in self._removed - former:

@@ -13,7 +13,7 @@ groups:
           summary: Queue {{ $labels.queue }} has been late for 5 minutes. Its first job has waited
             {{ humanizeDuration $value }}.
           runbook: If all worker slots are busy, start more workers. If none are, look for a paused
-            queue or a missing worker. See docs/operations.md#find-the-problem
+            queue or a missing worker. See docs/runbook.md#queue_late
 
       - alert: QuorkerQueuePaused
         expr: max by (job, queue) (quorker_queue_paused) > 0
@@ -22,7 +22,7 @@ groups:
         annotations:
           summary: Queue {{ $labels.queue }} has been paused for an hour.
           runbook: Run `quorker queue resume {{ $labels.queue }}`, unless somebody still needs the
-            pause. See docs/operations.md#find-the-problem
+            pause. See docs/runbook.md#queue_paused
 
       - alert: QuorkerJobsQuarantined
         expr: max by (job) (quorker_jobs{state="Quarantined"}) > 0
@@ -31,7 +31,7 @@ groups:
           summary: The cluster has quarantined {{ $value }} jobs. Each lost many workers and may have
             killed them.
           runbook: Check them with `quorker job ls --state quarantined`, then requeue or delete
-            them. See docs/operations.md#find-the-problem
+            them. See docs/runbook.md#jobs_quarantined
 
       - alert: QuorkerJobsFail
         expr: |
@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: The cluster has had no leader for a minute. It accepts no jobs and starts none.
           runbook: Start the members that `quorker status` lists under `missing`. Nothing is lost.
-            See docs/operations.md#find-the-problem
+            See docs/runbook.md#no_leader
 
       - alert: QuorkerProcessDown
         expr: up{job=~".*quorker.*"} == 0
@@ -100,7 +100,7 @@ groups:
           summary: Member {{ $labels.peer }} has been out of reach for 5 minutes, at least for one
             other member.
           runbook: Run `quorker status` for the reason. Start the member, or repair the network. See
-            docs/operations.md#find-the-problem
+            docs/runbook.md#member_unreachable
 
       - alert: QuorkerLeaderUnstable
         expr: max by (job) (increase(quorker_raft_leader_changes_total[15m])) >= 4
@@ -132,7 +132,7 @@ groups:
           summary: For 10 minutes, one fsync in a hundred at {{ $labels.instance }} has taken
             {{ humanizeDuration $value }} or more.
           runbook: Move the data to a local SSD, and other load away from it. See
-            docs/operations.md#the-data-directory
+            docs/runbook.md#disk_slow
 
       - alert: QuorkerDiskFull
         expr: quorker_disk_free_bytes < 1024 * 1024 * 1024
@@ -142,17 +142,39 @@ groups:
           summary: The disk of {{ $labels.instance }} has had less than 1 GiB free for 5 minutes,
             now {{ humanize1024 $value }}B.
           runbook: Free some space. At 128 MiB, the leader refuses new jobs. See
-            docs/operations.md#full-disk
+            docs/runbook.md#disk_low
 
+      # Not `quorker_store_usage_ratio`: a busy store is always full of succeeded jobs, which it evicts.
       - alert: QuorkerStoreFull
-        expr: max by (job, limit) (quorker_store_usage_ratio) > 0.8
+        expr: max by (job) (quorker_findings{code=~"store_nearly_full|store_full"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The store has used more than 80% of its limit for {{ $labels.limit }} for 5
-            minutes, now {{ humanizePercentage $value }}.
-          runbook: Delete jobs, or raise the limit with `quorker store set`. See
-            docs/operations.md#find-the-problem
+          summary: For 5 minutes, what the store must keep has taken more than 80% of a limit.
+          runbook: Run `quorker status` to see the limit and the remedy. See
+            docs/runbook.md#store_nearly_full
+
+      - alert: QuorkerStoreRefuses
+        expr: max by (job) (max_over_time(quorker_findings{code="store_full"}[2m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The store has reached a limit within the last 2 minutes, and refuses new work.
+          runbook: Run `quorker status` to see the limit and the remedy. See
+            docs/runbook.md#store_full
+
+      # The findings that no other rule covers.
+      - alert: QuorkerFinding
+        expr: |
+          max by (job, code) (
+            quorker_findings{code=~"queue_without_worker|task_without_worker|schedule_broken|restore_paused"}
+            or quorker_findings{code=~"failed_jobs_evicted|overloaded|disk_slow"}
+          ) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has reported {{ $labels.code }} for 5 minutes.
+          runbook: Run `quorker status` to see the details and the remedy. See
+            docs/runbook.md#{{ $labels.code }}
 
       - alert: QuorkerMemberBehind
         expr: |
@@ -164,7 +186,7 @@ groups:
           summary: Member {{ $labels.peer }}{{ $labels.instance }} has been more than 10,000 log
             entries behind for 10 minutes.
           runbook: Look at its disk, processor and network. Restart no other member until it has
-            caught up. See docs/monitoring.md#export-metrics
+            caught up. See docs/runbook.md#member_behind
 
       - alert: QuorkerClockOff
         expr: max by (job, peer) (quorker_clock_difference_seconds) > 1
@@ -174,7 +196,7 @@ groups:
           summary: The clock of member {{ $labels.peer }} has been off by
             {{ humanizeDuration $value }} for 5 minutes.
           runbook: Synchronize the clocks. Schedules follow that of the leader. See
-            docs/operations.md#run-it-as-a-service
+            docs/runbook.md#clock_skew
 
       - alert: QuorkerMemberAlarm
         expr: max by (job, instance, kind) (quorker_member_alarm) > 0
@@ -183,7 +205,7 @@ groups:
         annotations:
           summary: Member {{ $labels.instance }} has reported {{ $labels.kind }} for a minute.
           runbook: Run `quorker status`, and restart no other member until you know the cause. See
-            docs/operations.md#find-the-problem
+            members_disagree, member_rejoining and disk_full in docs/runbook.md
 
       - alert: QuorkerConnectionsRefused
         expr: |

@@ -17,6 +17,7 @@ tests:
       - {series: 'quorker_jobs_ended_total{job="quorker", queue="mail", state="Succeeded"}', values: 0+60x90}
       - {series: 'quorker_raft_leader_changes_total{job="quorker", instance="a"}', values: 1x90}
       - {series: 'quorker_disk_free_bytes{job="quorker", instance="a"}', values: 9e9x90}
+      - {series: 'quorker_store_usage_ratio{job="quorker", limit="jobs"}', values: 1x90}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 90m, exp_samples: []}
 
@@ -34,7 +35,7 @@ tests:
             exp_annotations:
               summary: Queue mail has been late for 5 minutes. Its first job has waited 5m 10s.
               runbook: If all worker slots are busy, start more workers. If none are, look for a paused
-                queue or a missing worker. See docs/operations.md#find-the-problem
+                queue or a missing worker. See docs/runbook.md#queue_late
 
   - name: QuorkerQueuePaused
     interval: 1m
@@ -204,13 +205,35 @@ tests:
   - name: QuorkerStoreFull
     interval: 1m
     input_series:
-      - {series: 'quorker_store_usage_ratio{job="quorker", limit="jobs"}', values: 0.81x9}
-      - {series: 'quorker_store_usage_ratio{job="quorker", limit="bytes"}', values: 0.8x9}
+      - {series: 'quorker_findings{job="quorker", code="store_nearly_full"}', values: 1x9}
+      - {series: 'quorker_findings{job="quorker-b", code="store_nearly_full"}', values: 0x9}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="QuorkerStoreFull", alertstate="firing"}', eval_time: 4m, exp_samples: []}
-      - expr: count by (limit) (ALERTS{alertname="QuorkerStoreFull", alertstate="firing"})
+      - expr: count by (job) (ALERTS{alertname="QuorkerStoreFull", alertstate="firing"})
         eval_time: 6m
-        exp_samples: [{labels: '{limit="jobs"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
+  - name: QuorkerStoreRefuses
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", code="store_full"}', values: 0x4 1 0x3}
+      - {series: 'quorker_findings{job="quorker-b", code="store_full"}', values: 0x9}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerStoreRefuses", alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerStoreRefuses", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
+  - name: QuorkerFinding
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", code="schedule_broken"}', values: 1x9}
+      - {series: 'quorker_findings{job="quorker-b", code="schedule_broken"}', values: 0x9}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerFinding", alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerFinding", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerMemberBehind
     interval: 1m

@@ -1,35 +1,41 @@
-"""Members log elections, the loss and return of the majority, and slow snapshots, one line each."""
+"""Members log elections, findings and slow snapshots, one line each."""
 
+from quorker_core.member.findings import CLOCK_SKEW, MEMBER_UNREACHABLE
 from quorker_core.raft.messages import NOBODY
 from quorker_transport import status_log
-from quorker_transport.status_log import ClockNews, LeaderNews, log_if_slow
+from quorker_transport.status_log import StatusLog, log_if_slow
 
 
-def test_each_leader_and_each_lost_majority_is_logged_once(caplog):
+def test_each_leader_is_logged_once(caplog):
     caplog.set_level("INFO")
-    told = LeaderNews(1, 5_000, lambda: "2 of 3 members cannot be reached")
-    seen = [(NOBODY, 0), (2, 1), (2, 1), (NOBODY, 2), (3, 2), *[(NOBODY, 3)] * 8, (2, 4), (2, 4), (1, 5)]
-    for second, (leader, term) in enumerate(seen, 1):
-        told.check(leader, term, second * 1_000)
+    log = StatusLog(1)
+    for leader, term in [(NOBODY, 0), (2, 1), (2, 1), (NOBODY, 2), (2, 4), (1, 5)]:
+        log.on_leader(leader, term)
     assert caplog.messages == [
         "node 1 follows node 2 in term 1",
-        "node 1 follows node 3 in term 2",
-        "node 1: no member leads, so calls wait: 2 of 3 members cannot be reached",
-        "node 1 follows node 2 in term 4, after 8 s without a leader",
+        "node 1 follows node 2 in term 4",
         "node 1 leads in term 5",
     ]
 
 
-def test_members_with_other_clocks_are_named_once(caplog):
-    told = ClockNews()
-    for ahead_ms in ({}, {2: 3_600_000}, {2: 3_600_000}, {2: 3_600_000, 3: -1_500}, {3: -1_500}, {3: -1_500}):
-        told.check(ahead_ms, 1)
-    why = "the leader: synchronize them, because schedules follow it"
+def test_finding_is_logged_once_although_it_changes_and_flickers(caplog):
+    log = StatusLog(1)
+    for second in range(30):
+        is_present = second < 20 and second % 2 == 0
+        log.on_findings([CLOCK_SKEW.found(f"off by {second} s", 2)] * is_present, second * 1_000)
     assert caplog.messages == [
-        f"wall clock of node 2 is 3,600 s ahead of that of node 1, {why}",
-        f"wall clock of node 3 is 2 s behind that of node 1, {why}",
-        "wall clock of node 2 agrees with the leader's again",
+        f"node 1: off by 0 s: {CLOCK_SKEW.remedy} [clock_skew]",
+        "node 1 no longer reports [clock_skew] for '2'",
     ]
+
+
+def test_short_restart_is_not_logged_but_a_lost_member_is_a_warning(caplog):
+    log, lost = StatusLog(1), MEMBER_UNREACHABLE.found("member 3 is unreachable", 3)
+    for second in range(20):
+        log.on_findings([lost] * (second != 9), second * 1_000)
+    assert caplog.messages == []
+    log.on_findings([lost], 20_000)
+    assert [(each.levelname, each.message) for each in caplog.records] == [("WARNING", f"node 1: {lost}")]
 
 
 def test_only_slow_snapshots_are_logged(caplog, monkeypatch):

@@ -32,7 +32,7 @@ class Status:
 
     `role`: "leader", "follower", "candidate" or "pre-candidate". `leader`: a node id, 0 for none.
     `lag`: log entries that it has not applied, None without a leader. `faulted`: why it does not
-    work, "" if it does. `contradiction`: where the states of members differed since its start.
+    work, "" if it does. `contradiction`: where the states of members have recently differed.
     `rejoining`: what it may have forgotten, so that it has no vote. `followers`: at the leader,
     (node id, entries it is not known to hold). `unreachable`: (node id, reason) of other members.
     """

@@ -1,73 +1,55 @@
-"""Log lines for operators: one for each election, lost majority, slow snapshot and wrong clock."""
+"""Writes log lines for operators: one for each election, finding and slow snapshot."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from typing import Final
 
+from quorker_core.member.findings import KINDS, Finding
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_transport.clock import monotonic_ms
 
 log = logging.getLogger("quorker.transport.node")
 
 SLOW_MS: Final = 5_000
+CLEARED_MS: Final = 5_000  # a store at its limit is full in one moment and not in the next
 
 
-class LeaderNews:
-    """Tells who leads. `patience_ms`: how long there may be no leader before that is news too."""
+class StatusLog:
+    """Logs each change of the leader, and the beginning and the end of each finding."""
 
-    def __init__(self, node: NodeId, patience_ms: int, missing: Callable[[], str]) -> None:
-        """`missing`: names the members that cannot be reached, or ""."""
+    def __init__(self, node: NodeId) -> None:
         self._node = node
-        self._patience_ms = patience_ms
-        self._missing = missing
-        self._last = (NOBODY, 0)
-        self._gone_ms = 0  # since when there is no leader
-        self._is_told = False
+        self._leader = (NOBODY, 0)
+        self._since_ms: dict[tuple[str, str], int] = {}
+        self._logged: dict[tuple[str, str], int] = {}  # when each was last seen
 
-    def check(self, leader: NodeId, term: int, now_ms: int) -> None:
-        """Call it often."""
-        if leader == NOBODY:
-            self._gone_ms = self._gone_ms or now_ms
-            if not self._is_told and now_ms - self._gone_ms >= self._patience_ms:
-                self._is_told = True
-                why = self._missing() or "all members can be reached, but none is elected"
-                log.warning("node %s: no member leads, so calls wait: %s", self._node, why)
-            return
-        if self._is_told or (leader, term) != self._last:
+    def on_leader(self, leader: NodeId, term: int) -> None:
+        """Log the leader and its term if they are new."""
+        if leader != NOBODY and (leader, term) != self._leader:
+            self._leader = leader, term
             role = "leads" if leader == self._node else f"follows node {leader}"
-            after = f", after {(now_ms - self._gone_ms) // 1000} s without a leader" if self._is_told else ""
-            level = logging.WARNING if self._is_told else logging.INFO
-            log.log(level, "node %s %s in term %s%s", self._node, role, term, after)
-        self._last, self._gone_ms, self._is_told = (leader, term), 0, False
+            log.info("node %s %s in term %s", self._node, role, term)
 
-
-class ClockNews:
-    """Names members whose wall clocks differ from the leader's, and tells when they agree again."""
-
-    def __init__(self) -> None:
-        self._named: dict[NodeId, int] = {}
-
-    def check(self, ahead_ms: Mapping[NodeId, int], leader: NodeId) -> None:
-        """`ahead_ms`: of each such member; below 0 if it is behind."""
-        if leader == NOBODY or ahead_ms == self._named:
-            return
-        for node, ms in ahead_ms.items():
-            if self._named.get(node) != ms:
+    def on_findings(self, findings: Iterable[Finding], now_ms: int) -> None:
+        """Compare all present findings with the earlier ones, and log the differences."""
+        present = {finding.key: finding for finding in findings}
+        self._since_ms = {key: self._since_ms.get(key, now_ms) for key in present}
+        for key, finding in present.items():
+            if key in self._logged:
+                self._logged[key] = now_ms
+            elif now_ms - self._since_ms[key] >= 1000 * KINDS[finding.code].log_after_seconds:
+                self._logged[key] = now_ms
+                log.warning("node %s: %s", self._node, finding)
+        for key, seen_ms in list(self._logged.items()):
+            if key not in present and now_ms - seen_ms >= CLEARED_MS:
+                del self._logged[key]
+                code, subject = key
                 log.warning(
-                    "wall clock of node %s %s that of node %s, the leader: synchronize them, because schedules follow it",
-                    *(node, difference_text(ms), leader),
+                    "node %s no longer reports [%s]%s", self._node, code, subject and f" for {subject!r}"
                 )
-        for node in self._named.keys() - ahead_ms.keys():
-            log.warning("wall clock of node %s agrees with the leader's again", node)
-        self._named = dict(ahead_ms)
-
-
-def difference_text(ahead_ms: int) -> str:
-    """`is 3 s ahead of`."""
-    return f"is {abs(ahead_ms) / 1000:,.0f} s {'ahead of' if ahead_ms > 0 else 'behind'}"
 
 
 @contextmanager
@@ -80,3 +62,8 @@ def log_if_slow(what: str, *about: object) -> Generator[None]:
         took = monotonic_ms() - began
         if took >= SLOW_MS:
             log.warning(f"{what} took %s s", *about, took // 1000)
+
+
+def difference_text(ahead_ms: int) -> str:
+    """Return text such as `is 3 s ahead of`."""
+    return f"is {abs(ahead_ms) / 1000:,.0f} s {'ahead of' if ahead_ms > 0 else 'behind'}"

@@ -15,7 +15,7 @@ from cyclopts import Parameter, Token
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import Origin, read_backup
-from quorker_transport.member.backup import Write, new_file
+from quorker_transport.member.backup import Write, new_file, read_stopped_member
 
 DASH: Final = Path("-")
 
@@ -80,7 +80,10 @@ def _stream(descriptor: int, name: str) -> Generator[Write]:
 
 
 def read_input(file: Path) -> tuple[Origin, JobStore, int]:
-    """Read and check a whole backup. Return its origin, its state and its size in bytes."""
+    """Read and check a backup or a data directory. Return its origin, state and size in bytes."""
+    if file != DASH and file.is_dir():
+        origin, store = read_stopped_member(file)
+        return origin, store, sum(each.stat().st_size for each in file.rglob("*") if each.is_file())
     size = 0
     with _open_input(file) as stream:
 

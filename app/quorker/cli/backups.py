@@ -15,14 +15,16 @@ from quorker.cli.members import jobs_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Row, instant_text, print_note, print_one, print_result
 from quorker.cli.values import option, read_members
-from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.member.backup import BackupEncoder, Origin
-from quorker_core.member.restore import begin_anew, clock_position, first_position, placeholder_for
+from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.member.backup import PIECE_BYTES, BackupEncoder, Origin
+from quorker_core.member.findings import NO_LEADER
+from quorker_core.member.restore import begin_anew, clock_position, first_position, pause_all, placeholder_for
 from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
-from quorker_transport.member.backup import Write, write_directory
+from quorker_transport.member.backup import Write, read_stopped_member, write_directory
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.network.reachability import out_of_reach
 
 backup_program = client_program("backup")
 
@@ -34,6 +36,7 @@ async def backup(
     stale: Annotated[
         bool, option("Copy all that one member has, even without a majority and even if it is not committed.")
     ] = False,
+    data: Annotated[Path | None, option("Copy all that a stopped member has in this data directory.")] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Back up the running cluster to FILE, to a pipe, or to standard output with -.
@@ -43,13 +46,49 @@ async def backup(
     """
     uses_standard_output = is_standard_output(file)
     with open_output(file) as write:  # first, so that the reader of a pipe sees its end if we cannot connect
-        async with client.connect() as connection:
-            index, size = await _copy(connection, write, stale=stale)
+        if data is None:
+            index, size = await _copy_cluster(client, write, stale=stale)
+        else:
+            index, size = _copy_directory(data, client.cluster, write)
     text = f"backup as of log index {index}: {size / 2**20:.1f} MiB"
     if uses_standard_output:
         print_note(text)
     else:
         print_result(client.output, {"file": str(file), "index": index, "bytes": size}, text)
+
+
+def _copy_directory(data: Path, cluster: str | None, write: Write) -> tuple[int, int]:
+    """Back up a stopped member. Return the last log index and the size in bytes."""
+    origin, store = read_stopped_member(data, cluster)
+    encoder, size = BackupEncoder(origin), 0
+    write(encoder.header)
+    for chunk in store.snapshot().chunks(PIECE_BYTES):
+        write(encoder.chunk(chunk))
+        size += len(chunk)
+    write(encoder.footer())
+    return store.applied_index, size
+
+
+async def _copy_cluster(client: ClientOptions, write: Write, *, stale: bool) -> tuple[int, int]:
+    """Like `_copy`. If the cluster cannot make a backup, the error says what works instead."""
+    async with client.connect() as connection:
+        try:
+            return await _copy(connection, write, stale=stale)
+        except NotApplied as error:
+            if stale or (status := await connection.status()).leader:
+                raise
+            why = out_of_reach(status) or "none is elected yet"
+            raise NotApplied(
+                f"a backup needs a leader, and member {status.node_id} knows none ({why}): {NO_LEADER.remedy}"
+            ) from error
+        except Rejected as error:
+            if error.reason != "unsupported":
+                raise
+            raise Rejected(
+                error.reason,
+                "this member runs quorker 0.1.0, which cannot send a backup: stop it, and run "
+                "`quorker backup FILE --data DIRECTORY` on its machine",
+            ) from error
 
 
 async def _copy(connection: Client, write: Write, *, stale: bool) -> tuple[int, int]:
@@ -142,10 +181,15 @@ def restore(
     epoch: Annotated[
         int | None, option("Lowest epoch of the new cluster. Default: the clock of this machine decides.")
     ] = None,
+    paused: Annotated[
+        bool, option("Pause all queues and schedules until `quorker restore resume`.", negative="")
+    ] = False,
 ) -> None:
     """Make the data directory of a new cluster's member from FILE, or from standard input with -.
 
-    Run it for each member with the same FILE and --members, then start them with `quorker node`.
+    FILE may also be the data directory of a stopped member.
+
+    Run it for each member with the same FILE and options, then start them with `quorker node`.
     The member with the lowest id must be started: the others get the jobs from it. Its clock must
     be right, because it keeps the new job ids and fencing tokens above all earlier ones.
     """
@@ -162,10 +206,16 @@ def restore(
         print(
             f"member {id} of cluster {origin.cluster}, filled by member {founder}: start it with --data {data}"
         )
+        if paused:
+            print_note(f"the cluster starts paused only if member {founder} is restored with --paused too")
         return
+    if paused:
+        pause_all(store)
     begin_anew(store, first)
     write_directory(data, origin.cluster, id, addresses, store)
     print(f"member {id} of cluster {origin.cluster}, epoch {first.epoch}: start it with --data {data}")
+    if paused:
+        print_note("queues and schedules are paused until you run `quorker restore resume`")
     if first != clock_position(now_wt):
         print_note(
             f"warning: epoch {first.epoch} is ahead of the clock. Give the next restore of this cluster "

@@ -1,4 +1,7 @@
-"""What `quorker doctor --address` checks: one member names the others, and each is asked."""
+"""What `quorker doctor --address` checks: the findings and the setup of each member.
+
+One member names the others, and the command connects to each of them.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,17 @@ from typing import Final
 
 import trio
 
-from quorker.cli.findings import Finding, judged
-from quorker.cli.machine_checks import GIB, LOW_BYTES
+from quorker.admin.health import findings_of
+from quorker.cli.check_results import CheckResult, judged
+from quorker.cli.machine_checks import GIB
 from quorker.cli.options import ClientOptions
 from quorker_core.errors import NotApplied, QuorkerError
+from quorker_core.member.findings import MEMBER_UNREACHABLE, Finding, merge_findings
 from quorker_transport.client.route import START_ONE
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Status
+from quorker_transport.member.health import status_findings
+from quorker_transport.member.node import VERSION
 from quorker_transport.network.endpoint import parse_address
 from quorker_transport.network.reachability import reason_of
 
@@ -29,10 +36,28 @@ SAMPLES: Final = 8
 ANSWER_SECONDS: Final = 5.0
 LOOPBACK: Final = "127.0.0.1"
 IN_KUBERNETES: Final = "KUBERNETES_SERVICE_HOST"
+CHECK_OF_FINDING: Final = {
+    **dict.fromkeys(
+        (
+            "no_leader",
+            "members_disagree",
+            "member_rejoining",
+            "member_unreachable",
+            "member_behind",
+            "overloaded",
+        ),
+        "members",
+    ),
+    **dict.fromkeys(("disk_full", "disk_low"), "disk space"),
+    **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted"), "store"),
+    "disk_slow": "fsync",
+    "clock_skew": "clocks",
+}
+"""All other findings belong to the check `jobs`."""
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Probe:
     """A member as it answers at its address. `why`: why it does not; `hosts`: what its name means.
 
     `ahead_ms`: its wall clock before that of this machine; None if it does not tell.
@@ -45,48 +70,52 @@ class Seen:
     hosts: tuple[str, ...] = ()
     round_trip_ms: float = 0.0
     ahead_ms: float | None = None
+    findings: tuple[Finding, ...] = ()
 
     @property
     def text(self) -> str:
         return f"{self.node} at {self.address or 'an unknown address'}"
 
 
-async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list[Finding]:
+async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list[CheckResult]:
     """Raises what no waiting mends, such as a wrong secret."""
     try:
         async with client.connect(*addresses) as connection:
             known = await connection.status()
     except NotApplied as error:
-        return [Finding("error", "members", str(error), "if they run elsewhere, correct --address")]
-    seen = dict[int, Seen]()
+        return [CheckResult("error", "members", str(error), "if they run elsewhere, correct --address")]
+    probes = dict[int, Probe]()
 
-    async def look(node: int, address: str) -> None:
-        seen[node] = await _look(client, node, address)
+    async def probe(node: int, address: str) -> None:
+        probes[node] = await _probe(client, node, address)
 
     async with trio.open_nursery() as nursery:
         for node, address in known.addresses:
             is_sole = len(known.addresses) == 1  # it may listen where it is not known
-            nursery.start_soon(look, node, address or (addresses[0] if is_sole else ""))
-    members = [seen[node] for node in sorted(seen)]
+            nursery.start_soon(probe, node, address or (addresses[0] if is_sole else ""))
+    members = [probes[node] for node in sorted(probes)]
     return list(judge_cluster(known, members, is_kubernetes=IN_KUBERNETES in os.environ))
 
 
-async def _look(client: ClientOptions, node: int, address: str) -> Seen:
+async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
     try:
         hosts = await _resolve(address)
     except QuorkerError as error:
-        return Seen(node, address, why=str(error))
+        return Probe(node, address, why=str(error))
     try:
         with trio.fail_after(ANSWER_SECONDS):
             async with client.connect(address) as connection:
                 samples = [await _sample(connection.status) for _ in range(SAMPLES)]
+                findings = await findings_of(connection, await connection.status())
     except trio.TooSlowError:
-        return Seen(node, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
+        return Probe(node, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
     except QuorkerError as error:
-        return Seen(node, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
+        return Probe(node, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
     _, ahead_ms, status = min(samples, key=itemgetter(0))  # its clock is the surest
     usual_ms = median(sample[0] for sample in samples)
-    return Seen(node, address, status, "", hosts, usual_ms, ahead_ms if status.wall_ms else None)
+    return Probe(
+        node, address, status, "", hosts, usual_ms, ahead_ms if status.wall_ms else None, tuple(findings)
+    )
 
 
 async def _resolve(address: str) -> tuple[str, ...]:
@@ -113,90 +142,104 @@ async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, S
 # What the answers mean --------------------------------------------------------------------------
 
 
-def judge_cluster(known: Status, members: Sequence[Seen], *, is_kubernetes: bool) -> Iterator[Finding]:
+def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: bool) -> Iterator[CheckResult]:
     """`known`: the member that named the others."""
-    told = {each.node: each.status for each in members if each.status is not None}
-    yield from _merged("members", _members(known, members), f"{len(members)}, all answer")
+    reported = {each.node: each.status for each in members if each.status is not None}
+    leader_first = sorted(members, key=lambda each: each.node != known.leader)
+    findings = merge_findings(finding for each in leader_first for finding in each.findings)
+    troubles = [*_results("members", findings), *_members(known, members, findings)]
+    yield from _merged("members", troubles, f"{len(members)}, all answer")
     yield from _merged("names", _names(members, is_kubernetes), "each leads to its member")
-    yield from _merged("versions", _versions(told), known.version)
+    yield from _merged("versions", _versions(reported), known.version)
     clocks = {each.node: each.ahead_ms for each in members if each.ahead_ms is not None}
-    if len(clocks) > 1:
-        yield _clocks(clocks)
+    skewed = _results("clocks", findings)
+    yield from skewed
+    if len(clocks) > 1 and ((measured := _clocks(clocks)).result == "error" or not skewed):
+        yield measured
     answered = [each for each in members if each.status is not None]
     if answered:
         slowest = max(answered, key=lambda each: each.round_trip_ms)
         text = f"{slowest.round_trip_ms:.1f} ms from here to member {slowest.node}"
         remedy = "keep the members in one region, and find out what slows the network or the member"
         yield judged("round trip", text, slowest.round_trip_ms, 50, 500, remedy)
-    free = {node: status.disk_free_bytes for node, status in told.items() if status.disk_free_bytes}
+    free = {node: status.disk_free_bytes for node, status in reported.items() if status.wall_ms}
     if free:
         node = min(free, key=lambda each: free[each])
         text = f"{free[node] / GIB:,.1f} GiB free at member {node}"
-        yield judged("disk space", text, free[node], GIB, LOW_BYTES, "free some space there", low=True)
+        yield from _merged("disk space", _results("disk space", findings), text)
+    yield from _results("fsync", findings)
     yield from _merged("settings", _settings(members), "the same everywhere")
+    if any(status.leader and status.version == VERSION for status in reported.values()):
+        yield from _merged("store", _results("store", findings), "it has capacity for new jobs")
+        yield from _merged("jobs", _results("jobs", findings), "none is stuck")
+    else:  # no finding may only mean that no member has checked
+        yield from (*_results("store", findings), *_results("jobs", findings))
 
 
-def _merged(check: str, troubles: Iterable[Finding], fine: str) -> Iterator[Finding]:
+def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
+    """Return the lines for the findings that belong to this check."""
+    return [
+        CheckResult(each.severity, check, each.summary, each.remedy, each.code)
+        for each in findings
+        if CHECK_OF_FINDING.get(each.code, "jobs") == check
+    ]
+
+
+def _merged(check: str, troubles: Iterable[CheckResult], fine: str) -> Iterator[CheckResult]:
     """The troubles, or one line that all is well."""
     found = list(troubles)
-    yield from found or [Finding("ok", check, fine)]
+    yield from found or [CheckResult("ok", check, fine)]
 
 
-def _members(known: Status, members: Sequence[Seen]) -> Iterator[Finding]:
-    told = [each.status for each in members if each.status is not None]
-    if not any(status.leader for status in (known, *told)):
-        reached = sum(each.status is not None for each in members if each.node in known.members)
-        found = f"no member leads, and {reached} of {len(known.members)} answer"
-        yield Finding("error", "members", found, "start the others: a majority must reach each other")
-    for status in told:
-        if alarm := status.faulted or status.contradiction:
-            remedy = "see `Members disagree` and `Damaged data` in the manual of operations"
-            yield Finding("error", "members", f"{status.node_id}: {alarm}", remedy)
-        elif status.rejoining:
-            found = (
-                f"{status.node_id} has no vote, as it may have lost its {status.rejoining.replace('_', ' ')}"
-            )
-            yield Finding("error", "members", found, "keep the others running until it has caught up")
+def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding]) -> Iterator[CheckResult]:
+    """Check what the findings cannot show, such as a member that only this machine cannot reach."""
+    reported = [each.status for each in members if each.status is not None]
+    unreachable = {each.subject for each in findings if each.code == MEMBER_UNREACHABLE.code}
+    if not known.leader and not reported:
+        yield from _results("members", status_findings(known))
+    for status in reported:
+        if status.faulted:
+            yield CheckResult("error", "members", f"{status.node_id} stops: {status.faulted}", "read its log")
     for each in members:
-        if each.status is None and each.hosts:
-            remedy = f"start it, or run `quorker member remove {each.node}` if it is gone for good"
-            yield Finding("warning", "members", f"{each.text}: {each.why}", remedy)
+        if each.status is None and each.hosts and str(each.node) not in unreachable:
+            remedy = "start it, or repair the network from this machine to it"
+            yield CheckResult("warning", "members", f"{each.text}: {each.why}", remedy)
     if len(known.members) in (2, 4):
         found = f"{len(known.members)} vote, and survive no more failures than {len(known.members) - 1} would"
-        yield Finding("warning", "members", found, "add or remove one with `quorker member`")
-    lists = {status.members for status in told}
+        yield CheckResult("warning", "members", found, "add or remove one with `quorker member`")
+    lists = {status.members for status in reported}
     if len(lists) > 1:
         found = f"their lists differ: {' and '.join(sorted(_listed(each) for each in lists))}"
-        yield Finding("warning", "members", found, "wait for the slower ones, then check again")
+        yield CheckResult("warning", "members", found, "wait for the slower ones, then check again")
 
 
 def _listed(nodes: Iterable[int]) -> str:
     return ", ".join(map(str, nodes))
 
 
-def _names(members: Sequence[Seen], is_kubernetes: bool) -> Iterator[Finding]:
+def _names(members: Sequence[Probe], is_kubernetes: bool) -> Iterator[CheckResult]:
     for each in members:
         correct = f"correct it with `quorker member update {each.node}=HOST:PORT`"
         if each.status is None and not each.hosts:
-            yield Finding("error", "names", f"{each.text}: {each.why}", correct)
+            yield CheckResult("error", "names", f"{each.text}: {each.why}", correct)
         elif each.status is not None and each.status.node_id != each.node:
             found = f"member {each.status.node_id} answers for {each.text}"
-            yield Finding("error", "names", found, correct)
+            yield CheckResult("error", "names", found, correct)
         elif is_kubernetes and each.hosts and each.hosts[0] == each.address.rpartition(":")[0].strip("[]"):
             found = f"member {each.text} has an IP address, which changes with its pod"
-            yield Finding(
+            yield CheckResult(
                 "warning", "names", found, "listen on the name that the headless Service gives the pod"
             )
 
 
-def _versions(told: Mapping[int, Status]) -> Iterator[Finding]:
-    levels = {node: str(status.state_machine) for node, status in told.items()}
-    versions = {node: status.version for node, status in told.items()}
+def _versions(reported: Mapping[int, Status]) -> Iterator[CheckResult]:
+    levels = {node: str(status.state_machine) for node, status in reported.items()}
+    versions = {node: status.version for node, status in reported.items()}
     if len(set(levels.values())) > 1:
         remedy = "wait a moment; if they still differ, `quorker upgrade status` says why"
-        yield Finding("error", "versions", f"the levels differ: {_by_value(levels)}", remedy)
+        yield CheckResult("error", "versions", f"the levels differ: {_by_value(levels)}", remedy)
     if len(set(versions.values())) > 1:
-        yield Finding("warning", "versions", _by_value(versions), "upgrade the others too")
+        yield CheckResult("warning", "versions", _by_value(versions), "upgrade the others too")
 
 
 def _by_value(values: Mapping[int, str]) -> str:
@@ -207,7 +250,7 @@ def _by_value(values: Mapping[int, str]) -> str:
     return "; ".join(f"{value} at {_listed(nodes)}" for value, nodes in each)
 
 
-def _clocks(ahead_ms: Mapping[int, float]) -> Finding:
+def _clocks(ahead_ms: Mapping[int, float]) -> CheckResult:
     first, last = (pick(ahead_ms, key=lambda node: ahead_ms[node]) for pick in (max, min))
     apart = (ahead_ms[first] - ahead_ms[last]) / 1000
     text = f"member {first} is {apart:.2f} s ahead of member {last}"
@@ -216,22 +259,24 @@ def _clocks(ahead_ms: Mapping[int, float]) -> Finding:
     )
 
 
-def _settings(members: Sequence[Seen]) -> Iterator[Finding]:
-    told = {each.node: dict(each.status.settings) for each in members if each.status and each.status.settings}
-    for name in dict.fromkeys(name for settings in told.values() for name in settings):
-        values = {node: settings.get(name, "unknown") for node, settings in told.items()}
+def _settings(members: Sequence[Probe]) -> Iterator[CheckResult]:
+    reported = {
+        each.node: dict(each.status.settings) for each in members if each.status and each.status.settings
+    }
+    for name in dict.fromkeys(name for settings in reported.values() for name in settings):
+        values = {node: settings.get(name, "unknown") for node, settings in reported.items()}
         if len(set(values.values())) > 1:
             found = f"{name} differs: {_by_value(values)}"
-            yield Finding("warning", "settings", found, "start all members with the same settings")
+            yield CheckResult("warning", "settings", found, "start all members with the same settings")
     for each in members:
-        guard = told.get(each.node, {}).get("authentication", "")
+        guard = reported.get(each.node, {}).get("authentication", "")
         hosts = [ip_address(host.partition("%")[0]) for host in each.hosts]
         if guard == "none" and not all(host.is_loopback for host in hosts):
             found = f"anyone who reaches member {each.text} can run jobs"
             remedy = "use --secret-file or TLS instead of --insecure-no-auth"
-            yield Finding("error", "settings", found, remedy)
+            yield CheckResult("error", "settings", found, remedy)
         elif guard == "a secret" and any(host.is_global for host in hosts):
             found = f"member {each.text} has a public address, and a secret does not encrypt"
-            yield Finding(
+            yield CheckResult(
                 "warning", "settings", found, "use TLS: --tls-certificate, --tls-key, --tls-authority"
             )

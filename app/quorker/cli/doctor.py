@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorker.cli.check_results import CheckResult, print_results
 from quorker.cli.cluster_checks import check_cluster
-from quorker.cli.findings import Finding, print_findings
 from quorker.cli.machine_checks import check_machine
 from quorker.cli.options import DEFAULT_ADDRESS, DoctorOptions, client_program
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
@@ -21,9 +21,9 @@ async def doctor(*, options: DoctorOptions = NOTHING_GIVEN) -> int:
 
     It changes nothing. Exit code 1 means that it found an error.
     """
-    findings = list[Finding]()
+    results = list[CheckResult]()
     if options.data is not None:
-        findings += check_machine(options.data, options.secret_file)
+        results += check_machine(options.data, options.secret_file)
     if options.address or options.data is None:
-        findings += await check_cluster(options, options.address or (DEFAULT_ADDRESS,))
-    return EXIT_REFUSED if print_findings(options.output, findings) else EXIT_OK
+        results += await check_cluster(options, options.address or (DEFAULT_ADDRESS,))
+    return EXIT_REFUSED if print_results(options.output, results) else EXIT_OK

@@ -156,4 +156,4 @@ def describe(
         for line in chain([first], lines):
             print(line)
     finally:
-        files.shutdown()
+        files.leave_as_found()

@@ -16,11 +16,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, cast
 
-from quorker.cli.findings import Finding, judged
+from quorker.cli.check_results import CheckResult, judged
 from quorker_core.errors import InvalidInput
 from quorker_core.wire.frames import WireLimits
 from quorker_transport.directory.disk import read_lock
-from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.config import LOW_BYTES
 from quorker_transport.member.start import FILES_WANTED
 from quorker_transport.network.endpoint import parse_endpoint
 
@@ -29,7 +29,7 @@ WRITE_BYTES: Final = 4096
 FILES_SPARE: Final = 128  # beside the connections that a member accepts
 FILES_MIN: Final = 1_024  # with fewer, a few hundred clients and jobs wait for each other
 GIB: Final = 2**30
-LOW_BYTES: Final = NodeConfig(data_dir=Path()).low_bytes
+COPY_ON_WRITE: Final = ("btrfs", "zfs", "bcachefs")
 UNSAFE_FILE_SYSTEMS: Final = {
     "tmpfs": "it is lost at a restart",
     "ramfs": "it is lost at a restart",
@@ -43,7 +43,7 @@ _PROCESS: Final = re.compile(r"process (\d+) on \S+ \(boot (\S+)\)")
 _FILES: Final = re.compile(r"^Max open files +(\d+|unlimited)", re.MULTILINE)
 
 
-def check_machine(data: Path, secret: Path | None) -> Iterator[Finding]:
+def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
     """`data`: a data directory, or where one will be. `secret`: the file, unless the member has
     noted it."""
     directory = next((each for each in (data, *data.absolute().parents) if each.is_dir()), None)
@@ -94,7 +94,7 @@ def sync_times(directory: Path) -> list[float]:
     return sorted(seconds)
 
 
-def judge_syncs(seconds: list[float], directory: Path) -> Finding:
+def judge_syncs(seconds: list[float], directory: Path) -> CheckResult:
     p50_ms, p99_ms = (1000 * seconds[len(seconds) * share // 100 - 1] for share in (50, 99))
     return judged(
         "fsync",
@@ -104,7 +104,7 @@ def judge_syncs(seconds: list[float], directory: Path) -> Finding:
     )
 
 
-def check_files(process: int | None) -> Finding:
+def check_files(process: int | None) -> CheckResult:
     """Members raise their soft limit, so of one that does not run the hard one counts."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     files = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
@@ -116,7 +116,7 @@ def check_files(process: int | None) -> Finding:
     return judged("open files", f"at most {files:,}", files, needed, FILES_MIN, remedy, low=True)
 
 
-def check_space(directory: Path) -> Finding:
+def check_space(directory: Path) -> CheckResult:
     found = os.statvfs(directory)
     free, size = found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
     text = f"{free / GIB:,.1f} GiB free, {100 * free / max(1, size):.0f} %"
@@ -124,17 +124,17 @@ def check_space(directory: Path) -> Finding:
     return judged("disk space", text, free, max(GIB, size // 20), LOW_BYTES, remedy, low=True)
 
 
-def check_processor(process: int | None, cgroups: Path = CGROUPS) -> Finding:
+def check_processor(process: int | None, cgroups: Path = CGROUPS) -> CheckResult:
     """The quota of a container or service, and whether it has been reached."""
     groups = Path(f"/proc/{process or 'self'}/cgroup")
     quota, throttled = _cpu_limits(groups.read_text() if groups.exists() else "", cgroups)
     text = "no quota" if quota is None else f"a quota of {quota:g} CPUs"
     if quota is not None and quota < 1:
-        return Finding("warning", "processor", text, "give each member at least one CPU")
+        return CheckResult("warning", "processor", text, "give each member at least one CPU")
     if throttled:
         remedy = "remove the CPU limit, because each pause looks like a dead member"
-        return Finding("warning", "processor", f"{text}, throttled {throttled:,} times", remedy)
-    return Finding("ok", "processor", text)
+        return CheckResult("warning", "processor", f"{text}, throttled {throttled:,} times", remedy)
+    return CheckResult("ok", "processor", text)
 
 
 def _cpu_limits(groups: str, cgroups: Path) -> tuple[float | None, int]:
@@ -153,12 +153,12 @@ def _cpu_limits(groups: str, cgroups: Path) -> tuple[float | None, int]:
 def _cpu_limits_in(directory: Path, *, is_v1: bool) -> tuple[float | None, int]:
     names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if is_v1 else ("cpu.max",)
     quota, period = " ".join((directory / name).read_text() for name in names).split()
-    told = dict(line.split() for line in (directory / "cpu.stat").read_text().splitlines())
+    reported = dict(line.split() for line in (directory / "cpu.stat").read_text().splitlines())
     cpus = None if quota in ("max", "-1") else int(quota) / int(period)
-    return cpus, int(told.get("nr_throttled", 0))
+    return cpus, int(reported.get("nr_throttled", 0))
 
 
-def check_file_system(directory: Path, mounts: str) -> Finding:
+def check_file_system(directory: Path, mounts: str) -> CheckResult:
     """`mounts`: in the form of /proc/self/mountinfo."""
     real, kinds = directory.resolve(), dict[Path, str]()
     for line in mounts.splitlines():
@@ -168,21 +168,24 @@ def check_file_system(directory: Path, mounts: str) -> Finding:
     kind = next((kinds[each] for each in (real, *real.parents) if each in kinds), "unknown")
     if kind in UNSAFE_FILE_SYSTEMS:
         found = f"{directory} is on {kind}, {UNSAFE_FILE_SYSTEMS[kind]}"
-        return Finding("error", "file system", found, "keep --data on a local disk or a block volume")
-    return Finding("ok", "file system", kind)
+        return CheckResult("error", "file system", found, "keep --data on a local disk or a block volume")
+    if kind in COPY_ON_WRITE:
+        found = f"{directory} is on {kind}, which copies on write, so a full disk can stop the member"
+        return CheckResult("warning", "file system", found, "keep ample space free, or use ext4 or XFS")
+    return CheckResult("ok", "file system", kind)
 
 
-def check_secret(path: Path) -> Finding:
+def check_secret(path: Path) -> CheckResult:
     try:
         mode = path.stat().st_mode & 0o777
     except OSError as error:
-        return Finding("error", "secret", f"cannot read {path}", f"{error.strerror}; check --secret-file")
+        return CheckResult("error", "secret", f"cannot read {path}", f"{error.strerror}; check --secret-file")
     if mode & 0o007:
-        return Finding("error", "secret", f"others can read {path} ({mode:o})", f"run `chmod 600 {path}`")
-    return Finding("ok", "secret", f"{path} is private")
+        return CheckResult("error", "secret", f"others can read {path} ({mode:o})", f"run `chmod 600 {path}`")
+    return CheckResult("ok", "secret", f"{path} is private")
 
 
-def check_authentication(terms: Mapping[str, Any]) -> Iterator[Finding]:
+def check_authentication(terms: Mapping[str, Any]) -> Iterator[CheckResult]:
     """Of the last start in this directory."""
     if not terms.get("insecure_no_auth") or terms.get("secret") or terms.get("tls"):
         return
@@ -190,4 +193,4 @@ def check_authentication(terms: Mapping[str, Any]) -> Iterator[Finding]:
         if not parse_endpoint(str(terms.get("listen")), listening=True).is_loopback:
             found = f"anyone who reaches {terms.get('listen')} can run jobs"
             remedy = "use --secret-file or TLS instead of --insecure-no-auth"
-            yield Finding("error", "authentication", found, remedy)
+            yield CheckResult("error", "authentication", found, remedy)

@@ -6,6 +6,7 @@ would show old jobs forever. Its counters stay when another member leads.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
 from quorker.telemetry import metrics as m
@@ -17,10 +18,13 @@ from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_core.jobs.tables.records import Queue
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.member.clocks import clock_differences
+from quorker_core.member.findings import KINDS
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import VERSION, Node
 
+ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", "low_disk": "disk_full"}
+"""The codes of the findings that `quorker_member_alarm` repeats, by its label."""
 REFUSALS = {
     "too many unauthenticated": "too_many",
     "ConnectionRefused": "refused",
@@ -32,6 +36,7 @@ REFUSALS = {
 def member_samples(node: Node) -> Iterator[Sample]:
     yield from _raft(node)
     yield from _machine(node)
+    yield from _findings(node)
     yield from _counted(node)
     yield from sent_samples(node.own.sent)
     if node.is_leader:
@@ -61,16 +66,17 @@ def _machine(node: Node) -> Iterator[Sample]:
     yield Sample(m.FSYNC, node.driver.fsync_seconds)
     yield Sample(m.SNAPSHOT, node.snapshots.save_seconds)
     yield Sample(m.DISK_FREE, node.disk.free_bytes)
-    alarms = {
-        "contradiction": bool(node.contradiction),
-        "rejoining": node.replica.raft.rejoining is not None,
-        "low_disk": node.disk.is_low,
-    }
-    for kind, is_on in alarms.items():
-        yield Sample(m.ALARM, is_on, (kind,))
     yield Sample(m.CONNECTIONS, node.listener.counts.peers + node.listener.counts.clients)
     for event, reason in REFUSALS.items():
         yield Sample(m.REFUSED, node.listener.events[event], (reason,))
+
+
+def _findings(node: Node) -> Iterator[Sample]:
+    counts = Counter(finding.code for finding in node.findings(of_jobs=node.is_leader))
+    for kind in KINDS.values():
+        yield Sample(m.FINDINGS, counts[kind.code], (kind.code, kind.severity))
+    for alarm, code in ALARMS.items():
+        yield Sample(m.ALARM, counts[code], (alarm,))
 
 
 def _counted(node: Node) -> Iterator[Sample]:

@@ -101,6 +101,7 @@ CLOCK_DIFFERENCE: Final = _gauge(
 SNAPSHOT: Final = _seconds("snapshot_duration", "Saving a snapshot.")
 DISK_FREE: Final = _gauge("disk_free_bytes", "Free space for the data directory.")
 ALARM: Final = _gauge("member_alarm", "1 while something needs an operator.", "kind")
+FINDINGS: Final = _gauge("findings", "Problems of this kind that the member reports.", "code", "severity")
 CONNECTIONS: Final = _gauge("member_connections", "Open connections of clients and members.")
 REFUSED: Final = _counter("member_connections_refused", "Connections that were turned away.", "reason")
 

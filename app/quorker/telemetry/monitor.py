@@ -21,6 +21,7 @@ from quorker.telemetry.worker_metrics import client_samples, worker_samples
 from quorker.worker.worker import Worker
 from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import ConfigurationError
+from quorker_core.member.findings import Finding
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
@@ -38,6 +39,7 @@ class Monitor:
         self.registry = Registry()
         self.registry.sources["loop"] = self._loop_samples
         self._loop_delay = Histogram(FAST)
+        self._errors: Callable[[], list[Finding]] = list
         self._why_not_ready: Callable[[], str] = lambda: "it is starting"
 
     @asynccontextmanager
@@ -91,10 +93,12 @@ class Monitor:
 
     def watch_member(self, node: Node) -> None:
         self._why_not_ready = lambda: why_member_not_ready(node.status_now())
+        self._errors = lambda: [each for each in node.findings() if each.severity == "error"]
         self.registry.sources["connection"] = partial(member_samples, node)
 
     def watch_client(self, client: Client) -> None:
         self._why_not_ready = partial(why_client_not_ready, client)
+        self._errors = list
         self.registry.sources["connection"] = partial(client_samples, client)
 
     def watch_worker(self, worker: Worker, slots: int) -> None:
@@ -104,8 +108,11 @@ class Monitor:
         return Page("ok\n")
 
     def _readyz(self) -> Page:
-        why = self._why_not_ready()
-        return Page(f"not ready: {why}\n", 503) if why else Page("ok\n")
+        """A member that refuses new jobs stays ready, because workers and operators must reach it
+        to finish or delete jobs."""
+        if why := self._why_not_ready():
+            return Page(f"not ready: {why}\n", 503)
+        return Page("".join(f"degraded: {finding}\n" for finding in self._errors()) or "ok\n")
 
     def _metrics(self) -> Page:
         return Page(exposition(self.registry), content_type=CONTENT_TYPE)

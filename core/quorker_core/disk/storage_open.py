@@ -100,7 +100,7 @@ def open_directory(
     except CorruptionError as damage:
         if not (trust.others_help or trust.rejoin):
             raise
-        owner = decode_identity(read_file(fs, IDENT, IDENT_BYTES + 1), IDENT)
+        owner = read_identity(fs)
         remove_leftovers(fs)
         aside = set_aside.start_empty_log(fs, owner, segment_bytes)
         found = read_directory(fs, identity)
@@ -123,7 +123,7 @@ def _open_replaced(fs: GuardedFileSystem, identity: Identity, segment_bytes: int
     """Use a wiped or restored directory, marked as one that may lack the last term and vote."""
     try:
         if not is_unused(fs):
-            owner = decode_identity(read_file(fs, IDENT, IDENT_BYTES + 1), IDENT)
+            owner = read_identity(fs)
             require_same_owner(owner, identity, "the data directory")
             set_aside.mark_hard_state_uncertain(fs, owner)
             return
@@ -172,9 +172,14 @@ def make_directory(
     fs.fsync_dir("")
 
 
+def read_identity(fs: GuardedFileSystem) -> Identity:
+    """Return the owner of a directory. Raises CorruptionError."""
+    return decode_identity(read_file(fs, IDENT, IDENT_BYTES + 1), IDENT)
+
+
 def read_directory(fs: GuardedFileSystem, expected: Identity) -> Found:
     """Check a whole directory that has an IDENT. Raises IdentityMismatch, CorruptionError."""
-    found = decode_identity(read_file(fs, IDENT, IDENT_BYTES + 1), IDENT)
+    found = read_identity(fs)
     require_same_owner(found, expected, "the data directory")
     names = fs.listdir("")
     for directory in _DIRECTORIES:
@@ -287,7 +292,7 @@ def describe_storage(files: FileSystem, entries: bool = False) -> Iterator[str]:
     if is_unused(fs):
         yield "never used"
         return
-    found = read_directory(fs, decode_identity(read_file(fs, IDENT, IDENT_BYTES + 1), IDENT))
+    found = read_directory(fs, read_identity(fs))
     yield from _identity(found)
     yield from _log(found.log)
     for record in found.log.shape.snapshots:

@@ -94,6 +94,12 @@ def read_backup(read: ReadAt, path: str) -> tuple[Origin, JobStore]:
     except ProtocolError as error:
         raise CorruptionError(path, len(magic), f"its origin cannot be read: {error}") from error
     store = JobStore.restore(takewhile(bool, chunks))
+    apply_log_tail(store, chunks, path)
+    return origin, store
+
+
+def apply_log_tail(store: JobStore, chunks: Iterable[bytes], path: str) -> None:
+    """Apply the entries that `log_tail_chunks` has encoded. `path` names their source in errors."""
     for index, level, batch in _log_tail_rows(chunks, path):
         if level > NEWEST:
             raise ConfigurationError(
@@ -104,7 +110,6 @@ def read_backup(read: ReadAt, path: str) -> tuple[Origin, JobStore]:
             store.raise_level(index, level)
         elif batch:
             store.apply(index, batch)
-    return origin, store
 
 
 def _check_magic(magic: bytes, path: str) -> None:

@@ -17,6 +17,7 @@ from quorker_core.jobs.rules.sessions import missed_by
 from quorker_core.member.absences import Absences
 from quorker_core.member.changes import ClusterView, due_promotion, table_in
 from quorker_core.member.clocks import ClockWatch
+from quorker_core.member.disk_trouble import DiskSpeed
 from quorker_core.member.effects import Applied, Refused, ReplicaEffect
 from quorker_core.member.reads import Wait, Waits
 from quorker_core.member.replica import Replica
@@ -29,6 +30,7 @@ from quorker_core.wire.records import group_names, session_of
 from quorker_core.wire.requests import ProposeRefused
 
 ClientT = TypeVar("ClientT")
+DISK_SLOW: Final = "DISK_SLOW"  # the reason of an offer of the leadership; older members ignore it
 _SESSION: Final = itemgetter(0)
 
 
@@ -94,6 +96,8 @@ class Member(Generic[ClientT]):
         self.upgrade = upgrade or Upgrade(replica)
         self.absences = Absences(replica)
         self.clocks = ClockWatch(replica)
+        self.disk_speed = DiskSpeed()
+        self.overloaded_ms: int | None = None  # when it last refused commands because too many waited
         self._by_session: dict[int, ClientT] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
         self._offer_at_ms = 0  # when to offer the leadership again, on a full disk
@@ -142,14 +146,13 @@ class Member(Generic[ClientT]):
     # ------------------------------------------------------------------ other members
 
     def on_refused(self, refused: ProposeRefused) -> None:
-        """The leader, or our own replica, did not append a group of a client here.
+        """Notify the client whose group the leader, or our own replica, did not append.
 
-        If the leader's disk is full and ours is not, we ask for the leadership. A leader that is
-        full refuses nothing in particular from time to time, so that others learn of it.
+        A leader whose disk is full or slow offers the leadership with a refusal that names no
+        group. This member accepts if its own disk is better.
         """
         replica = self.replica
-        is_full = refused.reason == DropReason.DISK_FULL.name and refused.leader != replica.node_id
-        if is_full and refused.leader == replica.raft.leader and replica.has_space:
+        if refused.leader == replica.raft.leader != replica.node_id and self._has_better_disk(refused.reason):
             replica.transfer(replica.node_id)
         known = self._by_session if refused.session else self._by_nonce
         for key in (refused.session,) if refused.session else refused.seqs:
@@ -157,6 +160,22 @@ class Member(Generic[ClientT]):
                 self._outbox.append(
                     SendToClient(known[key], replace(refused, leader=self.replica.raft.leader))
                 )
+
+    def _has_better_disk(self, trouble: str) -> bool:
+        replica = self.replica
+        if trouble == DISK_SLOW:
+            return (
+                replica.has_space
+                and not replica.raft.disk_stalled
+                and self.disk_speed.is_fast(replica.now_ms)
+            )
+        return trouble == DropReason.DISK_FULL.name and replica.has_space
+
+    def on_slow_write(self, took_ms: int, now_ms: int) -> None:
+        """Report a write of `SLOW_WRITE_MS` or more. A leader with many looks for a successor."""
+        self.disk_speed.add(took_ms, now_ms)
+        if self.disk_speed.is_slow(now_ms) and self._wants_successor():
+            self._offer_leadership(DISK_SLOW)
 
     def peer_connected(self, peer: NodeId, supports: int) -> None:
         """`supports`: the highest level that it can apply."""
@@ -179,19 +198,19 @@ class Member(Generic[ClientT]):
         return bool(voters)
 
     def _wants_successor(self) -> bool:
-        """Whether this member, whose disk is full, leads, and no transfer is under way."""
+        """Return whether this member leads and no transfer is under way."""
         leader = self.replica.raft.acting_as
         return isinstance(leader, Leader) and leader.transfer_to == NOBODY
 
-    def _offer_leadership(self) -> None:
-        """Tell one voter after the other that this disk is full, the most up-to-date one first."""
+    def _offer_leadership(self, trouble: str) -> None:
+        """Offer the leadership to one voter after the other, the most up-to-date first."""
         raft, retry_ms = self.replica.raft, self.replica.config.full_disk_retry_ms
         self._offer_at_ms = self.replica.now_ms + retry_ms
         others = [node for node in raft.conf_state.voters if node != raft.node_id]
         if others:
             others.sort(key=lambda node: (-raft.progress[node].match_index, node))
-            full = ProposeRefused(0, (), DropReason.DISK_FULL.name, raft.node_id, retry_ms)
-            self._outbox.append(RefuseForwarded(others[self._offers % len(others)], full))
+            offer = ProposeRefused(0, (), trouble, raft.node_id, retry_ms)
+            self._outbox.append(RefuseForwarded(others[self._offers % len(others)], offer))
             self._offers += 1
 
     @property
@@ -243,7 +262,7 @@ class Member(Generic[ClientT]):
         if now_ms >= self.upgrade.check_at_ms:
             self.upgrade.check()
         if not replica.has_space and now_ms >= self._offer_at_ms and self._wants_successor():
-            self._offer_leadership()
+            self._offer_leadership(DropReason.DISK_FULL.name)
         if now_ms >= self.absences.check_at_ms:
             self.absences.check()
         effects: Sequence[MemberEffect[ClientT]] = replica.drain()
@@ -298,6 +317,8 @@ class Member(Generic[ClientT]):
         self._deliver_outcome(missed_by(self.replica.store, session_id))
 
     def _on_refused(self, effect: Refused) -> None:
+        if effect.reason is DropReason.TOO_MUCH_UNCOMMITTED:
+            self.overloaded_ms = self.replica.now_ms
         names = group_names(effect.group)
         refused = ProposeRefused(*names, effect.reason.name, self.replica.raft.leader, effect.retry_after_ms)
         if effect.origin == self.replica.node_id:

@@ -17,6 +17,7 @@ from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.member.disk_trouble import SpaceReclaimer
 from quorker_core.member.divergence import DivergenceDetector
 from quorker_core.member.effects import (
     Applied,
@@ -128,6 +129,7 @@ class Replica:
     _maintenance_at_ms: int = 0
     _agreement: DivergenceDetector = field(default_factory=lambda: DivergenceDetector(NOBODY))
     _claimed_index: int = 0
+    _reclaimer: SpaceReclaimer = field(default_factory=SpaceReclaimer)
     _packer: Any = field(default_factory=_codec.Packer)
 
     @classmethod
@@ -243,6 +245,7 @@ class Replica:
         """Report whether the disk is nearly full. Then a leader accepts no new work."""
         self.has_space = not low
         if low:
+            self._reclaimer = SpaceReclaimer(self.now_ms)
             waiting, self._groups = self._groups, deque()
             self._groups_bytes = 0
             for group in waiting:
@@ -396,6 +399,8 @@ class Replica:
             return False
         lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.rules)
         commands = self.store.due(lt, wt, has_space=self.has_space)
+        if not self.has_space and self.store_index == self.raft.last_index:
+            commands = self._reclaimer.due(self.store, self.now_ms) + commands
         self._maintenance_at_ms = self.now_ms + self.config.maintenance_interval_ms
         if not commands:
             return False
@@ -478,6 +483,7 @@ class Replica:
         self.heard_through.clear()
         if effect.role is Role.LEADER:
             self._led_term = effect.term
+            self._reclaimer = SpaceReclaimer(self.now_ms)
             self.clock.take_over(*self._latest_stamp(), self.now_ms)
 
     def _latest_stamp(self) -> tuple[int, int]:

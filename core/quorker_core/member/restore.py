@@ -25,14 +25,19 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.catalogue import PauseRecurring, SetQueuePaused
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.rules.control import set_queue_paused
+from quorker_core.jobs.rules.recurring import pause_recurring
 from quorker_core.jobs.rules.sessions import end_session
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import AWAITING, SCHEDULED
 from quorker_core.jobs.tables.tables import EPOCH_MAX, INDEX_MAX
 from quorker_core.member.changes import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.raft.messages import ConfState, NodeId
 
 RESTORE_KEY: Final = "quorker:restore"
+PAUSED_BY: Final = "quorker restore"  # the author of the pauses that `pause_all` makes
 PLACEHOLDER_INDEX: Final = 2  # a snapshot at index 1 counts as empty
 
 # Changing one of these four values could put a later restore before an earlier one.
@@ -111,6 +116,24 @@ def begin_anew(store: JobStore, first: Position) -> None:
     for session in list(store.sessions.values()):
         end_session(store, session, "ended before the restore of a backup", lost=True)
     store.apply(first.log_index, b"")
+
+
+def pause_all(store: JobStore) -> None:
+    """Pause all schedules, and all queues that a worker, a schedule or an unfinished job uses.
+
+    Earlier pauses keep their author, so that resuming after the restore does not end them.
+    """
+    reason = "restored with --paused"
+    names = {*store.queues, *(schedule.job.queue for schedule in store.recurring.values())}
+    names.update(name for session in store.sessions.values() for name in session.queues)
+    for state in (SCHEDULED, AWAITING):
+        names.update(store.jobs[job_id].spec.queue for _, job_id in store.index.states[state])
+    for name in sorted(names):
+        if not store.queue(name).paused:
+            set_queue_paused(store, SetQueuePaused(name, paused=True, reason=reason, author=PAUSED_BY))
+    for schedule in list(store.recurring.values()):
+        if not schedule.paused:
+            pause_recurring(store, PauseRecurring(schedule.id, paused=True, reason=reason, author=PAUSED_BY))
 
 
 def placeholder_for(backup: JobStore) -> JobStore:

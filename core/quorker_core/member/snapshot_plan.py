@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from quorker_core.disk.snapshot_files import KEPT
+from quorker_core.member.disk_trouble import RECLAIM_BYTES_MIN
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.roles import Leader
 
@@ -31,6 +33,7 @@ class SnapshotPlan:
         self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)  # indexes, equally many bytes apart
         self._unmarked_bytes = 0
         self._retry_at_ms = 0
+        self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)  # at the last snapshots
 
     def on_applied(self, entries: int, size: int) -> None:
         """So many entries with batches of `size` bytes, up to Raft's applied index."""
@@ -68,18 +71,27 @@ class SnapshotPlan:
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
             self.index = raft.snapshot.index  # also if the last one failed
             return True
+        if not self._replica.has_space and self._has_shrunk():
+            return True
         if not self._replica.has_space:  # the next snapshot also frees the log since the one before the last
             size, entries = (size + self._bytes_before) * FULL_DISK_SHARE, entries * FULL_DISK_SHARE
         elif size + entries * ENTRY_OVERHEAD_BYTES < self.log_bytes_min:
             return False
         return size >= config.snapshot_after_bytes or entries >= config.snapshot_after_entries
 
+    def _has_shrunk(self) -> bool:
+        """Return whether a snapshot on disk is much larger than a new one would be."""
+        largest = max(self._store_bytes)
+        return largest - self._replica.store.state_bytes >= max(RECLAIM_BYTES_MIN, largest // FULL_DISK_SHARE)
+
     def on_begun(self, index: int) -> None:
+        self._store_bytes.append(self._replica.store.state_bytes)
         self.index = index
         self._bytes_before, self._bytes = self._bytes, 0
 
     def on_loaded(self, index: int) -> None:
         self.index, self._bytes = index, 0
+        self._store_bytes.append(self._replica.store.state_bytes)
 
     def on_failed(self) -> None:
         self.log_bytes_min = 0

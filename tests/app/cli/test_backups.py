@@ -1,13 +1,21 @@
 """Refusals of `quorker backup` and `quorker restore`. tests/e2e/cluster/test_backup.py tests the
 rest."""
 
+import signal
+import subprocess
+import sys
+
 import pytest
+import trio
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import BackupEncoder, Origin
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
+from quorker_transport.member.backup import new_file
+from tests.support.calls import enqueue
+from tests.support.local_cluster import local_cluster
 
 
 @pytest.fixture
@@ -55,3 +63,69 @@ def test_restored_directory_is_described_with_its_epoch(file, tmp_path, capsys, 
     told = capsys.readouterr().out
     assert "restore epoch 70, level " in told
     assert "entries 4 to 3" in told
+
+
+@pytest.fixture
+def stopped(tmp_path):
+    """The directory of a stopped member, with one job in a snapshot and two in the log after it."""
+
+    async def fill():
+        async with local_cluster(tmp_path, 1, cluster="shop") as cluster:
+            node = await cluster.wait_leader()
+            await enqueue(node)
+            node.replica.request_snapshot()
+            await enqueue(node, 2)
+            await cluster.wait_compacted()
+
+    trio.run(fill)
+    return tmp_path / "n1"
+
+
+def test_stopped_member_is_backed_up_without_a_change(stopped, tmp_path, capsys):
+    def contents():
+        return {path: path.read_bytes() for path in stopped.rglob("*") if path.is_file()}
+
+    before = contents()
+    assert main(["wal", str(stopped)]) == EXIT_OK
+    assert main(["backup", str(tmp_path / "copy"), "--data", str(stopped)]) == EXIT_OK
+    for source in (tmp_path / "copy", stopped):
+        assert main(["backup", "show", str(source)]) == EXIT_OK
+        assert "3 enqueued" in capsys.readouterr().out
+    assert contents() == before
+
+
+def test_directory_without_its_lock_file_needs_the_name_of_the_cluster(stopped, tmp_path, capsys):
+    (stopped / "LOCK").unlink()
+    command = ["backup", str(tmp_path / "copy"), "--data", str(stopped)]
+    for options in ([], ["--cluster", "other"]):
+        assert main([*command, *options]) == EXIT_USAGE
+        assert "--cluster NAME" in capsys.readouterr().err
+    assert main([*command, "--cluster", "shop"]) == EXIT_OK
+
+
+def test_directory_without_data_is_refused(tmp_path, capsys):
+    assert main(["restore", str(tmp_path), str(tmp_path / "new")]) == EXIT_USAGE
+    assert "is not a data directory" in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == []
+
+
+INTERRUPTED = """
+import pathlib, signal, sys
+from quorker_transport.member.backup import new_file
+with new_file(pathlib.Path(sys.argv[1])) as write:
+    write(bytes(1 << 20))
+    signal.raise_signal(int(sys.argv[2]))
+"""
+
+
+@pytest.mark.parametrize(("number", "left"), [(signal.SIGTERM, 0), (signal.SIGKILL, 1)])
+def test_partial_file_is_removed_unless_its_backup_still_runs(tmp_path, number, left):
+    ran = subprocess.run(
+        [sys.executable, "-c", INTERRUPTED, tmp_path / "monday", str(int(number))], check=False
+    )
+    assert (ran.returncode, len(list(tmp_path.iterdir()))) == (-number, left)
+    with new_file(tmp_path / "tuesday") as write:
+        write(bytes(1 << 20))
+        with new_file(tmp_path / "wednesday"):
+            pass
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["tuesday", "wednesday"]

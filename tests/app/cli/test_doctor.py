@@ -13,13 +13,14 @@ from pathlib import Path
 import pytest
 
 from quorker.cli import main
-from quorker.cli.cluster_checks import Seen, judge_cluster
+from quorker.cli.cluster_checks import Probe, judge_cluster
 from quorker.cli.machine_checks import check_authentication, check_file_system, check_processor
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_jepsen_like.commands import COMMAND
 from quorker_jepsen_like.waiting import until
 from quorker_transport.connection import Status
+from quorker_transport.member.health import status_findings
 
 # The clock of this member is 0.8 s ahead.
 AHEAD = "import sys, time; real = time.time_ns; time.time_ns = lambda: real() + 800_000_000; " + (
@@ -103,13 +104,13 @@ def test_small_disk_in_memory_is_found(doctor, tmp_path):
     assert found["file system"][0][:2] == ("error", f"{tmp_path} is on tmpfs, it is lost at a restart")
 
 
-@pytest.mark.parametrize("kind", ["overlay", "nfs4"])
-def test_unsafe_file_systems_are_found(kind):
+@pytest.mark.parametrize(("kind", "result"), [("overlay", "error"), ("nfs4", "error"), ("zfs", "warning")])
+def test_unsafe_file_systems_are_found(kind, result):
     mounts = (
         "22 1 8:1 / / rw,relatime - ext4 /dev/sda1 rw\n"
         f"40 22 0:35 / /var/my\\040data rw,relatime shared:1 - {kind} source rw\n"
     )
-    assert check_file_system(Path("/var/my data/n1"), mounts).result == "error"
+    assert check_file_system(Path("/var/my data/n1"), mounts).result == result
     assert check_file_system(Path("/var/my"), mounts).result == "ok"
 
 
@@ -190,7 +191,7 @@ def test_troubles_of_a_real_cluster_are_found(doctor, members, capsys):
     _, found = doctor("--address", addresses[0])
     ((result, missing, remedy),) = found["members"]
     assert (result, "refused" in missing) == ("warning", True)
-    assert missing.startswith(f"3 at {addresses[2]}: ")
+    assert missing.startswith(f"member 3 at {addresses[2]} is unreachable")
     assert missing.endswith("connection refused)"), "the remedy says what to do"
     assert "`quorker member remove 3`" in remedy
     ((result, text, _),) = found["clocks"]
@@ -203,7 +204,11 @@ def test_troubles_of_a_real_cluster_are_found(doctor, members, capsys):
     other.wait()
     until(lambda: not answer())
     code, found = doctor("--address", addresses[0])
-    assert (code, found["members"][0][:2]) == (EXIT_REFUSED, ("error", "no member leads, and 1 of 3 answer"))
+    result, text, remedy = found["members"][0]
+    assert (code, result) == (EXIT_REFUSED, "error")
+    assert text.startswith("member 1 knows no leader, so calls to it wait (2 of 3 members cannot be reached")
+    assert "--stale" in remedy
+    assert "member remove" not in str(found), "that command needs a majority"
 
 
 def test_missing_cluster_is_an_error(doctor):
@@ -221,15 +226,17 @@ GUARDED = (("election timeout", "1000 ms"), ("authentication", "a secret"))
 FINE = Status(
     1, "shop", "leader", 2, 1, (1, 2, 3), 9, 9, 9, 0, 0, "", "0.2.0", 4, wall_ms=1, settings=GUARDED
 )
+FINE = replace(FINE, disk_free_bytes=1 << 40)
 
 
 def three(**changes):
     """Three members that are well, the last one with these changes."""
     statuses = [FINE, replace(FINE, node_id=2), replace(FINE, node_id=3)]
     seen = [
-        Seen(each.node_id, f"m{each.node_id}:7701", each, "", ("10.0.0.1",), 1.0, 0.0) for each in statuses
+        Probe(each.node_id, f"m{each.node_id}:7701", each, "", ("10.0.0.1",), 1.0, 0.0) for each in statuses
     ]
-    return [*seen[:2], replace(seen[2], **changes)]
+    last = replace(seen[2], **changes)
+    return [*seen[:2], replace(last, findings=tuple(status_findings(last.status or FINE)))]
 
 
 @pytest.mark.parametrize(
@@ -243,6 +250,9 @@ def three(**changes):
         ({"status": replace(FINE, node_id=3, rejoining="hard_state")}, ("error", "members")),
         ({"status": replace(FINE, node_id=3, disk_free_bytes=1 << 29)}, ("warning", "disk space")),
         ({"status": replace(FINE, node_id=3, disk_free_bytes=1 << 20)}, ("error", "disk space")),
+        ({"status": replace(FINE, node_id=3, disk_free_bytes=0)}, ("error", "disk space")),
+        ({"status": replace(FINE, node_id=3, leader=0)}, ("error", "members")),
+        ({"status": replace(FINE, node_id=3, unreachable=((2, "no route"),))}, ("warning", "members")),
         ({"status": None, "hosts": (), "why": "m3 does not resolve"}, ("error", "names")),
         ({"status": FINE}, ("error", "names")),
         ({"round_trip_ms": 51.0}, ("warning", "round trip")),
@@ -273,6 +283,6 @@ def test_addresses_of_pods_are_found():
 @pytest.mark.parametrize("count", [2, 4])
 def test_even_number_of_members_is_found(count):
     status = replace(FINE, members=tuple(range(1, count + 1)))
-    seen = [Seen(1, "m1:7701", status, "", ("10.0.0.1",), 1.0, 0.0)]
+    seen = [Probe(1, "m1:7701", status, "", ("10.0.0.1",), 1.0, 0.0)]
     found = [each for each in judge_cluster(status, seen, is_kubernetes=False) if each.result != "ok"]
     assert [(each.result, each.check) for each in found] == [("warning", "members")]

@@ -13,6 +13,7 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueJobs,
     IncrementCounter,
     NewJob,
+    RequeueJob,
     Subscribe,
 )
 from quorker_core.jobs.levels import NEWEST
@@ -288,3 +289,56 @@ def test_grants_to_a_lost_member_stop_even_if_the_log_was_full(cluster: Any) -> 
     assert leader.store.sessions[session].slots == 1
     cluster.advance(ELECTION_MS + 100)
     assert leader.store.sessions[session].slots == 0
+
+
+def write_slowly(cluster, nodes, count):
+    for _ in range(count):
+        for node in nodes:
+            cluster.members[node].on_slow_write(600, cluster.now_ms)
+        cluster.advance(600)
+
+
+def test_leader_with_a_slow_disk_hands_over_to_the_member_with_a_fast_one(cluster):
+    write_slowly(cluster, (1, 3), 4)
+    assert cluster.replicas[1].is_leader, "a few slow writes are no reason for an election"
+    write_slowly(cluster, (1, 3), 2)
+    assert cluster.replicas[2].is_leader
+
+
+def test_slow_leader_stays_if_the_other_disks_are_full_or_nearly_as_slow(cluster):
+    term = cluster.replicas[1].raft.term
+    cluster.replicas[2].disk_space(low=True)
+    for _ in range(5):
+        write_slowly(cluster, (1, 3), 2)
+        write_slowly(cluster, (1,), 16)
+    assert (cluster.replicas[1].is_leader, cluster.replicas[1].raft.term) == (True, term)
+
+
+def delete_large_jobs(cluster, count):
+    ids = [cluster.submit(1, EnqueueJobs((NewJob("t", bytes(200_000)),))).value[0] for _ in range(count)]
+    for job_id in ids:
+        cluster.submit(1, DeleteJob(job_id))
+    return ids
+
+
+@pytest.mark.parametrize(("count", "full", "kept"), [(25, (1, 2, 3), 0), (3, (1, 2, 3), 3), (25, (1, 2), 25)])
+def test_deleted_jobs_are_removed_early_only_if_that_frees_the_leaders_full_disk(cluster, count, full, kept):
+    (waiting,) = cluster.submit(1, EnqueueJobs((NewJob("t"),))).value
+    ids = delete_large_jobs(cluster, count)
+    for node in full:
+        cluster.replicas[node].disk_space(low=True)
+    cluster.advance(5_000)
+    assert [*cluster.replicas[2].store.jobs] == [waiting, *ids[:kept]]
+
+
+def test_full_disk_does_not_remove_a_deleted_job_whose_requeue_is_not_committed_yet(cluster, monkeypatch):
+    monkeypatch.setattr("quorker_core.member.disk_trouble.RECLAIM_AFTER_MS", 0)
+    requeued, *_ = delete_large_jobs(cluster, 25)
+    cluster.cut = {2, 3}
+    cluster.submit(1, RequeueJob(requeued))
+    for replica in cluster.replicas.values():
+        replica.disk_space(low=True)
+    cluster.advance(200)
+    cluster.cut = set()
+    cluster.advance(2_000)
+    assert [*cluster.replicas[1].store.jobs] == [requeued]

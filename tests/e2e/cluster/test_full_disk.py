@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from collections.abc import Iterator
@@ -142,3 +143,14 @@ async def test_leader_alone_on_a_full_disk_hands_over(tmp_path: Path, small_disk
         await enqueue(cluster[1], timeout=30.0)
         await wait_until(lambda: not cluster[1].replica.is_leader, "another member leads")
         await enqueue(cluster[1])
+
+
+@pytest.mark.parametrize("code", [errno.EOPNOTSUPP, errno.EINVAL])
+async def test_file_system_without_preallocation_gets_a_written_reserve(tmp_path, monkeypatch, code):
+    def unsupported(*_):
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "posix_fallocate", unsupported)
+    async with local_cluster(tmp_path, 1, **SMALL) as cluster:
+        await enqueue(await cluster.wait_leader())
+    assert (tmp_path / "n1/RESERVE").stat().st_size == SMALL["reserve_bytes"]

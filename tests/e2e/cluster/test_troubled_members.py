@@ -75,9 +75,12 @@ def test_wrong_clock_is_named_in_log_and_status(tmp_path, caplog, capsys):
 
 
 @pytest.mark.trio
-async def test_lost_majority_and_its_return_are_logged(cluster, caplog):
+async def test_lost_majority_and_its_return_are_logged(cluster, caplog, monkeypatch):
+    monkeypatch.setattr("quorker_transport.status_log.CLEARED_MS", 0)
     await cluster.stop(2, 3)
-    await wait_until(lambda: "node 1: no member leads" in caplog.text, "the log names the lost majority")
+    await wait_until(lambda: "member 1 knows no leader" in caplog.text, "the log names the lost majority")
     await cluster.start(2, 3)
-    await wait_until(lambda: "s without a leader" in caplog.text, "the log names its return")
-    assert caplog.text.count("node 1: no member leads") == 1
+    await wait_until(
+        lambda: "node 1 no longer reports [no_leader]" in caplog.text, "the log names its return"
+    )
+    assert caplog.text.count("member 1 knows no leader") == 1

@@ -39,6 +39,7 @@ PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
 _NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
 """Errors of a parent directory that this user may not read, or that cannot be synced."""
+_NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 LARGE_BYTES: Final = 8 << 20
 FREE_PAUSE_SECONDS: Final = 0.001
 SYNCED_BYTES: Final = 1 << 20
@@ -199,19 +200,31 @@ class RealFileSystem:
     def allocate(self, handle: int, size: int) -> None:
         """Reserve first, so that a full disk raises before anything is written. Sync in pieces, as
         an fsync of the log waits for the piece that is under way."""
-        self.reserve(handle, size)
+        self._preallocate(handle, size)
+        self._write_zeros(handle, size)
+
+    def _write_zeros(self, handle: int, size: int) -> None:
         for offset in range(0, size, len(_ZEROS)):
             self.pwrite(handle, _ZEROS[: size - offset], offset)
             if offset and offset % SYNCED_BYTES == 0:
                 self.fdatasync(handle)
 
     def reserve(self, handle: int, size: int) -> None:
+        if not self._preallocate(handle, size):
+            self._write_zeros(handle, size)
+
+    def _preallocate(self, handle: int, size: int) -> bool:
+        """Reserve space without writing it. Return False if the file system cannot do that."""
         self._open_handle(handle)
-        with _no_space_is_disk_full():
-            if _IS_LINUX:
-                os.posix_fallocate(handle, 0, size)
-            else:
-                os.ftruncate(handle, size)
+        if not _IS_LINUX:
+            return False
+        try:
+            os.posix_fallocate(handle, 0, size)
+        except OSError as error:
+            if error.errno in _NO_PREALLOCATION:
+                return False
+            raise _translated(error) from error
+        return True
 
     def fdatasync(self, handle: int) -> None:
         if handle not in self._handles:

@@ -1,29 +1,46 @@
-"""Writes backup files atomically, and restores them into an empty directory."""
+"""Writes backup files atomically, reads the data of a stopped member, and restores directories."""
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
+import signal
+import threading
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, TypeAlias
 
+from quorker_core.disk.filesystem import GuardedFileSystem
 from quorker_core.disk.identity import IDENT, Identity
-from quorker_core.disk.snapshot_files import SYNC_BYTES
+from quorker_core.disk.snapshot_files import SYNC_BYTES, SnapshotStore
 from quorker_core.disk.storage import StorageSettings
+from quorker_core.disk.storage_open import read_directory, read_identity, require_known_level
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.restore import first_configuration
+from quorker_core.member.backup import Origin, apply_log_tail, log_tail_chunks
+from quorker_core.member.restore import first_configuration, is_placeholder
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_transport.directory.disk import DIRECTORY_MODE, Disk, fsync_directory
+from quorker_transport.directory.disk import (
+    DIRECTORY_MODE,
+    DirectoryInUse,
+    Disk,
+    fsync_directory,
+    lock_directory,
+)
+from quorker_transport.directory.errors import errors_naming
+from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
+from quorker_transport.member.sharing_terms import last_cluster
 from quorker_transport.network.address_book import AddressBook
 
 FIRST_TERM: Final = 1
 UNFINISHED: Final = "unfinished-restore"
+PARTIAL_PREFIX: Final = ".quorker-partial-"
+LOST_AND_FOUND: Final = "lost+found"  # a new ext4 volume has this directory
 Write: TypeAlias = Callable[[bytes], object]
 
 
@@ -36,7 +53,13 @@ def new_file(path: Path) -> Generator[Write]:
     target = Path(os.path.realpath(path))
     if path.exists() and not target.is_file():
         raise InvalidInput(f"{path} is not a regular file: name one or a pipe, or give - for standard output")
-    with NamedTemporaryFile(dir=target.parent, prefix=f".{target.name}-", delete=False) as file:
+    _remove_partial_files(target.parent)
+    with (
+        NamedTemporaryFile(dir=target.parent, prefix=PARTIAL_PREFIX, delete=False) as file,
+        _removed_at_sigterm(file.name),
+    ):
+        with suppress(OSError):  # where locks do not work, nobody removes the file either
+            fcntl.flock(file, fcntl.LOCK_EX)
         unsynced = 0
 
         def write(data: bytes) -> None:
@@ -60,6 +83,74 @@ def new_file(path: Path) -> Generator[Write]:
     fsync_directory(str(target.parent))
 
 
+@contextmanager
+def _removed_at_sigterm(path: str) -> Generator[None]:
+    """Remove the file if SIGTERM ends the process in this block, as `timeout` and systemd do."""
+
+    def remove_and_end(number: int, _: object) -> None:
+        Path(path).unlink(missing_ok=True)
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        yield
+        return
+    signal.signal(signal.SIGTERM, remove_and_end)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def _remove_partial_files(directory: Path) -> None:
+    """Remove what killed backups have left. A running one locks its file before it writes."""
+    for path in directory.glob(f"{PARTIAL_PREFIX}*"):
+        with suppress(OSError), path.open("r+b") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if path.stat().st_size:
+                path.unlink()
+
+
+def read_stopped_member(directory: Path, cluster: str | None = None) -> tuple[Origin, JobStore]:
+    """Return the state after the whole log of a stopped member, and leave its data unchanged.
+
+    Like a stale backup, the state includes entries that the member does not know to be committed.
+    `cluster` is needed only if the lock file of the directory no longer has the cluster's name.
+    """
+    if not (directory / IDENT).is_file():
+        raise InvalidInput(f"{directory} is not a data directory: give the --data of a stopped member")
+    cluster = cluster or last_cluster(directory)
+    try:
+        files = lock_directory(os.fspath(directory))
+    except DirectoryInUse as error:
+        raise InvalidInput(f"{error}: stop that member, or use `quorker backup FILE --stale`") from error
+    try:
+        with errors_naming(files.root):
+            store = _read_store(GuardedFileSystem(files), cluster, directory)
+    finally:
+        files.leave_as_found()
+    if store.applied_index <= BOOTSTRAP_INDEX or is_placeholder(store):
+        raise InvalidInput(f"the member in {directory} has not received any data: use another member")
+    return Origin(cluster, store.wt), store
+
+
+def _read_store(fs: GuardedFileSystem, cluster: str, directory: Path) -> JobStore:
+    require_known_level(fs, NEWEST)
+    identity = read_identity(fs)
+    if identity.cluster_id != cluster_id_of(cluster):
+        problem = f"does not belong to cluster {cluster!r}" if cluster else "does not name its cluster"
+        raise InvalidInput(
+            f"{directory} {problem}: run `quorker backup FILE --data {directory} --cluster NAME`, and restore FILE"
+        )
+    found, store = read_directory(fs, identity), JobStore()
+    if found.snapshot is not None and found.snapshot.meta.index > BOOTSTRAP_INDEX:
+        store = JobStore.restore(SnapshotStore(fs, identity.cluster_id).chunks(found.snapshot))
+    store.epoch = max(store.epoch, identity.restore_epoch)
+    apply_log_tail(store, log_tail_chunks(found.durable.entries), str(directory))
+    return store
+
+
 def write_directory(
     directory: Path, cluster: str, node_id: NodeId, members: Mapping[NodeId, str], store: JobStore
 ) -> None:
@@ -69,7 +160,7 @@ def write_directory(
     """
     identity = Identity(cluster_id_of(cluster), node_id, restore_epoch=store.epoch)
     directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
-    if any(directory.iterdir()):
+    if any(path.name != LOST_AND_FOUND for path in directory.iterdir()):
         raise InvalidInput(f"{directory} is not empty: restore into a new directory")
     aside = directory / UNFINISHED
     try:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 Profile: TypeAlias = Literal["default", "fast"]
 NODE_ID_MAX: Final = 2**32 - 1
+LOW_BYTES: Final = 128 << 20
 RECORD_BYTES_MIN: Final = 1 << 20
 
 
@@ -97,7 +98,7 @@ class NodeConfig:
     snapshot_after_entries: int = SNAPSHOT_ENTRIES
     keep_entries: int = 2_000
     reserve_bytes: int = 32 << 20
-    low_bytes: int = 128 << 20
+    low_bytes: int = LOW_BYTES
     raise_after_ms: int = RAISE_AFTER_MS
     supports: int = NEWEST
     record: Path | None = None

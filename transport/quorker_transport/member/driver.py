@@ -6,7 +6,6 @@ fsync, and then sends what waited for it. Its twin is `quorker_sim.world.host`.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
 from operator import attrgetter
@@ -19,6 +18,7 @@ from quorker_core.counts import FAST, Histogram
 from quorker_core.disk.filesystem import DiskFull
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.jobs.commands.urgency import is_renewal
+from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
 from quorker_core.member.member import (
@@ -47,10 +47,8 @@ from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskCall, DiskThread
-from quorker_transport.member.history import SLOW_SECONDS, History
+from quorker_transport.member.history import History
 from quorker_transport.threads import in_thread
-
-log = logging.getLogger("quorker.transport.driver")
 
 SEAL_AFTER_MS: Final = 50
 FULL_DISK_PAUSE_SECONDS: Final = 1.0
@@ -177,7 +175,7 @@ class Driver:
         self.links = links
         self.owner = owner
         self.changed = trio.Event()  # replaced at each change of role, leader, members or state
-        self.history = History(self.replica, owner.trouble_with)
+        self.history = History(member, owner.trouble_with)
         self.loop_late_ms_max = 0
         self.waiting = 0  # calls of `wait`
         self.fsync_seconds = Histogram(FAST)
@@ -408,13 +406,19 @@ class Driver:
                 if self._disk_thread.is_needed(after):
                     nursery.start_soon(self._disk_thread.run, self.disk.seal)
                 else:
-                    self.disk.seal()
+                    self._seal_on_loop()
             if not self._is_preparing and self.disk.wants_prepare:
                 self._is_preparing = True
                 nursery.start_soon(self._prepare_segment)
             if after - self._space_checked_ms >= SPACE_CHECK_MS:
                 self._check_space(after)
             self.wake()
+
+    def _seal_on_loop(self) -> None:
+        began_ms = monotonic_ms()
+        self.disk.seal()
+        if (took_ms := monotonic_ms() - began_ms) >= SLOW_WRITE_MS:
+            self._on_slow_write(took_ms)
 
     async def _prepare_segment(self) -> None:
         """Allocate the next log file in a thread, as zeroing it takes too long for the loop."""
@@ -428,14 +432,9 @@ class Driver:
     def _check_space(self, now_ms: int) -> None:
         self._space_checked_ms = now_ms
         low = self.disk.is_low
-        if low == self._is_low:
-            return
-        self._is_low = low
-        self.replica.disk_space(low=low)
-        if low:
-            log.warning("disk of node %s is nearly full: new work is refused", self.replica.node_id)
-        else:
-            log.warning("disk of node %s has space again", self.replica.node_id)
+        if low != self._is_low:
+            self._is_low = low
+            self.replica.disk_space(low=low)
 
     def pump(self, *, may_defer: bool = False) -> bool:
         """Perform effects until there are none, or until other tasks should run.
@@ -532,8 +531,8 @@ class Driver:
                 self._send(send)
         self.links.flush()
         self.fsync_seconds.add(took)
-        if took >= SLOW_SECONDS:
-            self.history.on_slow_write(took)
+        if took * 1000 >= SLOW_WRITE_MS:
+            self._on_slow_write(round(took * 1000))
         is_leader = self.replica.is_leader
         if is_leader and not self._timed_index:
             self._timed_index, self._timed_at = self.replica.raft.last_index, began
@@ -548,6 +547,10 @@ class Driver:
             self._is_reading = True
             self.owner.read_peers()
             self._is_reading = False
+
+    def _on_slow_write(self, took_ms: int) -> None:
+        self.member.on_slow_write(took_ms, monotonic_ms())
+        self.history.on_slow_write(took_ms)
 
     def _time_commit(self) -> None:
         """The timed write is committed, or this member no longer leads."""

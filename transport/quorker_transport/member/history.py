@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from quorker_core.counts import Histogram
-from quorker_core.member.replica import Replica
+from quorker_core.member.member import Member
 from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_transport.clock import monotonic_ms, wall_ms
@@ -48,10 +48,11 @@ class Event:
 class History:
     """`trouble_with`: why a member cannot be reached, "" if it can."""
 
-    def __init__(self, replica: Replica, trouble_with: Callable[[NodeId], str]) -> None:
+    def __init__(self, member: Member[Any], trouble_with: Callable[[NodeId], str]) -> None:
         self.events = deque([Event(wall_ms(), "start")], EVENTS_MAX)
         self.handed_over = ""  # why this member gives up the lead
-        self._replica = replica
+        self._replica = member.replica
+        self._disk_speed = member.disk_speed
         self._trouble_with = trouble_with
         self._role = Role.FOLLOWER
         self._leader = (NOBODY, 0)  # the last one, and its term
@@ -76,7 +77,7 @@ class History:
     def _why_not_leading(self, term: int) -> str:
         if self.handed_over:
             return self.handed_over
-        if self._replica.raft.disk_stalled:
+        if self._replica.raft.disk_stalled or self._disk_speed.is_slow(self._replica.now_ms):
             return "its disk did not keep up"
         if not self._replica.has_space:
             return "its disk is nearly full"
@@ -118,8 +119,9 @@ class History:
 
     # ------------------------------------------------------------------ this machine
 
-    def on_slow_write(self, seconds: float) -> None:
-        self.add("slow write", lasted_ms=round(seconds * 1000))
+    def on_slow_write(self, took_ms: int) -> None:
+        if took_ms >= SLOW_SECONDS * 1000:
+            self.add("slow write", lasted_ms=took_ms)
 
     def check(self, now_ms: int, late_ms: int, writes: Histogram) -> None:
         """Call it often. `late_ms`: how much later than asked."""

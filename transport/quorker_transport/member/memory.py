@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
+from dataclasses import asdict
 from typing import Any, Final, cast
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -31,6 +32,8 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.limits import Limits
+from quorker_core.member.findings import FINDINGS_QUERY
+from quorker_core.member.store_health import store_findings
 from quorker_core.session import check_size
 from quorker_core.session_terms import LEASE_SHARE, Resolve
 from quorker_transport.client.session_driver import JobReceiver, OnCancel, SessionDriver, lend_slot
@@ -214,6 +217,8 @@ class MemoryConnection:
 
     def query_now(self, name: str, args: dict[str, Any]) -> Any:
         """The value of `query`, for code without a trio loop."""
+        if name == FINDINGS_QUERY:
+            return [*map(asdict, store_findings(self._memory.store, self._memory.wt))]
         return _codec.unpackb(_codec.packb(self._memory.store.query(name, args)))
 
     async def status(self) -> Status:

@@ -1,6 +1,6 @@
 """A running member as a `Connection`, with the session of its own process.
 
-`start.py` creates it, `driver.py` runs it, `handler.py` serves clients and other members.
+`start.py` creates it, `driver.py` runs it, and `request_handler.py` serves its connections.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import logging
 import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import asdict
 from importlib.metadata import version
 from itertools import groupby
 from operator import itemgetter
@@ -22,10 +23,13 @@ from quorker_core.jobs.commands.outcome import Notice, Reply
 from quorker_core.member.changes import MemberChange
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.divergence import Contradicted
+from quorker_core.member.findings import FINDINGS_QUERY, Finding, merge_findings
 from quorker_core.member.log_rows import log_rows
 from quorker_core.member.member import ClientMessage, Member, Notices, Replies, RouteChanged
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica
+from quorker_core.member.silence import Silence
+from quorker_core.member.store_health import store_findings
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
@@ -40,19 +44,21 @@ from quorker_transport.directory.snapshots import SnapshotMover
 from quorker_transport.member import history, workers
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Client, Driver
+from quorker_transport.member.health import member_findings
 from quorker_transport.member.membership import Membership
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import explained, out_of_reach
 from quorker_transport.resident_memory import resident_mib
-from quorker_transport.status_log import ClockNews, LeaderNews
+from quorker_transport.status_log import StatusLog
 
 log = logging.getLogger("quorker.transport.node")
 
 VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
 KEPT_MAX: Final = 8  # groups that wait for an entry; more are worth one
-LEADERLESS_ELECTIONS: Final = 5  # the times of so many elections without a leader are worth a line
+AGREEMENT_MS: Final = 5 * 60_000
+FINDINGS_MS: Final = 1_000  # between two checks for the log
 _KIND, _PAYLOAD = itemgetter(1), itemgetter(2)
 
 
@@ -84,10 +90,9 @@ class Node:
         self._workers = workers.Workers()
         self._answered = False
         self._kept: list[tuple[Client, bytes]] = []
-        self._clock_news = ClockNews()
-        self._news = LeaderNews(
-            config.node_id, LEADERLESS_ELECTIONS * timing.election_ms, lambda: out_of_reach(self.status_now())
-        )
+        self.silence = Silence(replica.raft)
+        self._status_log = StatusLog(config.node_id)
+        self._findings_at_ms = self._contradicted_ms = 0
 
     def wake(self) -> None:
         self.driver.wake()
@@ -122,6 +127,8 @@ class Node:
     def query_now(self, name: str, args: dict[str, Any]) -> QueryResult:
         if name == history.QUERY:
             return QueryResult(self._history(), self.replica.store_index, 0)
+        if name == FINDINGS_QUERY:
+            return QueryResult([*map(asdict, self.findings())], self.replica.store_index, 0)
         if name == LOG_QUERY:
             return QueryResult(log_rows(self.replica.raft.log, args), self.replica.store_index, 0)
         if name == workers.QUERY:
@@ -181,6 +188,11 @@ class Node:
     def status_now(self) -> Status:
         raft, membership, upgrade = self.replica.raft, self.membership, self.member.upgrade
         index, members = self.replica.store_index, membership.members
+        troubles = {
+            node: self.trouble_with(node) or self.silence.describe(node)
+            for node in members
+            if node != self.node_id
+        }
         return Status(
             node_id=self.node_id,
             cluster_id=self.cluster_id,
@@ -208,17 +220,23 @@ class Node:
             learners=raft.conf_state.learners,
             followers=tuple(sorted(self.member.lacks.items())),
             addresses=tuple((node, membership.address_of(node)) for node in members),
-            connected=tuple(self.driver.connected),
+            connected=tuple(node for node in self.driver.connected if not troubles.get(node)),
             awaiting_vote=membership.awaiting_vote,
-            unreachable=tuple(
-                (node, self.trouble_with(node))
-                for node in members
-                if node != self.node_id and not self.is_connected(node)
-            ),
+            unreachable=tuple((node, why) for node, why in troubles.items() if why),
             wall_ms=wall_ms(),
             disk_free_bytes=self.disk.free_bytes,
             settings=tuple(self.config.shared_settings.items()),
         )
+
+    def findings(self, *, of_jobs: bool = True) -> list[Finding]:
+        """Return the problems that this member sees, the most urgent first.
+
+        A member without a leader reports nothing about jobs, because its state may be old.
+        """
+        found = [*member_findings(self.member, self.status_now(), self.config.low_bytes)]
+        if of_jobs and self.replica.raft.leader != NOBODY:
+            found += store_findings(self.replica.store, wall_ms())
+        return merge_findings(found)
 
     def _history(self) -> dict[str, Any]:
         """`round_trip_ms`: (node, ms) of the members that this one reaches. `session`: that of
@@ -294,8 +312,13 @@ class Node:
         self.submit_kept()
         raft = self.replica.raft
         if len(raft.configuration.members()) > 1:  # else it elects itself at each start
-            self._news.check(raft.leader, raft.term, now_ms)
-            self._clock_news.check(clock_differences(self.replica.store), raft.leader)
+            self._status_log.on_leader(raft.leader, raft.term)
+            self.silence.tick(now_ms)
+        if now_ms >= self._findings_at_ms:
+            self._findings_at_ms = now_ms + FINDINGS_MS
+            if self.contradiction:
+                self._end_contradiction(now_ms)
+            self._status_log.on_findings(self.findings(of_jobs=self.is_leader), now_ms)
 
     def deliver(self, message: ClientMessage) -> None:
         """See `Client`."""
@@ -350,6 +373,11 @@ class Node:
             self.on_vote_restored()
 
     def on_contradicted(self, effect: Contradicted) -> None:
-        """The status shows it until this process ends."""
-        self.contradiction = str(effect)
+        self.contradiction, self._contradicted_ms = str(effect), self.replica.now_ms
         log.error("%s", effect)
+
+    def _end_contradiction(self, now_ms: int) -> None:
+        """A member that differs stops, or contradicts the others again. So the problem is solved
+        when all members run and none has contradicted for a while."""
+        if now_ms - self._contradicted_ms >= AGREEMENT_MS and not self.status_now().unreachable:
+            self.contradiction = ""

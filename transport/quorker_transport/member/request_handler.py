@@ -98,6 +98,7 @@ class RequestHandler:
     def on_peer_messages(self, peer: NodeId, messages: list[PeerMessage]) -> None:
         replica = self._node.replica
         replica.observe_time(monotonic_ms())
+        self._node.silence.by_peer[peer] = 0
         for message in messages:
             if type(message) is AppendEntries or type(message) is AppendResponse:  # nearly all
                 replica.receive(message)

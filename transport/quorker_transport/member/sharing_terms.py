@@ -84,14 +84,15 @@ def naming_clusters(config: NodeConfig) -> Generator[None]:
         yield
     except IdentityMismatch as error:
         text = str(error)
-        for name in (config.cluster, _last_cluster(config)):
+        for name in (config.cluster, last_cluster(config.data_dir)):
             text = text.replace(cluster_id_of(name).hex(), f"'{name}'")
         raise IdentityMismatch(text) from error
 
 
-def _last_cluster(config: NodeConfig) -> str:
+def last_cluster(directory: Path) -> str:
+    """Return the cluster name with which a member last ran in the directory, or "" if unknown."""
     try:
-        return str(_read(read_lock(str(config.data_dir))[1]).get("cluster", ""))
+        return str(_read(read_lock(str(directory))[1]).get("cluster", ""))
     except OSError:
         return ""
 

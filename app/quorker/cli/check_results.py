@@ -1,9 +1,9 @@
-"""What `quorker doctor` finds, and how it judges a figure."""
+"""The lines that `quorker doctor` prints, and how it compares a measurement with its limits."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Final, Literal, TypeAlias
 
 from quorker.cli.output import Columns, Format, count_text, print_note, print_rows
@@ -13,40 +13,39 @@ Result: TypeAlias = Literal["ok", "warning", "error"]
 COLUMNS: Final[Columns] = {
     "RESULT": "result",
     "CHECK": "check",
-    "FOUND": lambda row: row["found"] + (row["remedy"] and f": {row['remedy']}"),
+    "FOUND": lambda row: (
+        row["found"] + (row["remedy"] and f": {row['remedy']}") + (row["code"] and f" [{row['code']}]")
+    ),
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
-    """One line. `remedy`: what to do, "" if it is ok."""
+class CheckResult:
+    """One line. `remedy` is empty if it is ok. `code` is set if the line shows a finding."""
 
     result: Result
     check: str
     found: str
     remedy: str = ""
+    code: str = ""
 
 
 def judged(
     check: str, found: str, value: float, warning: float, error: float, remedy: str, *, low: bool = False
-) -> Finding:
+) -> CheckResult:
     """Compares a figure with its limits. `low`: small values are the bad ones."""
     sign = -1 if low else 1
     if sign * value > sign * error:
-        return Finding("error", check, found, remedy)
+        return CheckResult("error", check, found, remedy)
     if sign * value > sign * warning:
-        return Finding("warning", check, found, remedy)
-    return Finding("ok", check, found)
+        return CheckResult("warning", check, found, remedy)
+    return CheckResult("ok", check, found)
 
 
-def print_findings(output: Format, findings: Sequence[Finding]) -> bool:
-    """Returns whether there is an error."""
-    rows = [
-        {"result": each.result, "check": each.check, "found": each.found, "remedy": each.remedy}
-        for each in findings
-    ]
-    print_rows(output, rows, COLUMNS)
-    results = [each.result for each in findings]
+def print_results(output: Format, checks: Sequence[CheckResult]) -> bool:
+    """Print the lines and a summary. Return whether there is an error."""
+    print_rows(output, [*map(asdict, checks)], COLUMNS)
+    results = [each.result for each in checks]
     errors, warnings = results.count("error"), results.count("warning")
     if errors or warnings:
         print_note(f"{count_text(errors, 'error')}, {count_text(warnings, 'warning')}")

@@ -1,0 +1,156 @@
+"""The catalogue of findings: the situations in which jobs are refused, evicted, stuck or at risk.
+
+`quorker status`, `quorker doctor`, the dashboard, the log and the metrics all show findings of this
+one catalogue, so they cannot contradict each other. A healthy cluster has no findings, however busy
+it is. docs/runbook.md has a section for each kind.
+
+Findings are observations. They are not replicated and change nothing, so a new kind needs no level.
+`store_health.py` detects those about jobs, `quorker_transport.member.health` those about members.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+Severity: TypeAlias = Literal["error", "warning"]
+FINDINGS_QUERY: Final = "findings"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One problem that needs an operator.
+
+    `code` is the stable name of its kind. `subject` is the member id, queue, task, schedule or
+    limit that it concerns, or "" for the whole cluster. `summary` and `remedy` are for people.
+    """
+
+    code: str
+    severity: Severity
+    subject: str
+    summary: str
+    remedy: str
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Identify the problem, whichever member reports it and however its numbers change."""
+        return self.code, self.subject
+
+    def __str__(self) -> str:
+        return f"{self.summary}: {self.remedy} [{self.code}]"
+
+
+@dataclass(frozen=True, slots=True)
+class FindingKind:
+    """A kind of finding. In `remedy`, `{}` stands for the subject as an argument of a command.
+
+    A finding is logged when it has lasted for `log_after_seconds`, so that a restart or a
+    deployment causes no warnings.
+    """
+
+    code: str
+    severity: Severity
+    remedy: str
+    log_after_seconds: int = 0
+
+    def found(self, summary: str, subject: object = "", *, remedy: str = "") -> Finding:
+        """Return a finding of this kind. Give a `remedy` if the usual one would not work."""
+        remedy = remedy or self.remedy.format(shlex.quote(str(subject)))
+        return Finding(self.code, self.severity, str(subject), summary, remedy)
+
+
+NO_LEADER: Final = FindingKind(
+    "no_leader",
+    "error",
+    "start the missing members, or repair the network; if a majority is lost for good, "
+    "run `quorker backup FILE --stale` and `quorker restore`",
+    log_after_seconds=4,
+)
+MEMBERS_DISAGREE: Final = FindingKind(
+    "members_disagree",
+    "error",
+    "start the member that has stopped with an empty directory and --rejoin",
+)
+DISK_FULL: Final = FindingKind(
+    "disk_full",
+    "error",
+    "free space on that disk, or delete jobs with `quorker queue purge` or `quorker job delete`",
+)
+STORE_FULL: Final = FindingKind("store_full", "error", "")  # the remedy depends on the limit
+MEMBER_REJOINING: Final = FindingKind(
+    "member_rejoining",
+    "error",
+    "keep all other members running until it has caught up",
+    log_after_seconds=60,
+)
+MEMBER_UNREACHABLE: Final = FindingKind(
+    "member_unreachable",
+    "warning",
+    "start it or repair the network, or run `quorker member remove {}` if it is gone for good",
+    log_after_seconds=10,
+)
+MEMBER_BEHIND: Final = FindingKind(
+    "member_behind",
+    "warning",
+    "check its disk, processor and network, and restart no other member until it has caught up",
+    log_after_seconds=60,
+)
+CLOCK_SKEW: Final = FindingKind(
+    "clock_skew", "warning", "synchronize the clocks with NTP, because schedules follow the leader's"
+)
+DISK_LOW: Final = FindingKind("disk_low", "warning", "free space on that disk", log_after_seconds=60)
+DISK_SLOW: Final = FindingKind(
+    "disk_slow", "warning", "stop other programs that write to that disk, or use a faster disk"
+)
+OVERLOADED: Final = FindingKind(
+    "overloaded", "warning", "enqueue more slowly or with smaller arguments, or use faster machines"
+)
+STORE_NEARLY_FULL: Final = FindingKind("store_nearly_full", "warning", "", log_after_seconds=10)
+FAILED_JOBS_EVICTED: Final = FindingKind(
+    "failed_jobs_evicted",
+    "warning",
+    "raise --max-jobs or --max-mib with `quorker store set`, or delete the jobs that fill the store",
+)
+RESTORE_PAUSED: Final = FindingKind(
+    "restore_paused", "warning", "delete the jobs that must not run again, then run `quorker restore resume`"
+)
+QUEUE_WITHOUT_WORKER: Final = FindingKind(
+    "queue_without_worker", "warning", "start a worker with `--queues {}`", log_after_seconds=60
+)
+TASK_WITHOUT_WORKER: Final = FindingKind(
+    "task_without_worker",
+    "warning",
+    "start a worker that has the task, or run `quorker job delete --state scheduled --task {}`",
+    log_after_seconds=60,
+)
+QUEUE_PAUSED: Final = FindingKind(
+    "queue_paused", "warning", "run `quorker queue resume {}`", log_after_seconds=3600
+)
+QUEUE_LATE: Final = FindingKind(
+    "queue_late",
+    "warning",
+    "start more workers, or look for jobs that hang with `quorker job ls --state processing`",
+    log_after_seconds=60,
+)
+JOBS_QUARANTINED: Final = FindingKind(
+    "jobs_quarantined",
+    "warning",
+    "find the cause with `quorker job ls --state quarantined`, then requeue or delete the jobs",
+)
+SCHEDULE_BROKEN: Final = FindingKind(
+    "schedule_broken", "warning", "fix the cause and declare the schedule again, or run `quorker cron rm {}`"
+)
+
+KINDS: Final = {kind.code: kind for kind in list(globals().values()) if isinstance(kind, FindingKind)}
+"""All kinds by code, the most urgent first."""
+
+
+def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Return the first report of each problem, the most urgent first."""
+    first: dict[tuple[str, str], Finding] = {}
+    for finding in findings:
+        first.setdefault(finding.key, finding)
+    ranks = {code: rank for rank, code in enumerate(KINDS)}  # a newer member may know more kinds
+    return sorted(first.values(), key=lambda each: (each.severity, ranks.get(each.code, len(ranks))))

@@ -1,0 +1,200 @@
+"""Detects the findings about jobs: a full store, and jobs that nothing will start.
+
+Members run these checks regularly on their event loop. No check may therefore visit all jobs: sizes
+are estimated from samples, and each kind names at most `SUBJECTS_MAX` queues, tasks or schedules.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Iterator
+from itertools import chain, islice
+from typing import Final, NamedTuple
+
+from quorker_core.jobs.queries.monitoring import waiting_since_wt
+from quorker_core.jobs.rules.room import least_retention_ms, no_room, unused_queues
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import DELETED, NO_SERVER, QUARANTINED, SCHEDULED, SUCCEEDED
+from quorker_core.jobs.tables.records import Job, Queue
+from quorker_core.jobs.tables.tables import PLACE_BYTES
+from quorker_core.member import findings as kinds
+from quorker_core.member.findings import Finding
+from quorker_core.member.restore import PAUSED_BY
+
+NEARLY_FULL: Final = 0.8
+LATE_MS: Final = 5 * 60_000
+SAMPLE_JOBS: Final = 32
+SUBJECTS_MAX: Final = 10
+QUEUES_CHECKED_MAX: Final = 500
+_REMEDIES: Final = {
+    "jobs": "raise the limit with `quorker store set --max-jobs`",
+    "bytes": "raise the limit with `quorker store set --max-mib` if all members have the memory",
+    "sessions": "stop some workers or clients",
+    "queues": "resume and purge the queues that you do not need",
+    "locks": "stop the program that holds them, which `quorker lock ls` names",
+    "schedules": "remove some with `quorker cron rm`",
+    "batches": "let batches finish, or cancel them with `quorker batch cancel`",
+}
+
+
+class Usage(NamedTuple):
+    """How much of a limit is `used` by records that the store cannot simply evict."""
+
+    name: str
+    used: int
+    limit: int
+    is_full: bool
+
+    @property
+    def is_nearly_full(self) -> bool:
+        return self.used > NEARLY_FULL * self.limit
+
+
+def store_findings(store: JobStore, now_wt: int) -> Iterator[Finding]:
+    """Yield the findings that the state of the store shows at this wall time."""
+    counts = Counter[str]()
+    for finding in chain(_capacity(store), _queues(store, now_wt), _jobs(store), _schedules(store)):
+        counts[finding.code] += 1
+        if counts[finding.code] <= SUBJECTS_MAX:
+            yield finding
+
+
+def sample_jobs(store: JobStore, state: str) -> Iterator[tuple[Job, int]]:
+    """Yield evenly spaced jobs of a state, each with the number of jobs that it stands for."""
+    count = store.index.count(state)
+    step = count // SAMPLE_JOBS + 1
+    for rank in range(0, count, step):
+        (job_id,) = store.index.states[state].page(rank, rank + 1)
+        yield store.jobs[job_id], min(step, count - rank)
+
+
+# Capacity ---------------------------------------------------------------------------------------
+
+
+def _capacity(store: JobStore) -> Iterator[Finding]:
+    of_jobs = list(_job_usage(store))
+    evicted = store.collections.counters.value("stats:failed-evicted:recently")
+    if evicted and any(usage.is_nearly_full for usage in of_jobs):
+        yield kinds.FAILED_JOBS_EVICTED.found(
+            f"the full store has recently evicted {_counted(evicted, 'failed job')}"
+        )
+    for usage in (*of_jobs, *_other_usage(store)):
+        amount, remedy = f"{usage.used:,} of {usage.limit:,} {usage.name}", _remedy(store, usage.name)
+        if usage.is_full:
+            refused = "jobs" if usage.name == "bytes" else usage.name
+            summary = f"the store is full with {amount}, so it refuses new {refused}"
+            yield kinds.STORE_FULL.found(summary, usage.name, remedy=remedy)
+        elif usage.is_nearly_full:
+            summary = f"the store is nearly full, as it must keep about {amount}"
+            yield kinds.STORE_NEARLY_FULL.found(summary, usage.name, remedy=remedy)
+
+
+def _remedy(store: JobStore, limit: str) -> str:
+    if limit not in ("jobs", "bytes") or not store.makes_room:  # at level 3, deleted jobs count too
+        return _REMEDIES[limit]
+    retention = ", lower --keep-at-least" if least_retention_ms(store) else ""
+    return f"{_REMEDIES[limit]}{retention}, or delete jobs with `quorker queue purge`"
+
+
+def _job_usage(store: JobStore) -> Iterator[Usage]:
+    """Yield nothing for a store that is far from its limits, which saves the samples."""
+    jobs, size = len(store.jobs), store.state_bytes
+    jobs_max, size_max = store.limits.max_jobs, store.limits.max_state_bytes
+    if jobs <= NEARLY_FULL * jobs_max and size <= NEARLY_FULL * size_max:
+        return
+    refuses = no_room(store, 1) is not None
+    if store.makes_room and not refuses:
+        samples = chain.from_iterable(sample_jobs(store, state) for state in store.index.states)
+        kept = [(job, count) for job, count in samples if not _is_disposable(store, job)]
+        queued = sum(queue.length for queue in store.queues.values())
+        overhead = store.collections.state_bytes + queued * PLACE_BYTES
+        jobs = sum(count for _, count in kept)
+        size = min(size, overhead + sum(job.size * count for job, count in kept))
+    yield Usage("jobs", jobs, jobs_max, refuses and jobs >= jobs_max)
+    yield Usage("bytes", size, size_max, refuses and size >= size_max)
+
+
+def _is_disposable(store: JobStore, job: Job) -> bool:
+    """Return whether evicting this job is routine. A busy store is always full of such jobs."""
+    if job.state == SUCCEEDED and job.current is not None:
+        return store.wt - job.current.at_wt >= least_retention_ms(store) or not store.ages
+    return job.state == DELETED
+
+
+def _other_usage(store: JobStore) -> Iterator[Usage]:
+    limits, queues, batches = store.limits, len(store.queues), len(store.batches)
+    if store.makes_room:
+        queues, batches = queues - len(unused_queues(store)), batches - len(store.batch_expiry)
+    for name, used, limit in (
+        ("sessions", len(store.sessions), limits.max_sessions),
+        ("queues", queues, limits.max_queues),
+        ("locks", len(store.locks), limits.max_locks),
+        ("schedules", len(store.recurring), limits.max_recurring),
+        ("batches", batches, limits.max_batches),
+    ):
+        yield Usage(name, used, limit, used >= limit)
+
+
+# Jobs that do not start -------------------------------------------------------------------------
+
+
+def _queues(store: JobStore, now_wt: int) -> Iterator[Finding]:
+    """Check the longest queues. Each gets at most one finding, which names the cause."""
+    workers = [session for session in store.sessions.values() if session.asked]
+    active = [worker for worker in workers if worker.name not in store.paused_servers]
+    subscribed = {name: worker.name for worker in workers for name in worker.queues}
+    served = {name for worker in active for name in worker.queues}
+    served |= {name for worker in store.collections.servers for name in worker.queues}
+    waiting = [queue for queue in store.queues.values() if queue.length and queue.author != PAUSED_BY]
+    for queue in sorted(waiting, key=lambda queue: -queue.length)[:QUEUES_CHECKED_MAX]:
+        name = queue.name
+        if queue.paused:
+            yield kinds.QUEUE_PAUSED.found(f"{_backlog(queue)} and is paused", name)
+        elif name in subscribed and name not in served:
+            summary = f"{_backlog(queue)}, and all its workers are paused"
+            remedy = f"run `quorker server resume {shlex.quote(subscribed[name])}`"
+            yield kinds.QUEUE_WITHOUT_WORKER.found(summary, name, remedy=remedy)
+        elif name not in served and not queue.fetched:  # a program may fetch without subscribing
+            yield kinds.QUEUE_WITHOUT_WORKER.found(f"{_backlog(queue)} and no worker", name)
+        elif (waited_ms := now_wt - (waiting_since_wt(store, queue) or now_wt)) > LATE_MS:
+            summary = f"{_backlog(queue)}, and the oldest has waited for {waited_ms // 60_000:,} min"
+            yield kinds.QUEUE_LATE.found(summary, name)
+
+
+def _backlog(queue: Queue) -> str:
+    return f"queue {queue.name!r} has {_counted(queue.length, 'waiting job')}"
+
+
+def _jobs(store: JobStore) -> Iterator[Finding]:
+    if quarantined := store.index.count(QUARANTINED):
+        summary = f"{_counted(quarantined, 'quarantined job')} will not run until requeued"
+        yield kinds.JOBS_QUARANTINED.found(summary)
+    # The store postpones a job whose task no worker has by at most half a minute at a time. So such
+    # jobs are among those that were scheduled last, or those that are due next.
+    newest = store.index.states[SCHEDULED].page(0, SAMPLE_JOBS, newest_first=True)
+    due_next = [job_id for _, _, job_id in islice(store.index.schedule, SAMPLE_JOBS)]
+    jobs = [store.jobs[job_id] for job_id in dict.fromkeys((*newest, *due_next))]
+    postponed = {
+        job.spec.task: job.spec.queue for job in jobs if job.current and job.current.reason == NO_SERVER
+    }
+    for task, queue in sorted(postponed.items()):
+        if not store.query("has_task", {"task": task, "queue": queue}):
+            yield kinds.TASK_WITHOUT_WORKER.found(f"no worker of queue {queue!r} has the task {task!r}", task)
+
+
+def _schedules(store: JobStore) -> Iterator[Finding]:
+    for schedule in store.recurring.values():
+        if schedule.error:
+            summary = f"schedule {schedule.id!r} creates no jobs, because of {schedule.error!r}"
+            yield kinds.SCHEDULE_BROKEN.found(summary, schedule.id)
+    queues = sum(queue.author == PAUSED_BY for queue in store.queues.values())
+    schedules = sum(schedule.author == PAUSED_BY for schedule in store.recurring.values())
+    if queues or schedules:
+        paused = f"{_counted(queues, 'queue')} and {_counted(schedules, 'schedule')}"
+        yield kinds.RESTORE_PAUSED.found(f"the restore has paused {paused}")
+
+
+def _counted(count: int, noun: str) -> str:
+    """Return text such as `1 job` or `1,200 jobs`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

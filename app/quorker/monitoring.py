@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
+from dataclasses import replace
+from datetime import datetime
 from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
+from quorker.admin import audit, reads
+from quorker.admin.audit import AuditEntry
 from quorker.admin.records import (
     AwaitingJob,
     FetchedJob,
@@ -29,22 +32,24 @@ from quorker.admin.records import (
     lock_info,
     queue_info,
     task_figures,
-    unknown_page,
     worker_info,
 )
-from quorker.admin.search import TASK_PATTERN, JobSearch, condition, search_page
+from quorker.admin.rows import Row
+from quorker.admin.search import JobSearch, condition, search_page
+from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.batches import BatchFacts, read_batches
-from quorker.client.gateway import QueryRequest
-from quorker.client.operations import PAGE_ROWS, Operation, all_rows, run_async, run_sync
-from quorker.jobs import read_job
+from quorker.client.gateway import StatusRequest
+from quorker.client.operations import Operation, run_async, run_sync
 from quorker.limits import positional
 from quorker.options import known_options
 from quorker.tasks import Registry
 from quorker.values.checks import Duration, JobState, checked_option, checked_states, instant_ms, milliseconds
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 
 T = TypeVar("T")
+R = TypeVar("R", bound=Row)
 States = JobState | Sequence[JobState]
 Ended = Literal["succeeded", "failed", "deleted"]
 Unit = Literal["day", "hour"]
@@ -52,12 +57,13 @@ Span = tuple[datetime | None, datetime | None]
 
 JOBS_PER_PAGE: Final = 50
 _LIMIT: Final = bounds.whole("limit", 1, 10_000)
-_FORMS: Final = {"day": "%Y-%m-%d", "hour": "%Y-%m-%d-%H"}
 
 
 class SearchOptions(TypedDict, total=False):
     """What `app.monitoring.jobs(...)` looks for. A job must match all that is given."""
 
+    search: str
+    """Terms of the search language, as in "state:failed -queue:mail"."""
     state: States
     """In this state, or in one of these."""
     task: str
@@ -115,11 +121,11 @@ class Monitoring:
     def statistics(self) -> Mapping[str, int]:
         """How many jobs there are by state, queues and servers. `succeeded` and `deleted` count all
         since the cluster began."""
-        return run_sync(self._host, "app.monitoring.astatistics()", _read("statistics"))
+        return run_sync(self._host, "app.monitoring.astatistics()", reads.statistics())
 
     async def astatistics(self) -> Mapping[str, int]:
         """Like `statistics`, for async code."""
-        return await run_async(self._host, _read("statistics"))
+        return await run_async(self._host, reads.statistics())
 
     def history(
         self, what: Ended, unit: Unit = "hour", count: int = 24
@@ -129,13 +135,13 @@ class Monitoring:
 
         The cluster keeps 24 hours and 31 days.
         """
-        return run_sync(self._host, "app.monitoring.ahistory(...)", _history(what, unit, count))
+        return run_sync(self._host, "app.monitoring.ahistory(...)", reads.history(what, unit, count))
 
     async def ahistory(
         self, what: Ended, unit: Unit = "hour", count: int = 24
     ) -> builtins.list[tuple[datetime, int]]:
         """Like `history`, for async code."""
-        return await run_async(self._host, _history(what, unit, count))
+        return await run_async(self._host, reads.history(what, unit, count))
 
     def queues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
         """The queues by name, each with its `first` jobs (at most 100)."""
@@ -147,34 +153,38 @@ class Monitoring:
 
     def enqueued_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
         """The jobs that wait in a queue, the next one first."""
-        page = _in_queue(job_summary, "enqueued_jobs", queue, limit, after)
+        page = _page(job_summary, reads.enqueued_jobs(queue, _limit(limit), after))
         return run_sync(self._host, "app.monitoring.aenqueued_jobs(...)", page)
 
     async def aenqueued_jobs(
         self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = ""
     ) -> Page[JobSummary]:
         """Like `enqueued_jobs`, for async code."""
-        return await run_async(self._host, _in_queue(job_summary, "enqueued_jobs", queue, limit, after))
+        return await run_async(
+            self._host, _page(job_summary, reads.enqueued_jobs(queue, _limit(limit), after))
+        )
 
     def fetched_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[FetchedJob]:
         """The jobs of a queue that workers have, and which worker has each."""
-        page = _in_queue(fetched_job, "fetched_jobs", queue, limit, after)
+        page = _page(fetched_job, reads.running_jobs(queue, _limit(limit), after))
         return run_sync(self._host, "app.monitoring.afetched_jobs(...)", page)
 
     async def afetched_jobs(
         self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = ""
     ) -> Page[FetchedJob]:
         """Like `fetched_jobs`, for async code."""
-        return await run_async(self._host, _in_queue(fetched_job, "fetched_jobs", queue, limit, after))
+        return await run_async(
+            self._host, _page(fetched_job, reads.running_jobs(queue, _limit(limit), after))
+        )
 
     def scheduled_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
         """The jobs that wait for their time, retries included; the next one first."""
-        page = _page(job_summary, limit, after, "scheduled_jobs")
+        page = _page(job_summary, reads.scheduled_jobs(_limit(limit), after))
         return run_sync(self._host, "app.monitoring.ascheduled_jobs()", page)
 
     async def ascheduled_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
         """Like `scheduled_jobs`, for async code."""
-        return await run_async(self._host, _page(job_summary, limit, after, "scheduled_jobs"))
+        return await run_async(self._host, _page(job_summary, reads.scheduled_jobs(_limit(limit), after)))
 
     def awaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
         """The jobs that wait for another job or a batch, with the state of that; the longest
@@ -195,35 +205,35 @@ class Monitoring:
 
     def locks(self) -> builtins.list[LockFacts]:
         """The locks that are held."""
-        return run_sync(self._host, "app.monitoring.alocks()", all_rows(lock_info, "locks"))
+        return run_sync(self._host, "app.monitoring.alocks()", _all(lock_info, reads.locks()))
 
     async def alocks(self) -> builtins.list[LockFacts]:
         """Like `locks`, for async code."""
-        return await run_async(self._host, all_rows(lock_info, "locks"))
+        return await run_async(self._host, _all(lock_info, reads.locks()))
 
     def limits(self) -> builtins.list[LimitFacts]:
         """The keys that limit jobs now, by name."""
-        return run_sync(self._host, "app.monitoring.alimits()", all_rows(limit_info, "limits"))
+        return run_sync(self._host, "app.monitoring.alimits()", _all(limit_info, reads.limits()))
 
     async def alimits(self) -> builtins.list[LimitFacts]:
         """Like `limits`, for async code."""
-        return await run_async(self._host, all_rows(limit_info, "limits"))
+        return await run_async(self._host, _all(limit_info, reads.limits()))
 
     def workers(self) -> builtins.list[WorkerFacts]:
         """The connected processes, the longest connected first."""
-        return run_sync(self._host, "app.monitoring.aworkers()", all_rows(worker_info, "sessions"))
+        return run_sync(self._host, "app.monitoring.aworkers()", _workers())
 
     async def aworkers(self) -> builtins.list[WorkerFacts]:
         """Like `workers`, for async code."""
-        return await run_async(self._host, all_rows(worker_info, "sessions"))
+        return await run_async(self._host, _workers())
 
     def tasks(self) -> Mapping[str, int]:
         """How many jobs are stored of each task, by name."""
-        return dict(run_sync(self._host, "app.monitoring.atasks()", all_rows(_name_and_jobs, "tasks")))
+        return run_sync(self._host, "app.monitoring.atasks()", _tasks())
 
     async def atasks(self) -> Mapping[str, int]:
         """Like `tasks`, for async code."""
-        return dict(await run_async(self._host, all_rows(_name_and_jobs, "tasks")))
+        return await run_async(self._host, _tasks())
 
     def task(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:
         """States of the newest `sample` jobs of a task, and percentiles of how long they waited and
@@ -234,13 +244,30 @@ class Monitoring:
         """Like `task`, for async code."""
         return await run_async(self._host, _task(name, sample))
 
+    def audit(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AuditEntry]:
+        """Return who changed what, the newest change first."""
+        return run_sync(self._host, "app.monitoring.aaudit()", audit.entries(_limit(limit), after))
+
+    async def aaudit(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AuditEntry]:
+        """Like `audit`, for async code."""
+        return await run_async(self._host, audit.entries(_limit(limit), after))
+
+    def staleness(self) -> str:
+        """Return why reads may be out of date, for example without a leader, or "" if they are
+        current."""
+        return run_sync(self._host, "app.monitoring.astaleness()", _staleness())
+
+    async def astaleness(self) -> str:
+        """Like `staleness`, for async code."""
+        return await run_async(self._host, _staleness())
+
     def _found(
         self, method: str, search: SearchOptions, limit: int, after: str
     ) -> Operation[Page[JobSummary]]:
         wanted = _search(self._host.gateway().now_wt(), **known_options(method, search, SearchOptions))
         checked_option("limit", limit, _LIMIT)
         rows, following = yield from search_page(wanted, limit, after, self._names)
-        return Page(tuple(map(job_summary, rows)), following)
+        return Page(tuple([job_summary(row.reply) for row in rows]), following)
 
     def _names(self, task: str) -> Sequence[str]:
         registered = self._host.tasks.get(task)
@@ -258,93 +285,82 @@ def _search(
     created: Span = (None, None),
     changed: Span = (None, None),
     longer: Duration | None = None,
+    search: str = "",
 ) -> JobSearch:
-    for name, value, check in (
-        ("task", task, TASK_PATTERN),
-        ("queue", queue, bounds.QUEUE),
-        ("tag", tag, bounds.text("tag", 1, 64)),
-        ("error", error, bounds.NAME),
-    ):
-        if value:
-            checked_option(name, value, check)
-    ends = [_wall_ms("changed", changed[1])]
-    ends += [] if longer is None else [max(0, now_wt - milliseconds(longer, "longer") + 1)]
-    return JobSearch(
-        states=checked_states("state", state),
-        task=task,
-        queue=queue,
-        tag=tag,
-        error=error,
-        where=tuple(condition(path, value) for path, value in (where or {}).items()),
-        created_from=_wall_ms("created", created[0]),
-        created_until=_wall_ms("created", created[1]),
-        changed_from=_wall_ms("changed", changed[0]),
-        changed_until=min((end for end in ends if end is not None), default=None),
+    options = {
+        "state": ",".join(checked_states("state", state)).lower(),
+        "task": task,
+        "queue": queue,
+        "tag": tag,
+        "error": error,
+        "longer": "" if longer is None else f"{milliseconds(longer, 'longer')}ms",
+    }
+    if state and value_of(search, "state"):
+        raise InvalidInput("the state is in both state= and search=: give it once")
+    found = search_of(
+        [*((name, value) for name, value in options.items() if value), *terms_of(search)], now_wt
+    )
+    return replace(
+        found,
+        where=(*found.where, *(condition(path, value) for path, value in (where or {}).items())),
+        created_from=_bound(max, found.created_from, "created", created[0]),
+        created_until=_bound(min, found.created_until, "created", created[1]),
+        changed_from=_bound(max, found.changed_from, "changed", changed[0]),
+        changed_until=_bound(min, found.changed_until, "changed", changed[1]),
     )
 
 
-def _wall_ms(name: str, at: datetime | None) -> int | None:
-    return None if at is None else instant_ms(at, name)
+def _bound(
+    narrower: Callable[[int, int], int], bound_wt: int | None, name: str, at: datetime | None
+) -> int | None:
+    """Return the narrower of two optional bounds of a time span."""
+    if at is None:
+        return bound_wt
+    at_wt = instant_ms(at, name)
+    return at_wt if bound_wt is None else narrower(at_wt, bound_wt)
 
 
 # ---------------------------------------- requests to the store
 
 
-def _read(query: str) -> Operation[Any]:
-    return (yield QueryRequest(query, {}))
-
-
 def _job(job_id: str) -> Operation[JobDetails]:
-    checked_option("job id", job_id, bounds.JOB_ID)
-    return job_details((yield from read_job(job_id, "job_details")))
-
-
-def _history(what: Ended, unit: Unit, count: int) -> Operation[list[tuple[datetime, int]]]:
-    rows = yield QueryRequest("history", {"what": what, "unit": unit, "count": count})
-    return [(datetime.strptime(label, _FORMS[unit]).replace(tzinfo=UTC), number) for label, number in rows]
+    return job_details((yield from reads.job(job_id)).reply)
 
 
 def _queues(first: int) -> Operation[list[QueueFacts]]:
     checked_option("first", first, bounds.whole("first", 0, 100))
-    return (yield from all_rows(queue_info, "queues", PAGE_ROWS // (first + 1), first=first))
-
-
-def _name_and_jobs(row: Mapping[str, Any]) -> tuple[str, int]:
-    return row["task"], row["jobs"]
+    return _all(queue_info, reads.queues(first=first))
 
 
 def _task(name: str, sample: int) -> Operation[TaskFigures]:
-    checked_option("task", name, bounds.TASK)
-    return task_figures((yield QueryRequest("task_figures", {"task": name, "sample": sample})))
+    return task_figures((yield from reads.task_stats(name, sample)).reply)
 
 
-def _in_queue(
-    of: Callable[[Mapping[str, Any]], T], query: str, queue: str, limit: int, after: str
-) -> Operation[Page[T]]:
-    checked_option("queue", queue, bounds.QUEUE)
-    return _page(of, limit, after, query, queue=queue)
+def _tasks() -> Operation[dict[str, int]]:
+    return {row.task: row.jobs for row in (yield from reads.tasks())}
+
+
+def _workers() -> Operation[list[WorkerFacts]]:
+    return [
+        worker_info(row) for row in (yield from reads.workers(with_clients=True)) if row.session is not None
+    ]
+
+
+def _staleness() -> Operation[str]:
+    return reads.staleness((yield StatusRequest()))
+
+
+def _limit(limit: int) -> int:
+    return checked_option("limit", limit, _LIMIT)
+
+
+def _page(convert: Callable[[Mapping[str, Any]], T], read: Operation[Page[R]]) -> Operation[Page[T]]:
+    return (yield from read).map(lambda row: convert(row.reply))
+
+
+def _all(convert: Callable[[Mapping[str, Any]], T], read: Operation[Page[R]]) -> Operation[list[T]]:
+    return list((yield from _page(convert, read)))
 
 
 def _awaiting(limit: int, after: str) -> Operation[Page[AwaitingJob]]:
-    return _page(awaiting_job, limit, after, "jobs_by_state", state="Awaiting", newest_first=False)
-
-
-def _page(
-    of: Callable[[Mapping[str, Any]], T], limit: int, after: str, query: str, **args: Any
-) -> Operation[Page[T]]:
-    """A page by rank, without jobs that are gone. One row more is read, to know whether a page
-    follows."""
-    if after and not (after.isascii() and after.isdigit() and len(after) < 19):
-        raise unknown_page(after)
-    start = int(after or 0)
-    wanted = checked_option("limit", limit, _LIMIT) + 1
-    found: list[Mapping[str, Any] | None] = []
-    while len(found) < wanted:
-        count = min(PAGE_ROWS, wanted - len(found))
-        answer = yield QueryRequest(query, {**args, "start": start + len(found), "count": count})
-        rows = answer["rows"] if query == "jobs_by_state" else [row for _, row in answer]
-        found += rows
-        if len(rows) < count:
-            break
-    items = tuple([of(row) for row in found[:limit] if row is not None])
-    return Page(items, str(start + limit) if len(found) > limit else "")
+    return _page(awaiting_job, reads.awaiting_jobs(_limit(limit), after))

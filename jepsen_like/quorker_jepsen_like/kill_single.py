@@ -180,7 +180,7 @@ class KillRun:
 async def read_jobs(connection: Connection) -> dict[str, JobRecord]:
     """Return everything that the store knows of all its jobs."""
     rows, _ = await run_operation(search_page(JobSearch(), EVERYTHING), ConnectionHost(connection))
-    records = await read_records(connection, [row["id"] for row in rows])
+    records = await read_records(connection, [row.id for row in rows])
     return {job_id: record for job_id, record in records.items() if record is not None}
 
 

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from quorker import InvalidInput, Rate, Retry
-from quorker.cli.enqueueing import EnqueueOptions, new_job
+from quorker.admin.enqueueing import new_job
+from quorker.cli.enqueueing import EnqueueOptions, job_request
 from quorker.cli.options import ClientOptions, client_program
 from quorker.options import read_options, read_worker_settings
 from quorker.values.checks import milliseconds
@@ -83,7 +84,7 @@ def test_calls_take_text(app, quorker):
 def test_http_body_command_line_and_file_take_text(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for given in ("10m", 600):
-        assert new_job("send", [], {}, EnqueueOptions(delay=given)).delay_ms == 600_000
+        assert new_job(job_request("send", [], {}, EnqueueOptions(delay=given))).delay_ms == 600_000
     program, defaults = client_program("test"), (EnqueueOptions(), ClientOptions())
 
     @program.default

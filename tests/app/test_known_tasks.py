@@ -8,7 +8,8 @@ from contextlib import AbstractAsyncContextManager
 import pytest
 
 from quorker import NO_RETRY, App, JobFailed, OpenConnection
-from quorker.cli.enqueueing import is_among, is_known
+from quorker.admin.enqueueing import is_among, is_known
+from quorker.admin.reads import run
 from quorker.testing import AppUnderTest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
@@ -38,7 +39,7 @@ def test_task_is_known_when_one_server_has_it(told: tuple[tuple[str, ...], ...],
     [("sned", "Did you mean 'send'\\?"), ("nope", "Known: report, send.")],
 )
 def test_unknown_task_is_refused_with_a_suggestion(task: str, hint: str) -> None:
-    with pytest.raises(InvalidInput, match=rf"no server has task '{task}'\. {hint} Use --unchecked"):
+    with pytest.raises(InvalidInput, match=rf"no worker has task '{task}'\. {hint} Use --unchecked"):
         is_among(task, [SEND, BOTH])
 
 
@@ -55,16 +56,16 @@ async def nothing() -> None:
 async def test_servers_tell_their_tasks(app: App, memory: MemoryStore, serve: Serve) -> None:
     app.task(name="mail.send")(nothing)
     asking = memory.connect()
-    assert not await is_known(asking, "nope"), "there is no server"
+    assert not await run(asking, is_known("nope")), "there is no server"
     async with serve(app):
         (server,) = await app.servers.alist()
         assert server.tasks == ("mail.send",)
         assert (await app.monitoring.astatistics())["servers"] == 1, "the one that asks takes no jobs"
-        assert await is_known(asking, "mail.send")
+        assert await run(asking, is_known("mail.send"))
         with pytest.raises(InvalidInput, match=r"Did you mean 'mail\.send'"):
-            await is_known(asking, "mail.sent")
+            await run(asking, is_known("mail.sent"))
         await asking.submit(AnnounceServer("by storage API", 1, ("default",)))
-        assert not await is_known(asking, "mail.sent"), "nobody knows what that one can run"
+        assert not await run(asking, is_known("mail.sent")), "nobody knows what that one can run"
 
 
 @pytest.mark.trio
@@ -74,7 +75,7 @@ async def test_server_with_too_many_tasks_tells_none(app: App, memory: MemorySto
     async with serve(app):
         (server,) = await app.servers.alist()
         assert (server.slots > 0, server.tasks) == (True, ())
-        assert not await is_known(memory.connect(), "nope")
+        assert not await run(memory.connect(), is_known("nope"))
         (job,) = await app.aenqueue_many([app.tasks["t7"].call()])
         assert await job.aresult() is None
 

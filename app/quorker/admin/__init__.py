@@ -1,1 +1,18 @@
-"""Reads and changes jobs, queues and workers on behalf of operators."""
+"""Everything that an operator can read and change, written once for all front ends.
+
+The command line, the dashboard, the HTTP API and `app.monitoring` parse their input, call this
+package and display the result. They send no commands of their own, so a search finds the same jobs
+everywhere, and no front end can forget the audit trail.
+
+Most functions are operations (see `quorker.client.operations`): generators that yield requests to
+the store. That lets sync and async code share them. A front end that has a bare connection runs an
+operation with `await run(connection, operation)`.
+
+* `reads` sends the queries, and returns their replies as the typed records of `rows`. `records`
+  has the public form of these records, with datetimes instead of milliseconds.
+* `search_language` parses a search, `search` finds its jobs, `counts` counts them, and `events`
+  follows jobs as they change.
+* `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
+  actor, and write to the trail in `audit`.
+* `text` formats the values that more than one front end displays.
+"""

@@ -5,20 +5,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.queries.search import ROWS_MAX
 
-VALUES_OF_ROW: Final[Mapping[str, Callable[[Mapping[str, Any]], Sequence[str]]]] = {
-    "state": lambda row: (row["state"] or "",),
-    "task": lambda row: (row["task"],),
-    "queue": lambda row: (row["queue"],),
-    "tag": lambda row: row["tags"],
-    "error": lambda row: (row["error"] or ())[:1],
+VALUES_OF_ROW: Final[Mapping[str, Callable[[JobRow], Sequence[str]]]] = {
+    "state": lambda row: (row.state or "",),
+    "task": lambda row: (row.task,),
+    "queue": lambda row: (row.queue,),
+    "tag": lambda row: row.tags,
+    "error": lambda row: (row.error or ())[:1],
 }
 
 
@@ -38,12 +39,12 @@ class JobCounts:
 def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) -> Operation[JobCounts]:
     """Count the matches by state and `also_by`, the newest first, until `is_over()`."""
     found: dict[str, Counter[str]] = {name: Counter() for name in ("state", *also_by)}
-    if search.where:  # the store knows arguments only as bytes
+    if search.is_filtered_here:
         return (yield from _count_rows(search, is_over, found))
-    question, after = {**search.question(), "count_by": tuple(found)}, None
+    query_args, after = {**search.query_args(), "count_by": tuple(found)}, None
     while True:
         try:
-            page = yield QueryRequest("search_jobs", {**question, "after": after})
+            page = yield QueryRequest("search_jobs", {**query_args, "after": after})
         except (InvalidInput, Rejected):  # a member of 0.1.0
             return (yield from _count_rows(search, is_over, found))
         for name, counts in page["counts"].items():

@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
+from quorker.admin.rows import JobRow
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_transport.connection import Connection
 
-Row: TypeAlias = dict[str, Any]
 PAGES_MAX: Final = 20  # of one state, in one read
 _CURSOR: Final = re.compile(rf"\d{{1,19}}(?:-\d{{1,19}}){{{len(STATES) - 1}}}")
 
@@ -48,19 +47,19 @@ class JobChanges:
         """Where this one is, if it follows all states."""
         return "-".join(str(self._seen[state]) for state in STATES)
 
-    async def read(self) -> list[Row] | None:
+    async def read(self) -> list[JobRow] | None:
         """What changed since the last read, in order; None if the log stands still."""
         index = (await self._connection.query("clock", {})).applied_index
         if index == self._index:
             return None
-        rows: list[Row] = []
+        rows: list[JobRow] = []
         is_whole = True
         for state, after in self._seen.items():
             found, self._seen[state], is_last = await _since(self._connection, state, after)
             rows += found
             is_whole &= is_last
         self._index = index if is_whole else 0
-        return sorted(rows, key=itemgetter("state_wt"))
+        return sorted(rows, key=lambda row: row.state_wt)
 
 
 async def _page(connection: Connection, state: str, **given: Any) -> Mapping[str, Any]:
@@ -76,13 +75,13 @@ async def _newest(connection: Connection, state: str) -> int:
     return int(page["next"] or 0)
 
 
-async def _since(connection: Connection, state: str, after: int) -> tuple[list[Row], int, bool]:
+async def _since(connection: Connection, state: str, after: int) -> tuple[list[JobRow], int, bool]:
     """The jobs that entered a state after that number, the last one's number, and whether there are
     no more."""
-    found: list[Row] = []
+    found: list[JobRow] = []
     for _ in range(PAGES_MAX):
         page = await _page(connection, state, after=after)
-        found += page["rows"]
+        found += map(JobRow.of, page["rows"])
         if page["next"] is None:
             shown = {row["id"] for row in page["rows"]}
             return found, await _last_number(connection, state, after, shown), True

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
@@ -12,7 +12,11 @@ from quorker.values.payload import call_values, decode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 
+if TYPE_CHECKING:
+    from quorker.admin.rows import WorkerRow
+
 T = TypeVar("T")
+U = TypeVar("U")
 
 
 def instant(wall_ms: int | None, zone: tzinfo = UTC) -> datetime | None:
@@ -50,6 +54,10 @@ class Page(Generic[T]):
 
     def __len__(self) -> int:
         return len(self.items)
+
+    def map(self, convert: Callable[[T], U]) -> Page[U]:
+        """Return the same page with each item converted."""
+        return Page(tuple([convert(item) for item in self.items]), self.after)
 
 
 def unknown_page(after: str) -> InvalidInput:
@@ -361,16 +369,17 @@ class WorkerFacts:
     tasks: tuple[str, ...] = ()
 
 
-def worker_info(row: Mapping[str, Any]) -> WorkerFacts:
-    pause: Mapping[str, Any] = row["pause"] or {"since_wt": 0, "reason": "", "author": ""}
+def worker_info(row: WorkerRow) -> WorkerFacts:
+    pause = row.pause
     return facts(
         WorkerFacts,
-        {**row, **pause},
-        running=row["leases"],
-        since=instant(row["opened_wt"]),
-        heard_seconds_ago=max(0, row["ttl_ms"] - row["expires_in_ms"]) / 1000,
-        paused=row["pause"] is not None,
-        paused_since=instant(pause["since_wt"]),
+        row.reply,
+        running=row.busy,
+        heard_seconds_ago=row.heard_ms_ago / 1000,
+        paused=row.paused,
+        paused_since=instant(pause.since_wt) if pause else None,
+        reason=pause.reason if pause else "",
+        author=pause.author if pause else "",
     )
 
 

@@ -9,24 +9,33 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
+import trio
+
+from quorker.admin import reads
 from quorker.admin.records import unknown_page
+from quorker.admin.rows import JobRow
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
-from quorker.errors import BadPayload
-from quorker.values.hidden import hidden_in, without_hidden
-from quorker.values.payload import DEPTH_MAX, encode_result, readable_call
+from quorker.values.payload import DEPTH_MAX, encode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.queries.search import CHANGED, CREATED, NEEDLE_BYTES_MAX, NEEDLES_MAX, ROWS_MAX
+from quorker_core.jobs.queries.search import (
+    CHANGED,
+    CREATED,
+    NEEDLE_BYTES_MAX,
+    NEEDLES_MAX,
+    ROWS_MAX,
+    is_like,
+)
 
 TASK_PATTERN: Final = bounds.matching("task", "[A-Za-z0-9_.:*?-]", bounds.TASK_CHARS_MAX)
 """A name, or a pattern in which `*` stands for any text and `?` for any one character."""
-Row: TypeAlias = dict[str, Any]
-Step: TypeAlias = str | int
-Names: TypeAlias = Callable[[str], Sequence[str]]
+PathStep: TypeAlias = str | int
+Cursor: TypeAlias = tuple[str, int]
+ParameterNames: TypeAlias = Callable[[str], Sequence[str]]
 """The names of a task's positional parameters; () if the task is unknown here."""
 _PATH: Final = re.compile(r"([A-Za-z_]\w*)((?:\.[A-Za-z_]\w*|\[\d{1,9}\])*)")
 _STEP: Final = re.compile(r"\.([A-Za-z_]\w*)|\[(\d+)\]")
@@ -40,7 +49,7 @@ class Condition:
     path into its value."""
 
     root: str
-    steps: tuple[Step, ...]
+    steps: tuple[PathStep, ...]
     value: object
 
     def needle(self) -> bytes:
@@ -67,7 +76,7 @@ class Condition:
         return args if self.root == "args" else _ABSENT
 
 
-def _step_into(value: Any, step: Step) -> Any:
+def _step_into(value: Any, step: PathStep) -> Any:
     if isinstance(step, int):
         return value[step] if _is_a(list, value) and step < len(value) else _ABSENT
     return value.get(step, _ABSENT) if _is_a(dict, value) else _ABSENT
@@ -101,6 +110,26 @@ def condition(path: str, value: object) -> Condition:
     return Condition(found[1], tuple(steps), value)
 
 
+_HAS_VALUE: Final[Mapping[str, Callable[[JobRow, str], bool]]] = {
+    "task": lambda row, pattern: is_like(row.task, pattern),
+    "queue": lambda row, queue: row.queue == queue,
+    "tag": lambda row, tag: tag in row.tags,
+    "error": lambda row, part: part.casefold() in ": ".join(row.error or ()).casefold(),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Filter:
+    """Requires that the task, queue, tag or error of a job is one of `values`, or none of them."""
+
+    name: str
+    values: tuple[str, ...]
+    is_negated: bool = False
+
+    def is_met(self, row: JobRow) -> bool:
+        return any(_HAS_VALUE[self.name](row, value) for value in self.values) != self.is_negated
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobSearch:
     """The criteria of a search. Instants are wall times in ms."""
@@ -115,13 +144,26 @@ class JobSearch:
     changed_from: int | None = None
     changed_until: int | None = None
     where: tuple[Condition, ...] = ()
+    filters: tuple[Filter, ...] = ()
+    text: str = field(default="", compare=False)  # as the user wrote it, for the audit trail
+
+    @property
+    def is_filtered_here(self) -> bool:
+        """Whether the store returns jobs that this process must still filter."""
+        return bool(self.where or self.filters)
+
+    def matches_names(self, row: JobRow) -> bool:
+        """Return whether the task and the queue of a job match, for jobs that no search has
+        found."""
+        is_match = self.queue in ("", row.queue) and is_like(row.task, self.task or "*")
+        return is_match and all(each.is_met(row) for each in self.filters)
 
     def unchanged_since(self, wall_ms: int) -> JobSearch:
         """Return this search without the jobs that entered their state after `wall_ms`."""
         until = wall_ms + 1 if self.changed_until is None else min(wall_ms + 1, self.changed_until)
         return replace(self, changed_until=until)
 
-    def question(self) -> dict[str, Any]:
+    def query_args(self) -> dict[str, Any]:
         """The arguments of the query."""
         needles = [needle for each in self.where if (needle := each.needle())]
         return {
@@ -138,83 +180,91 @@ class JobSearch:
         }
 
 
+def time_limit(seconds: float) -> Callable[[], bool]:
+    """For searches and counts, which ask it whether their time is over."""
+    until = trio.current_time() + seconds
+    return lambda: trio.current_time() > until
+
+
 def search_page(
     search: JobSearch,
     count: int,
     after: str = "",
-    names: Names = lambda task: (),
+    names: ParameterNames = lambda task: (),
     is_over: Callable[[], bool] = lambda: False,
-) -> Operation[tuple[list[Row], str]]:
-    """Up to `count` matching jobs, newest first, and the cursor of the next page: "" if there is
-    none.
-
-    Once `is_over()`, it returns what it has found and where it stopped.
-    """
-    question, cursor = search.question(), _read_cursor(after)
-    rows: list[Row] = []
+) -> Operation[tuple[list[JobRow], str]]:
+    """Return up to `count` matching jobs, the newest first, and the cursor of the next page, which
+    is "" on the last page. Once `is_over()` is true, the page ends early."""
+    scanner, cursor = _Scanner(search, names), _read_cursor(after)
+    rows: list[JobRow] = []
     while len(rows) < count:
-        found, cursor = yield from _look(search, question, count - len(rows), cursor, names)
+        found, cursor = yield from scanner.read(count - len(rows), cursor)
         rows += found
         if cursor is None:
             return rows, ""
         if is_over():
             return rows, _cursor_text(cursor)
-    return rows, (yield from _proven(search, question, cursor, names, is_over))
+    ahead = cursor
+    while ahead is not None and cursor is not None:  # a next page is offered only if it has a job
+        found, ahead = yield from scanner.read(1, ahead)
+        if found or (ahead is not None and is_over()):
+            return rows, _cursor_text(cursor)
+    return rows, ""
 
 
 def reached_wt(search: JobSearch, after: str) -> Operation[int]:
     """How far back a search has looked when its next page begins there: a wall time in ms, 0 for
     unknown."""
-    asked = {**search.question(), "count": 1, "examine": 1, "after": _read_cursor(after)}
+    asked = {**search.query_args(), "count": 1, "examine": 1, "after": _read_cursor(after)}
     reached: int = (yield QueryRequest("search_jobs", asked)).get("reached_wt", 0)  # 0.1.0 has none
     return reached
 
 
-def _look(
-    search: JobSearch, question: dict[str, Any], count: int, cursor: tuple[str, int] | None, names: Names
-) -> Operation[tuple[list[Row], tuple[str, int] | None]]:
-    page = yield QueryRequest("search_jobs", {**question, "count": min(count, ROWS_MAX), "after": cursor})
-    rows: list[Row] = []
-    for row in page["rows"]:
-        is_wanted = not search.where or (yield from _is_met(search.where, row, names(row["task"])))
-        rows += [row] if is_wanted else []
-    following = page["next"]
-    return rows, None if following is None else (following[0], following[1])
+class _Scanner:
+    """Reads the jobs that the store finds, and applies the criteria that the store cannot check."""
 
+    def __init__(self, search: JobSearch, names: ParameterNames) -> None:
+        self._search = search
+        self._args = search.query_args()
+        self._local_names = names
+        self._names: dict[str, Sequence[str]] = {}
+        self._rejected = 0
 
-def _proven(
-    search: JobSearch,
-    question: dict[str, Any],
-    cursor: tuple[str, int] | None,
-    names: Names,
-    is_over: Callable[[], bool],
-) -> Operation[str]:
-    """The cursor as text, if a matching job follows it or may follow."""
-    behind = cursor
-    while behind is not None and cursor is not None:
-        rows, behind = yield from _look(search, question, 1, behind, names)
-        if rows or (behind is not None and is_over()):
-            return _cursor_text(cursor)
-    return ""
+    def read(self, wanted: int, cursor: Cursor | None) -> Operation[tuple[list[JobRow], Cursor | None]]:
+        """Return at most `wanted` matches and the cursor behind them.
+
+        The more rows have been rejected, the more are requested. A reply has a cursor only for its
+        last row, so a reply with too many matches is requested again, up to the last wanted one.
+        """
+        count = min(wanted + self._rejected, ROWS_MAX)
+        while True:
+            page = yield QueryRequest("search_jobs", {**self._args, "count": count, "after": cursor})
+            matches: dict[int, JobRow] = {}
+            for number, row in enumerate(map(JobRow.of, page["rows"]), 1):
+                if not self._search.is_filtered_here or (yield from self._is_match(row)):
+                    matches[number] = row  # noqa: PERF403  # a comprehension cannot yield
+            if len(matches) <= wanted:
+                self._rejected += len(page["rows"]) - len(matches)
+                return [*matches.values()], page["next"] and (page["next"][0], page["next"][1])
+            count = [*matches][wanted - 1]
+
+    def _is_match(self, row: JobRow) -> Operation[bool]:
+        if not all(each.is_met(row) for each in self._search.filters):
+            return False
+        if not self._search.where:
+            return True
+        args, kwargs = (
+            yield from reads.with_all_arguments(row)
+        ).shown_arguments()  # hidden values never match
+        if args is None or kwargs is None:
+            return False
+        if row.task not in self._names:
+            self._names[row.task] = self._local_names(row.task)
+        return all(each.is_met(args, kwargs, self._names[row.task]) for each in self._search.where)
 
 
 def _cursor_text(cursor: tuple[str, int]) -> str:
     return f"{cursor[0]}:{cursor[1]}"
-
-
-def _is_met(where: Sequence[Condition], row: Row, names: Sequence[str]) -> Operation[bool]:
-    """A row may have only the start of its arguments; then the whole job is read."""
-    packed = row["args"]
-    if row["args_size"] > len(packed):
-        whole = yield QueryRequest("job", {"job_id": row["id"]})
-        if whole is None:
-            return False
-        packed = whole["args"]
-    try:
-        args, kwargs = without_hidden(*readable_call(packed), hidden_in(row))  # nor can they be guessed
-    except BadPayload:
-        return False
-    return all(each.is_met(args, kwargs, names) for each in where)
 
 
 def _read_cursor(text: str) -> tuple[str, int] | None:

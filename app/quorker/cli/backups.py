@@ -10,10 +10,11 @@ from typing import Annotated, Any
 import trio
 from cyclopts import App as Program
 
+from quorker.admin.text import instant_text
 from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_output, read_input
 from quorker.cli.members import jobs_text
 from quorker.cli.options import ClientOptions, client_program
-from quorker.cli.output import Row, instant_text, print_note, print_one, print_result
+from quorker.cli.output import Fields, print_note, print_one, print_result
 from quorker.cli.values import option, read_members
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
 from quorker_core.member.backup import PIECE_BYTES, BackupEncoder, Origin
@@ -154,7 +155,7 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
     print_one(client.output, document, _fields)
 
 
-def _fields(found: Row) -> Row:
+def _fields(found: Fields) -> Fields:
     return {
         "cluster": found["cluster"],
         "made": instant_text(found["made_wt"], " UTC"),

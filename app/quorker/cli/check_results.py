@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Final, Literal, TypeAlias
 
-from quorker.cli.output import Columns, Format, count_text, print_note, print_rows
+from quorker.admin.text import count_text
+from quorker.cli.output import Columns, Fields, Format, print_note, print_rows
 
 Result: TypeAlias = Literal["ok", "warning", "error"]
 
-COLUMNS: Final[Columns] = {
-    "RESULT": "result",
-    "CHECK": "check",
+COLUMNS: Final[Columns[Fields]] = {
+    "RESULT": lambda row: row["result"],
+    "CHECK": lambda row: row["check"],
     "FOUND": lambda row: (
         row["found"] + (row["remedy"] and f": {row['remedy']}") + (row["code"] and f" [{row['code']}]")
     ),

@@ -1,85 +1,79 @@
-"""The commands `queue`, `server`, `lock`, `limit`, `task` and `store`."""
+"""The commands `queue`, `workers`, `lock`, `limit`, `task`, `store` and `audit`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import fields
+from collections.abc import Mapping
 from functools import partial
 from typing import Annotated, Final
 
-from quorker.admin.search import JobSearch, search_page
+from quorker.admin import audit, changes, kinds, reads
+from quorker.admin.audit import AuditEntry
+from quorker.admin.bulk import change_matches, waiting_search
+from quorker.admin.changes import DELETE
+from quorker.admin.counts import count_jobs
+from quorker.admin.reads import run
+from quorker.admin.rows import (
+    JobRow,
+    LimitRow,
+    LockRow,
+    QueueRow,
+    StoreLimitsRow,
+    TaskRow,
+    TaskStatsRow,
+    WorkerRow,
+)
+from quorker.admin.search import search_page
+from quorker.admin.text import age_text, count_text, duration_text, instant_text, lock_end, queue_shares
 from quorker.cli.jobs import EVERYTHING, JOBS
-from quorker.cli.options import ChangeOptions, ClientOptions, client_program
-from quorker.cli.output import Row, age_text, count_text, duration_text, instant_text, print_one, print_result
+from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program
+from quorker.cli.output import Columns, Fields, ProgressNotes, print_one, print_result
 from quorker.cli.resources import (
-    PAGE_ROWS,
     PREVIEW_ROWS,
     Resource,
-    all_rows,
-    ask,
+    add_pause_commands,
     is_confirmed,
+    print_page,
+    read,
     read_back,
 )
 from quorker.cli.values import DurationOption, StateOption, option
-from quorker.client.operations import Operation
-from quorker.errors import ServerNotFound
-from quorker.jobs import servers_of, slots_for
-from quorker.queues import purge_matches, waiting_search
 from quorker.values.checks import checked_option, milliseconds
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import SetLimits, SetQueuePaused, SetRangeInHash, SetServerPaused
 from quorker_core.jobs.queries.search import SAMPLE_MAX
-from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
-from quorker_core.jobs.tables.limits import Limits
-from quorker_transport.connection import Connection
+from quorker_core.jobs.rules.room import LEAST_RETENTION
 
-
-async def read_queues(connection: Connection) -> list[Row]:
-    """Each with its `servers` and the `slots` that they may use for it."""
-    sessions = await all_rows(connection, "sessions")
-    announced = (await connection.query("servers", {})).value
-    return [
-        {name: value for name, value in row.items() if name != "first"}
-        | {
-            "servers": servers_of(row["name"], sessions, announced),
-            "slots": slots_for(row["name"], sessions, announced),
-        }
-        for row in await all_rows(connection, "queues", first=0)
-    ]
-
-
-QUEUES: Final = Resource(
-    noun="queue",
-    command="queue",
-    about="List, pause, resume and purge queues.",
-    read=read_queues,
-    list_text="""List queues with their jobs, servers and pauses.
-
-    Jobs in a queue with 0 SERVERS wait until a server takes jobs from it.
-    """,
-    set_paused=SetQueuePaused,
-    pause_text="""Stop taking jobs from queues. Running jobs finish, others wait for `resume`.
-
-    Pausing a paused queue replaces its reason and author.
-    """,
-    resume_text="Take jobs from paused queues again.",
-    key="name",
-    check=bounds.QUEUE,
-    unused="no job is in this queue",
-    columns={
-        "QUEUE": "name",
-        "WAITING": "length",
-        "OLDEST": lambda row: age_text(row.get("waiting_since_wt")),  # members of 0.1.0 do not tell it
-        "RUNNING": "fetched",
-        "SERVERS": "servers",
-        "PAUSED": lambda row: "yes" if row["paused"] else "no",
-        "SINCE (UTC)": lambda row: instant_text(row["paused_wt"]),
-        "BY": "author",
-        "REASON": "reason",
+QUEUES: Final = Resource[QueueRow](
+    kinds.QUEUE,
+    {
+        "QUEUE": lambda row: row.name,
+        "WAITING": lambda row: row.length,
+        "OLDEST": lambda row: age_text(row.waiting_since_wt),
+        "RUNNING": lambda row: row.fetched,
+        "WORKERS": lambda row: row.workers,
+        "PAUSED": lambda row: "yes" if row.paused else "no",
+        "SINCE (UTC)": lambda row: instant_text(row.paused_wt),
+        "BY": lambda row: row.author,
+        "REASON": lambda row: row.reason,
     },
 )
-queue_program = QUEUES.program()
+queue_program = client_program("queue", "List, pause, resume and purge queues.")
+add_pause_commands(
+    queue_program,
+    QUEUES,
+    reads.queues,
+    "Stop taking jobs from queues. Running jobs finish, others wait for `resume`.",
+    "Take jobs from paused queues again.",
+)
+
+
+@queue_program.command(name="ls")
+async def list_queues(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List queues with their jobs, workers and pauses.
+
+    Jobs in a queue with 0 WORKERS wait until a worker takes jobs from it.
+    """
+    await print_page(client, reads.queues, QUEUES.columns, page)
 
 
 @queue_program.command
@@ -100,191 +94,119 @@ async def purge(
             "--task is empty: name a task, or leave out --task to delete the jobs of all tasks"
         )
     search = waiting_search(queue, state, task or "", "--state")
-    async with client.connect() as connection:
-        rows, count = list[Row](), 0
-        if client.dry_run or not client.yes:
-            clock = await connection.query("clock", {}, consistency="linearizable")
-            search = search.unchanged_since(clock.value["wt"])  # jobs may arrive while the user decides
+    rows, count = list[JobRow](), 0
+    if client.dry_run or not client.yes:
+        async with client.connect() as connection:
+            stored_wt = await run(connection, reads.stored_time("linearizable"))
+            search = search.unchanged_since(stored_wt)  # jobs may arrive while the user decides
             shown = PREVIEW_ROWS if client.output == "table" else EVERYTHING
-            rows, count = await ask(connection, _first_and_count(search, shown))
+            rows, _ = await run(connection, search_page(search, shown))
+            count = (await run(connection, count_jobs(search, is_over=lambda: False))).total
     if not is_confirmed(client, JOBS, "delete", rows, f" of queue {queue}", count):
         return
     async with client.connect(writes=True) as connection:
-        deleted = await ask(connection, purge_matches(search))
+        deleted = await run(
+            connection, change_matches(client.actor, DELETE, search, ProgressNotes("jobs deleted", count))
+        )
     text = f"{queue}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"name": queue, "deleted": deleted}, text)
 
 
-def _first_and_count(search: JobSearch, shown: int) -> Operation[tuple[list[Row], int]]:
-    """The first matches, and how many there are."""
-    first: list[Row] = []
-    count, after = 0, ""
-    while True:
-        rows, after = yield from search_page(search, PAGE_ROWS, after)
-        first += rows[: shown - len(first)]
-        count += len(rows)
-        if not after:
-            return first, count
+# Workers ----------------------------------------------------------------------------------------
 
 
-# Servers ----------------------------------------------------------------------------------------
+def _pause_text(row: WorkerRow) -> str:
+    pause = row.pause
+    return "" if pause is None else f"by {pause.author}" + (pause.reason and f": {pause.reason}")
 
 
-async def read_processes(connection: Connection) -> Sequence[Row]:
-    """Sessions, and servers of the storage API; the latter have the `session` None."""
-    sessions = await all_rows(connection, "sessions")
-    announced = (await connection.query("servers", {})).value
-    now_lt = (await connection.query("clock", {})).value["lt"]
-    same = ("name", "queues", "slots", "locks", "weights", "slots_by_queue", "pause", "tasks")
-    return [
-        {
-            "session": row["id"],
-            "busy": row["leases"],
-            "since_wt": row["opened_wt"],
-            "heard_ms_ago": max(0, row["ttl_ms"] - row["expires_in_ms"]),
-            **{each: row[each] for each in same},
-        }
-        for row in sessions
-    ] + [
-        {
-            **dict.fromkeys(("session", "busy", "locks", "pause")),
-            "name": row["server_id"],
-            "queues": row["queues"],
-            "slots": row["worker_count"],
-            "since_wt": row["started_wt"],
-            "heard_ms_ago": max(0, now_lt - row["heartbeat_lt"]),
-            "weights": {},
-            "slots_by_queue": {},
-            "tasks": [],
-        }
-        for row in announced
-    ]
+def _if_known(value: int | None) -> int | str:
+    return "" if value is None else value
 
 
-async def read_servers(connection: Connection) -> list[Row]:
-    return [row for row in await read_processes(connection) if row["slots"]]
-
-
-def queue_shares(row: Row) -> str:
-    """The queues of a server, each with its slots or weight if it has one."""
-    shares = {**row["weights"], **row["slots_by_queue"]}
-    return ", ".join(f"{name}={shares[name]}" if name in shares else name for name in row["queues"])
-
-
-def _pause_text(row: Row) -> str:
-    pause = row["pause"]
-    return "" if pause is None else f"by {pause['author']}" + (pause["reason"] and f": {pause['reason']}")
-
-
-def _if_any(name: str) -> Callable[[Row], object]:
-    return lambda row: "" if row[name] is None else row[name]
-
-
-SERVERS: Final = Resource(
-    noun="server",
-    command="server",
-    about="List, pause and resume the processes that run jobs.",
-    read=read_servers,
-    set_paused=SetServerPaused,
-    pause_text="""Let servers finish their jobs and start no new ones. A restart does not end the pause.
-
-    Pausing a paused server replaces its reason and author.
-    """,
-    resume_text="Let paused servers take jobs again.",
-    key="name",
-    missing=ServerNotFound,
-    columns={
-        "SERVER": "name",
-        "SESSION": _if_any("session"),
+WORKERS: Final = Resource[WorkerRow](
+    kinds.WORKER,
+    {
+        "WORKER": lambda row: row.name,
+        "SESSION": lambda row: _if_known(row.session),
         "QUEUES": queue_shares,
-        "SLOTS": "slots",
-        "BUSY": _if_any("busy"),
-        "LOCKS": _if_any("locks"),
-        "SINCE (UTC)": lambda row: instant_text(row["since_wt"]),
-        "LAST HEARD": lambda row: f"{duration_text(row['heard_ms_ago'])} ago",
+        "SLOTS": lambda row: row.slots,
+        "BUSY": lambda row: _if_known(row.busy),
+        "LOCKS": lambda row: _if_known(row.locks),
+        "SINCE (UTC)": lambda row: instant_text(row.since_wt),
+        "LAST HEARD": lambda row: f"{duration_text(row.heard_ms_ago)} ago",
         "PAUSED": _pause_text,
     },
 )
-server_program = SERVERS.program()
+workers_program = client_program("workers", "List, pause and resume workers.")
+add_pause_commands(
+    workers_program,
+    WORKERS,
+    reads.workers,
+    "Let workers finish their jobs and start no new ones. A restart does not end the pause.",
+    "Let paused workers take jobs again.",
+)
 
 
-@server_program.command(name="ls")
-async def list_servers(
+@workers_program.command(name="ls")
+async def list_workers(
     *,
-    all: Annotated[bool, option("Also processes that only enqueue or hold locks.")] = False,  # noqa: A002
+    with_clients: Annotated[
+        bool, option("Also list clients, which only enqueue or hold locks.", "--all")
+    ] = False,
+    page: PageOptions = PageOptions(),
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """List the processes that run jobs: their queues, slots and running jobs."""
-    async with client.connect() as connection:
-        rows = await (read_processes if all else read_servers)(connection)
-    SERVERS.print(rows, client.output)
+    """List workers with their queues, slots and running jobs."""
+    await print_page(client, partial(reads.workers, with_clients=with_clients), WORKERS.columns, page)
 
 
 # Locks, limits, tasks ---------------------------------------------------------------------------
 
 
-def lock_end(row: Row) -> str:
-    left_ms = row["expires_in_ms"]
-    return "with its session" if left_ms is None else f"in {duration_text(max(0, left_ms))}"
+LOCK_COLUMNS: Final[Columns[LockRow]] = {
+    "LOCK": lambda row: row.resource,
+    "HOLDER": lambda row: row.holder,
+    "TOKEN": lambda row: row.token,
+    "SINCE (UTC)": lambda row: instant_text(row.granted_wt),
+    "ENDS": lock_end,
+    "WAITING": lambda row: row.waiting,
+}
+lock_program = client_program("lock", "List the locks that are held.")
 
 
-lock_program = Resource(
-    noun="lock",
-    command="lock",
-    about="List the locks that are held.",
-    read=partial(all_rows, query="locks"),
-    list_text="List held locks: the holder, its fencing token, and how many wait.",
-    columns={
-        "LOCK": "resource",
-        "HOLDER": lambda row: row["worker"] or row["owner"] or row["session"],
-        "TOKEN": "token",
-        "SINCE (UTC)": lambda row: instant_text(row["granted_wt"]),
-        "ENDS": lock_end,
-        "WAITING": "waiting",
-    },
-).program()
+@lock_program.command(name="ls")
+async def list_locks(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List held locks with their holders, fencing tokens and waiting processes."""
+    await print_page(client, reads.locks, LOCK_COLUMNS, page)
 
 
-async def read_limits(connection: Connection) -> list[Row]:
-    rows = await all_rows(connection, "limits")
-    now_lt = (await connection.query("clock", {})).value["lt"]
-    return [
-        {
-            "key": row["key"],
-            "running": row["holders"],
-            "waiting": row["waiting"],
-            "next_start_in_ms": max(0, row["next_lt"] - now_lt) if row["next_lt"] else 0,
-        }
-        for row in rows
-    ]
+LIMIT_COLUMNS: Final[Columns[LimitRow]] = {
+    "KEY": lambda row: row.key,
+    "RUNNING": lambda row: row.holders,
+    "WAITING": lambda row: row.waiting,
+    "NEXT START": lambda row: f"in {duration_text(row.next_start_in_ms)}" if row.next_start_in_ms else "now",
+}
+limit_program = client_program("limit", "List the keys that limit concurrency or rate.")
 
 
-limit_program = Resource(
-    noun="limit",
-    command="limit",
-    about="List the keys that limit concurrency or rate.",
-    read=read_limits,
-    list_text="""List limit keys with their running and waiting jobs.
+@limit_program.command(name="ls")
+async def list_limits(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List limit keys with their running and waiting jobs.
 
     NEXT START is when the rate allows another job. Jobs may still wait for a running one.
-    """,
-    columns={
-        "KEY": "key",
-        "RUNNING": "running",
-        "WAITING": "waiting",
-        "NEXT START": lambda row: (
-            f"in {duration_text(row['next_start_in_ms'])}" if row["next_start_in_ms"] else "now"
-        ),
-    },
-).program()
-task_program = Resource(
-    noun="task",
-    command="task",
-    about="Show how many jobs tasks have, and how long they wait and run.",
-    read=partial(all_rows, query="tasks"),
-    list_text="List the tasks of all stored jobs, and how many jobs each has.",
-    columns={"TASK": "task", "JOBS": "jobs"},
-).program()
+    """
+    await print_page(client, reads.limits, LIMIT_COLUMNS, page)
+
+
+TASK_COLUMNS: Final[Columns[TaskRow]] = {"TASK": lambda row: row.task, "JOBS": lambda row: row.jobs}
+task_program = client_program("task", "Show how many jobs tasks have, and how long they wait and run.")
+
+
+@task_program.command(name="ls")
+async def list_tasks(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List the tasks of all stored jobs, and how many jobs each has."""
+    await print_page(client, reads.tasks, TASK_COLUMNS, page)
 
 
 @task_program.command(name="show")
@@ -298,20 +220,19 @@ async def show_task(
     checked_option("task", task, bounds.TASK)
     if not 1 <= sample <= SAMPLE_MAX:
         raise InvalidInput(f"--sample is {sample}: give 1 to {SAMPLE_MAX}")
-    async with client.connect() as connection:
-        found = (await connection.query("task_figures", {"task": task, "sample": sample})).value
-    if not found["total"]:
+    found = await read(client, reads.task_stats(task, sample))
+    if not found.total:
         raise QuorkerError(f"task {task!r} has no stored jobs: `quorker task ls` lists those that have")
-    print_one(client.output, found, _figures)
+    print_one(client.output, found, _task_fields)
 
 
-def _figures(found: Row) -> Row:
+def _task_fields(found: TaskStatsRow) -> Fields:
     return {
-        "task": found["task"],
-        "jobs": f"{found['total']}, figures from the newest {found['sampled']}",
-        "states": ", ".join(f"{count} {name}" for name, count in found["states"].items()),
-        "waited": _percentiles(found["latency_ms"]),
-        "ran": _percentiles(found["duration_ms"]),
+        "task": found.task,
+        "jobs": f"{found.total}, figures from the newest {found.sampled}",
+        "states": ", ".join(f"{count} {name}" for name, count in found.states.items()),
+        "waited": _percentiles(found.latency_ms),
+        "ran": _percentiles(found.duration_ms),
     }
 
 
@@ -326,30 +247,24 @@ LIMIT_MAX: Final = 10**9
 store_program = client_program("store", "Show and change the limits of the job store.")
 
 
-async def read_store(connection: Connection) -> Row:
-    found: Row = (await connection.query("store_limits", {})).value
-    return found
-
-
-def _store_fields(limits: Row) -> Row:
-    untaken_ms = limits.get("untaken_ms")  # only the newest level has it
+def _store_fields(limits: StoreLimitsRow) -> Fields:
+    untaken_ms = limits.untaken_ms
     return {
-        "succeeded jobs are kept": duration_text(limits["succeeded_ttl_ms"]),
-        "deleted jobs are kept": duration_text(limits["deleted_ttl_ms"]),
-        "failed jobs are kept": duration_text(limits["failed_ttl_ms"]),
-        "in a full store at least": duration_text(limits.get(LEAST_RETENTION, 0)),
-        "maximum number of jobs": limits["max_jobs"],
-        "maximum memory for jobs": f"{limits['max_state_bytes'] / 2**20:.0f} MiB",
-        "lost workers until quarantine": limits["max_lost_deliveries"],
-        "wait for a task's server": duration_text(untaken_ms) if untaken_ms else "",
+        "succeeded jobs are kept": duration_text(limits.succeeded_ttl_ms),
+        "deleted jobs are kept": duration_text(limits.deleted_ttl_ms),
+        "failed jobs are kept": duration_text(limits.failed_ttl_ms),
+        "in a full store at least": duration_text(limits.least_retention_ms),
+        "maximum number of jobs": limits.max_jobs,
+        "maximum memory for jobs": f"{limits.max_state_bytes / 2**20:.0f} MiB",
+        "lost workers until quarantine": limits.max_lost_deliveries,
+        "wait for a task's worker": duration_text(untaken_ms) if untaken_ms else "",
     }
 
 
 @store_program.command(name="show")
 async def show_store(*, client: ClientOptions = ClientOptions()) -> None:
     """Show how many jobs the store accepts, and how long it keeps finished ones."""
-    async with client.connect() as connection:
-        found = await read_store(connection)
+    found = await read(client, reads.store_limits())
     print_one(client.output, found, _store_fields)
 
 
@@ -366,7 +281,7 @@ async def set_store(
     max_mib: Annotated[int | None, option("Memory for jobs on each member, in MiB.")] = None,
     max_lost: Annotated[int | None, option("Quarantine a job after it has lost this many workers.")] = None,
     wait_for_task: Annotated[
-        DurationOption, option("Quarantine a job after no server has had its task for this long.")
+        DurationOption, option("Quarantine a job after no worker has had its task for this long.")
     ] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
@@ -388,18 +303,29 @@ async def set_store(
         "max_state_bytes": None if max_mib is None else max_mib * 2**20,
         "max_lost_deliveries": max_lost,
         "untaken_ms": None if wait_for_task is None else milliseconds(wait_for_task, "--wait-for-task"),
+        LEAST_RETENTION: None if keep_at_least is None else milliseconds(keep_at_least, "--keep-at-least"),
     }
-    if set(wanted.values()) == {None} and keep_at_least is None:
+    limits = {name: value for name, value in wanted.items() if value is not None}
+    if not limits:
         raise InvalidInput("name at least one limit: `quorker store set --help` lists them")
-    values = tuple([wanted.get(each.name) for each in fields(Limits)])
-    if wait_for_task is None:
-        values = values[:-1]  # the first level does not know it
     async with client.connect(writes=True) as connection:
-        if set(values) != {None}:
-            await connection.submit(SetLimits(values))
-        if keep_at_least is not None:
-            least = str(milliseconds(keep_at_least, "--keep-at-least"))
-            await connection.submit(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, least),)))
-        found = await read_back("the limits are changed", lambda: read_store(connection))
+        await run(connection, changes.set_store_limits(client.actor, limits))
+        found = await read_back("the limits are changed", lambda: run(connection, reads.store_limits()))
     if found is not None:
         print_one(client.output, found, _store_fields)
+
+
+# The audit trail --------------------------------------------------------------------------------
+
+AUDIT_COLUMNS: Final[Columns[AuditEntry]] = {
+    "WHEN (UTC)": lambda row: instant_text(row.at_wt),
+    "WHO": lambda row: row.user,
+    "WHAT": lambda row: row.what,
+}
+audit_program = client_program("audit")
+
+
+@audit_program.default
+async def list_audit(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List who changed jobs, queues, workers and members, the newest change first."""
+    await print_page(client, audit.entries, AUDIT_COLUMNS, page)

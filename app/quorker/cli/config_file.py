@@ -18,7 +18,7 @@ from cyclopts import App as Program
 from cyclopts import ArgumentCollection
 from cyclopts.config import Dict
 
-from quorker.cli.values import suggestion
+from quorker.admin.parsing import suggestion
 from quorker.runtime.home import expand_home
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated, Any, Final
@@ -10,34 +9,26 @@ from typing import Annotated, Any, Final
 import trio
 from cyclopts import Parameter
 
+from quorker.admin import audit, reads
+from quorker.admin.enqueueing import JobRequest, is_known, new_job
+from quorker.admin.parsing import suggestion
+from quorker.admin.reads import run
+from quorker.admin.text import instant_text
 from quorker.application import load_app
 from quorker.cli.options import AppOption, ClientOptions
-from quorker.cli.output import instant_text, print_note, print_result
-from quorker.cli.resources import all_rows, ask, read_back
+from quorker.cli.output import print_note, print_result
+from quorker.cli.resources import read_back
 from quorker.cli.task_arguments import read_call
-from quorker.cli.values import (
-    AS_DURATION,
-    DurationOption,
-    instant,
-    option,
-    suggestion,
-    waiting_time,
-)
+from quorker.cli.values import AS_DURATION, DurationOption, instant, option, waiting_time
 from quorker.client.operations import ConnectionHost, submit_jobs
 from quorker.jobs import JobHandle, is_served
-from quorker.options import JobSettings, read_options
-from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
-from quorker.values.checks import checked_option
-from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE, RetryPolicy
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 
-RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
 SERVED_PAUSES: Final = (0.1, 0.2, 0.3, 0.4, 0.0)
 
 
@@ -63,7 +54,7 @@ class EnqueueOptions:
         option("Show this argument as <hidden>: its name, or 0 for the first positional one. Repeatable."),
     ] = ()
     app: AppOption = None
-    unchecked: Annotated[bool, option("Enqueue even if no server has the task yet.")] = False
+    unchecked: Annotated[bool, option("Enqueue even if no worker has the task yet.")] = False
     wait: Annotated[
         float | None, option("Wait this long for the result and print it: 30, 90s, 2m."), AS_DURATION
     ] = None
@@ -79,14 +70,19 @@ async def enqueue(
     """
     if job.wait is not None:
         waiting_time(job.wait, "--wait")
-    function = None if job.app is None else _task_of(job.app, task).function
-    new = new_job(task, *read_call(args, job.kw, function), job)
+    local = None if job.app is None else _task_of(job.app, task)
+    request = job_request(task, *read_call(args, job.kw, local.function if local else None), job)
+    new = new_job(request, local)
     async with client.connect(writes=True) as connection:
-        is_checked = job.app is not None or (not job.unchecked and await is_known(connection, new.task))
+        is_checked = job.app is not None or (not job.unchecked and await run(connection, is_known(new.task)))
         existed: list[bool | None] = []
-        (job_id,) = await ask(connection, submit_jobs((new,), existed=existed))
+        (job_id,) = await run(connection, submit_jobs((new,), existed=existed))
         if existed[0]:
             print_note(f"no job was created: job {job_id} holds the unique key {new.unique_key!r}")
+        else:
+            await run(
+                connection, audit.write(client.actor, f"Enqueue: job {job_id} of {task}", f"/jobs/{job_id}")
+            )
         due = await read_back(f"job {job_id} is stored", lambda: _due(connection, job_id, new.queue))
         _tell_defaults(task, job)
         if job.wait is not None:
@@ -99,27 +95,20 @@ async def enqueue(
         print_note(f"did not check that a worker has task {task!r}: --app MODULE:app does")
 
 
-def new_job(task: str, args: list[Any], kwargs: dict[str, Any], job: EnqueueOptions) -> NewJob:
-    """Raises `InvalidInput`."""
-    retries = job.retries
-    given = {
+def job_request(task: str, args: list[Any], kwargs: dict[str, Any], job: EnqueueOptions) -> JobRequest:
+    options = {
         "queue": job.queue,
         "priority": job.priority,
         "delay": job.delay,
         "at": job.at,
         "timeout": job.job_timeout,
-        "retry": None if retries is None else Retry(max=checked_option("--retries", retries, RETRIES)),
+        "retries": job.retries,
         "unique": job.unique,
         "after": job.after,
         "tags": job.tags or None,
         "hide": job.hide or None,
     }
-    options = read_options({name: value for name, value in given.items() if value is not None})
-    if job.app is None:
-        checked_option("task", task, bounds.TASK)
-        packed = encode_call(args, kwargs, bytes_max=PAYLOAD_BYTES_MAX)
-        return JobSettings(**options).new_job(task, packed)
-    return _task_of(job.app, task).with_options(options).new_job(*args, **kwargs)
+    return JobRequest(task=task, args=args, kwargs=kwargs, options=options)
 
 
 def _task_of(app: str, name: str) -> RegisteredTask:
@@ -144,35 +133,16 @@ def _tell_defaults(task: str, job: EnqueueOptions) -> None:
         )
 
 
-async def is_known(connection: Connection, task: str, remedy: str = "Use --unchecked") -> bool:
-    """Whether a server has this task. Raises `InvalidInput` if all announced their tasks and none
-    has it. `remedy`: how to enqueue it anyway."""
-    if (await connection.query("servers", {})).value:
-        return False  # these use the storage API, which does not announce tasks
-    told = [row["tasks"] for row in await all_rows(connection, "sessions") if row["slots"]]
-    return is_among(task, told, remedy)
-
-
-def is_among(task: str, told: Sequence[Sequence[str]], remedy: str = "Use --unchecked") -> bool:
-    """The same from the tasks that each server announced, which may be none."""
-    known = {name for names in told for name in names}
-    if task in known or not told or not all(told):
-        return task in known
-    hint = suggestion(task, known)
-    end = "" if hint.endswith("?") else "."
-    raise InvalidInput(f"no server has task {task!r}. {hint}{end} {remedy} to enqueue it anyway")
-
-
 async def _due(connection: Connection, job_id: str, queue: str) -> int:
     """When it is due, 0 for now. With a unique key that is taken, it is an older job."""
-    found = (await connection.query("job_details", {"job_id": job_id})).value
+    found = await run(connection, reads.find_job(job_id, "local"))
     for pause in SERVED_PAUSES:  # a new node announces its queues a moment later
-        if await ask(connection, is_served(queue)):
+        if await run(connection, is_served(queue)):
             break
         await trio.sleep(pause)
     else:
-        print_note(f"no server takes jobs from queue {queue!r}: the job waits until one does")
-    return found["due_wt"] if found else 0
+        print_note(f"no worker takes jobs from queue {queue!r}: the job waits until one does")
+    return found.due_wt if found else 0
 
 
 def _due_here(new: NewJob) -> int:

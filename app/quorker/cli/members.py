@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import asdict
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import trio
 
+from quorker.admin import reads
+from quorker.admin.members import DONE, MemberRow, change_member, leaders_view, member_rows
+from quorker.admin.reads import run
+from quorker.admin.text import age_text, count_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import (
-    Row,
-    age_text,
-    count_text,
+    Columns,
+    Fields,
     print_fields,
     print_json,
     print_note,
     print_result,
+    print_rows,
     print_table,
 )
-from quorker.cli.resources import Resource, all_rows, read_back
+from quorker.cli.resources import read_back
 from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
-from quorker.client.gateway import OpensClients
 from quorker_core.errors import (
     EXIT_NO_QUORUM,
     EXIT_OK,
@@ -30,12 +32,9 @@ from quorker_core.errors import (
     EXIT_TIMEOUT,
     InvalidInput,
     NotApplied,
-    QuorkerError,
     Rejected,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.queries.search import SAMPLE_MAX
-from quorker_core.jobs.tables.lifecycle import QUARANTINED, UNFINISHED
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_transport.connection import Connection, Status
@@ -44,52 +43,23 @@ from quorker_transport.network.reachability import out_of_reach
 from quorker_transport.status_log import difference_text
 
 NOBODY: Final = 0
-LEADER_SECONDS: Final = 2.0
 LOOK_SECONDS: Final = 0.1
 COUNTS_SHOWN: Final = (
     *("enqueued", "scheduled", "processing", "awaiting"),
     *("failed", "quarantined", "succeeded", "deleted"),
 )
-DONE: Final = {
-    Action.ADD: "added",
-    Action.PROMOTE: "promoted",
-    Action.REMOVE: "removed",
-    Action.UPDATE: "changed",
-    Action.LEAD: "made the leader",
-}
 ROLES: Final = {"leader": "leads", "voter": "votes", "learner": "has no vote"}
 
-MEMBERS: Final = Resource(
-    noun="member",
-    command="member",
-    about="List, add and remove members of the cluster.",
-    columns={
-        "MEMBER": "id",
-        "ADDRESS": lambda row: row["address"] or "unknown",
-        "ROLE": lambda row: "learner, will vote" if row["awaits_vote"] else row["role"],
-        "CONNECTED": lambda row: "yes" if row["connected"] else "no",
-        "BEHIND": lambda row: "unknown" if row["behind"] is None else row["behind"],
-    },
-)
+COLUMNS: Final[Columns[MemberRow]] = {
+    "MEMBER": lambda row: row.id,
+    "ADDRESS": lambda row: row.address or "unknown",
+    "ROLE": lambda row: "learner, will vote" if row.awaits_vote else row.role,
+    "CONNECTED": lambda row: "yes" if row.connected else "no",
+    "BEHIND": lambda row: "unknown" if row.behind is None else row.behind,
+}
 
 
-def member_rows(found: Status) -> list[dict[str, Any]]:
-    """Members as one of them sees them. `behind`: missing entries, None if unknown."""
-    behind = {**dict(found.followers), found.leader: 0}
-    return [
-        {
-            "id": node,
-            "address": address,
-            "role": "leader" if node == found.leader else "voter" if node in found.members else "learner",
-            "awaits_vote": node in found.awaiting_vote,
-            "connected": node == found.node_id or node in found.connected,
-            "behind": behind.get(node),
-        }
-        for node, address in found.addresses
-    ]
-
-
-member_program = MEMBERS.program()
+member_program = client_program("member", "List, add and remove members of the cluster.")
 
 
 async def seen_by_leader(client: ClientOptions) -> Status:
@@ -99,21 +69,10 @@ async def seen_by_leader(client: ClientOptions) -> Status:
     return await leaders_view(client, found)
 
 
-async def leaders_view(client: OpensClients, found: Status) -> Status:
-    """What the leader of a member's status knows; the status itself if the leader does not
-    answer."""
-    address = dict(found.addresses).get(found.leader)
-    if address and found.leader != found.node_id:
-        with trio.move_on_after(LEADER_SECONDS), suppress(QuorkerError):
-            async with client.connect(address) as leader:
-                found = await leader.status()
-    return found
-
-
 @member_program.command(name="ls")
 async def list_members(*, client: ClientOptions = ClientOptions()) -> None:
     """List members: address, role, connection to the leader, and missing log entries."""
-    MEMBERS.print(member_rows(await seen_by_leader(client)), client.output)
+    print_rows(client.output, member_rows(await seen_by_leader(client)), COLUMNS)
 
 
 Wait: TypeAlias = Annotated[float, option("Time to wait until it votes: 30, 90s, 2m."), AS_DURATION]
@@ -175,10 +134,10 @@ async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0
     check_change(change)
     waiting_time(wait, "--wait")
     node, done = change.node_id, DONE[change.action]
-    row: Row | None = None
+    row: MemberRow | None = None
     try:
         async with client.connect(writes=True) as connection:
-            await connection.change_member(change)
+            await change_member(connection, client.actor, change)
             if change.action is not Action.REMOVE:  # the removed one may be the member that we ask
                 row = await read_back(
                     f"member {node} is {done}", lambda: _row_of(connection, node, wait), wait
@@ -188,23 +147,23 @@ async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0
         return EXIT_REFUSED
     text = f"{node}  {done}"
     if row is not None:
-        votes = "votes once it has caught up" if row["awaits_vote"] else ROLES[row["role"]]
-        text += f": at {row['address']}, {votes}"
+        votes = "votes once it has caught up" if row.awaits_vote else ROLES[row.role]
+        text += f": at {row.address}, {votes}"
     role = "removed" if change.action is Action.REMOVE else "unknown"
     print_result(client.output, row or {"id": node, "role": role}, text)
-    if not wait or (row is not None and (row["role"] != "learner" or change.stays_learner)):
+    if not wait or (row is not None and (row.role != "learner" or change.stays_learner)):
         return EXIT_OK
     if row is not None:
         print_note(f"member {node} has no vote after {wait:g} s: `quorker member ls` shows why")
     return EXIT_TIMEOUT
 
 
-async def _row_of(connection: Connection, node: int, wait: float) -> dict[str, Any] | None:
+async def _row_of(connection: Connection, node: int, wait: float) -> MemberRow | None:
     """The member, once it votes or after `wait` seconds; None if it is no member any more."""
     until = trio.current_time() + wait
     while True:
-        row = next((each for each in member_rows(await connection.status()) if each["id"] == node), None)
-        if row is None or not row["awaits_vote"] or trio.current_time() >= until:
+        row = next((each for each in member_rows(await connection.status()) if each.id == node), None)
+        if row is None or not row.awaits_vote or trio.current_time() >= until:
             return row
         await trio.sleep(LOOK_SECONDS)
 
@@ -224,7 +183,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         _require_restored_state(await connection.status())
         counts = (await connection.query("statistics", {})).value
         queues = (await connection.query("queues", {"count": 100, "first": 0})).value
-        untaken = await untaken_tasks(connection)
+        untaken = await run(connection, reads.untaken_tasks())
         found = await connection.status()
     if client.output != "table":
         document = {"member": asdict(found), "jobs": counts, "queues": queues, "untaken_tasks": untaken}
@@ -243,23 +202,7 @@ def _require_restored_state(found: Status) -> None:
         )
 
 
-async def untaken_tasks(connection: Connection, sample: int = SAMPLE_MAX) -> dict[str, int]:
-    """Tasks that no server has, and how many of their newest `sample` jobs wait or are quarantined.
-    Empty if a server does not tell its tasks, or if there is none."""
-    told = [row["tasks"] for row in await all_rows(connection, "sessions") if row["slots"]]
-    if not told or not all(told) or (await connection.query("servers", {})).value:
-        return {}
-    known, untaken = {name for names in told for name in names}, dict[str, int]()
-    for row in await all_rows(connection, "tasks"):
-        if row["task"] not in known:
-            states = (await connection.query("task_figures", {"task": row["task"], "sample": sample})).value[
-                "states"
-            ]
-            untaken[row["task"]] = sum(states.get(name, 0) for name in (*UNFINISHED, QUARANTINED))
-    return {task: count for task, count in untaken.items() if count}
-
-
-def jobs_text(counts: Row) -> str:
+def jobs_text(counts: Fields) -> str:
     """How many jobs are in each state."""
     return ", ".join(f"{counts[name]} {name}" for name in COUNTS_SHOWN if counts[name]) or "none"
 
@@ -274,7 +217,7 @@ def raise_text(found: Status) -> str:
     return f"waits for node {found.node_id}, the leader" if 0 < supports < NEWEST else ""
 
 
-def print_status(found: Status, counts: Row, queues: list[Row], untaken: Mapping[str, int]) -> None:
+def print_status(found: Status, counts: Fields, queues: list[Fields], untaken: Mapping[str, int]) -> None:
     age_ms = found.leader_contact_age_ms
     missing = sum(node in found.members for node, _ in found.unreachable)
     spare = max(0, (len(found.members) - 1) // 2 - missing)

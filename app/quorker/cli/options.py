@@ -21,11 +21,14 @@ from quorker.cli.output import Format
 from quorker.cli.values import AS_DURATION, WAIT_SECONDS_MIN, option, waiting_time
 from quorker.connection_context import client_name
 from quorker.runtime.environment import tls_paths
+from quorker.values.checks import author_or_default
+from quorker_core.errors import InvalidInput
 from quorker_transport.client.client import Client, open_client
 
 PARAMETERS: Final = "Parameters"
 CONNECTION: Final = Group("Connection and output", sort_key=1)
 DEFAULT_ADDRESS: Final = "127.0.0.1:7701"
+TABLE_ROWS: Final = 200
 WAIT_SECONDS: Final = 10.0
 DESERTED_SECONDS: Final = 1.0
 VARIABLE_PREFIX: Final = "QUORKER_"
@@ -103,6 +106,11 @@ class ClientOptions:
     def wait_seconds(self) -> float:
         return WAIT_SECONDS if self.timeout is None else self.timeout
 
+    @property
+    def actor(self) -> str:
+        """The name under which changes appear in the audit trail."""
+        return author_or_default(None)
+
     def connect(
         self, *addresses: str, writes: bool = False, wait: bool = True
     ) -> AbstractAsyncContextManager[Client]:
@@ -159,3 +167,20 @@ def client_program(name: str, text: str | None = None) -> Program:
         default_parameter=Parameter(negative=()),
         result_action="return_value",
     )
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PageOptions:
+    """The options that select one page of a list."""
+
+    limit: Annotated[
+        int | None, option(f"Maximum number of rows. Default: {TABLE_ROWS} in a table, all in JSON.")
+    ] = None
+    after: Annotated[str, option("Where to continue. The previous page prints this value.")] = ""
+
+    def rows(self, output: Format) -> int | None:
+        """Return the size of the page. Scripts that read JSON get every row unless they set one."""
+        if self.limit is not None and self.limit < 1:
+            raise InvalidInput(f"--limit is {self.limit}: give at least 1")
+        return self.limit or (TABLE_ROWS if output == "table" else None)

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, cast
 
 import trio
 from cyclopts import App as Program
-from cyclopts import CycloptsError, Parameter
+from cyclopts import CycloptsError, Group, Parameter
 
 from quorker.cli import sim
 from quorker.cli.celery_words import advice_for
@@ -38,6 +38,7 @@ def default_text(value: object) -> str | None:
     return "on" if value is True else str(value)
 
 
+OTHER: Final = Group("Other commands", sort_key=3)
 program = Program(
     name="quorker",
     help="A background job queue for Python that needs no Redis, database or broker.",
@@ -45,34 +46,54 @@ program = Program(
     "7 removed from the cluster.",
     default_parameter=Parameter(show_default=default_text),
     result_action="return_value",
+    group_commands=OTHER,
 )
-PARTS: Final = {
-    "node": "quorker.cli.node:node_program",
-    "worker": "quorker.cli.worker:worker_program",
-    "dev": "quorker.cli.local:dev_program",
-    "status": "quorker.cli.members:status_program",
-    "dashboard": "quorker.cli.dashboard:dashboard_program",
-    "doctor": "quorker.cli.doctor:doctor_program",
-    "member": "quorker.cli.members:member_program",
-    "upgrade": "quorker.cli.upgrades:upgrade_program",
-    "job": "quorker.cli.jobs:job_program",
-    "batch": "quorker.cli.batches:batch_program",
-    "queue": "quorker.cli.cluster:queue_program",
-    "cron": "quorker.cli.recurring:cron_program",
-    "task": "quorker.cli.cluster:task_program",
-    "server": "quorker.cli.cluster:server_program",
-    "lock": "quorker.cli.cluster:lock_program",
-    "limit": "quorker.cli.cluster:limit_program",
-    "store": "quorker.cli.cluster:store_program",
-    "tail": "quorker.cli.tail:tail_program",
-    "backup": "quorker.cli.backups:backup_program",
-    "restore": "quorker.cli.backups:restore_program",
-    "wal": "quorker.cli.local:wal_program",
-    "demo": "quorker.cli.local:demo",
-}
-"""Where each command is. Only the one that is called is loaded: importing all takes a second."""
-for name, place in PARTS.items():
-    program.command(place, name=name)
+COMMANDS: Final = (
+    (
+        Group("Run your app", sort_key=0),
+        {
+            "dev": "quorker.cli.local:dev_program",
+            "worker": "quorker.cli.worker:worker_program",
+            "node": "quorker.cli.node:node_program",
+            "dashboard": "quorker.cli.dashboard:dashboard_program",
+        },
+    ),
+    (
+        Group("Inspect and change jobs", sort_key=1),
+        {
+            "status": "quorker.cli.members:status_program",
+            "job": "quorker.cli.jobs:job_program",
+            "tail": "quorker.cli.tail:tail_program",
+            "queue": "quorker.cli.cluster:queue_program",
+            "workers": "quorker.cli.cluster:workers_program",
+            "cron": "quorker.cli.recurring:cron_program",
+            "batch": "quorker.cli.batches:batch_program",
+            "task": "quorker.cli.cluster:task_program",
+            "limit": "quorker.cli.cluster:limit_program",
+            "lock": "quorker.cli.cluster:lock_program",
+        },
+    ),
+    (
+        Group("Operate the cluster", sort_key=2),
+        {
+            "doctor": "quorker.cli.doctor:doctor_program",
+            "audit": "quorker.cli.cluster:audit_program",
+            "member": "quorker.cli.members:member_program",
+            "store": "quorker.cli.cluster:store_program",
+            "backup": "quorker.cli.backups:backup_program",
+            "restore": "quorker.cli.backups:restore_program",
+            "upgrade": "quorker.cli.upgrades:upgrade_program",
+            "wal": "quorker.cli.local:wal_program",
+        },
+    ),
+    (OTHER, {"demo": "quorker.cli.local:demo"}),
+)
+"""The commands in the order of the help. Only the module of the command that is called is imported,
+because importing all of them takes a second."""
+PARTS: Final = {name: path for _, commands in COMMANDS for name, path in commands.items()}
+for _name, _path in PARTS.items():
+    program.command(_path, name=_name)
+program.command(PARTS["workers"], name="server", show=False)  # the name in 0.2.0
 sim.register(program)
 
 
@@ -95,9 +116,15 @@ def run(arguments: Sequence[str]) -> int:
         stdout.reconfigure(errors="backslashreplace")  # an ASCII locale must not end a command
     arguments = [each.encode(errors="surrogateescape").decode(errors="surrogateescape") for each in arguments]
     if not arguments or arguments[0] in program.help_flags:
-        for part in PARTS:  # the help shows the first line of each
-            program[part]
+        _arrange_help()
     return exit_code_of(lambda: program(arguments, exit_on_error=False, print_error=False, backend="trio"))
+
+
+def _arrange_help() -> None:
+    """Load every command, because the help shows its first line, and put it into its group."""
+    for group, commands in COMMANDS:
+        for rank, name in enumerate(commands):
+            program[name].group, program[name].sort_key = (group,), rank
 
 
 def exit_code_of(act: Callable[[], Any]) -> int:

@@ -3,181 +3,142 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final
+from functools import partial
+from operator import itemgetter
+from typing import Annotated, Final
 
 from cyclopts import Parameter
 
-from quorker.application import load_app
-from quorker.cli.options import AppOption, ChangeOptions, ClientOptions
-from quorker.cli.output import (
-    Columns,
-    Row,
+from quorker.admin import changes, kinds, reads
+from quorker.admin.counts import count_jobs
+from quorker.admin.reads import run
+from quorker.admin.records import Page
+from quorker.admin.rows import RecurringRow
+from quorker.admin.search import JobSearch
+from quorker.admin.text import (
     call_text,
     count_text,
+    dates_text,
     duration_text,
     exact_duration_text,
-    print_fields,
-    print_note,
-    print_rows,
+    in_words,
     row_call,
+    zoned_text,
 )
+from quorker.application import load_app
+from quorker.cli.options import AppOption, ChangeOptions, ClientOptions, PageOptions, client_program
+from quorker.cli.output import Columns, Fields, print_fields, print_note, print_rows
 from quorker.cli.resources import (
-    ChangeResult,
     Names,
     Resource,
-    Verb,
-    ask,
-    change_and_report,
+    add_pause_commands,
+    change_each,
     choose,
     is_confirmed,
+    print_page,
+    read,
     show_each,
-    submit,
 )
 from quorker.cli.values import option
 from quorker.client.declared_schedules import vanished
 from quorker.client.operations import Operation
 from quorker.errors import RecurringNotFound
-from quorker.recurring import coming_slots, managing_app, read_timing, zone_of
-from quorker.schedules import find_recurring, list_recurring
+from quorker.recurring import read_timing
 from quorker.values.checks import checked_option
-from quorker.values.hidden import shown_values
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.recurring import (
-    RECURRING_ID,
-    PauseRecurring,
-    RemoveRecurring,
-    TriggerRecurring,
-)
-from quorker_core.jobs.cron import BadSchedule, explain, mistakes
+from quorker_core.jobs.cron import mistakes, slots, zone_of
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, SCHEDULED
 from quorker_transport.clock import wall_ms
-from quorker_transport.connection import Connection, Consistency
+from quorker_transport.connection import Connection
 
 NEXT_SLOTS: Final = 5
 _COUNT: Final = bounds.whole("count", 1, 10_000)
 
 
-def _when(row: Row) -> str:
+def _when(row: RecurringRow) -> str:
     """`0 3 * * * Europe/Berlin`, or `every 90 s`, followed by its dates."""
-    when = f"{row['cron']} {row['zone']}" if row["cron"] else f"every {exact_duration_text(row['every_ms'])}"
+    when = f"{row.cron} {row.zone}" if row.cron else f"every {exact_duration_text(row.every_ms)}"
     return " ".join(filter(None, (when, dates_text(row))))
 
 
-def dates_text(row: Row) -> str:
-    """Return `from 2027-01-01 00:00:00+01:00 until ...`, or "" for a schedule without dates."""
-    dates = {"from": _zoned(row, "start_wt"), "until": _zoned(row, "end_wt")}
-    return " ".join(f"{word} {date}" for word, date in dates.items() if date)
+def _state(row: RecurringRow) -> str:
+    states = {"error": row.error, "paused": row.paused, "ended": row.ended}
+    return next((name for name, holds in states.items() if holds), "active")
 
 
-def _zoned(row: Row, name: str) -> str:
-    """An instant to the second, in the zone of the schedule; "" for none."""
-    wall = row.get(name)
-    return datetime.fromtimestamp(wall / 1000, zone_of(row)).isoformat(" ", "seconds") if wall else ""
+def _read_current() -> Operation[Page[RecurringRow]]:
+    """Read through the leader, because what is changed must not be chosen from old data."""
+    return reads.recurring_jobs(consistency="linearizable")
 
 
-def _state(row: Row) -> str:
-    return next((state for state in ("error", "paused", "ended") if row.get(state)), "active")
-
-
-def _document(row: Row) -> Row:
-    """Arguments as values. Those that a list has cut are None."""
-    args, kwargs = shown_values(row)
-    return {**row, "args": args, "kwargs": kwargs, "managed_by": managing_app(row)}
-
-
-async def read_all(connection: Connection, consistency: Consistency = "linearizable") -> list[dict[str, Any]]:
-    """What is changed must not be chosen from old data, so by default this needs a leader."""
-    return await ask(connection, list_recurring(consistency))
-
-
-RECURRING: Final = Resource(
-    noun="recurring job",
-    command="cron",
-    about="List, trigger, pause and remove recurring jobs.",
-    read=read_all,
-    set_paused=PauseRecurring,
-    pause_text="""Stop firing recurring jobs. Slots that pass before `resume` are skipped.
-
-    Pausing a paused one replaces its reason and author.
-    """,
-    resume_text="Fire paused recurring jobs again, from their next slot on.",
-    name="recurring id",
-    check=RECURRING_ID,
-    document=_document,
-    missing=RecurringNotFound,
-    columns={
-        "RECURRING": "id",
+RECURRING: Final = Resource[RecurringRow](
+    kinds.RECURRING,
+    {
+        "RECURRING": lambda row: row.id,
         "WHEN": _when,
-        "NEXT": lambda row: _zoned(row, "next_wt"),
-        "FIRED": "fired",
+        "NEXT": lambda row: zoned_text(row, row.next_wt),
+        "FIRED": lambda row: row.fired,
         "STATE": _state,
         "CALL": row_call,
     },
 )
-cron_program = RECURRING.program()
+cron_program = client_program("cron", "List, trigger, pause and remove recurring jobs.")
+add_pause_commands(
+    cron_program,
+    RECURRING,
+    _read_current,
+    "Stop firing recurring jobs. Slots that pass before `resume` are skipped.",
+    "Fire paused recurring jobs again, from their next slot on.",
+)
 
 
 @cron_program.command(name="ls")
-async def list_all(*, client: ClientOptions = ClientOptions()) -> None:
+async def list_all(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
     """List recurring jobs: schedule, next slot in its zone, state and call."""
-    async with client.connect() as connection:
-        rows = await read_all(connection, "local")
-    RECURRING.print(rows, client.output)
+    await print_page(client, reads.recurring_jobs, RECURRING.columns, page)
 
 
 @cron_program.command
 async def show(*ids: str, client: ClientOptions = ClientOptions()) -> None:
     """Show everything about recurring jobs."""
-    await show_each(client, RECURRING, ids, read_one, _print_one)
+    await show_each(client, RECURRING, ids, reads.recurring_job, _print_one)
 
 
-async def read_one(connection: Connection, recurring_id: str) -> Row | None:
-    return await ask(connection, find_recurring(recurring_id))
-
-
-def _print_one(row: Row) -> None:
-    manager = managing_app(row)
+def _print_one(row: RecurringRow) -> None:
+    manager = row.manager
     print_fields(
         {
-            "recurring": row["id"],
+            "recurring": row.id,
             "call": call_text(row),
             "when": _when(row),
             "in words": in_words(row),
-            "warning": "; ".join(mistakes(row["cron"])),
-            "misfire": row["misfire"]
-            + (f", at most {row['grace_ms']} ms late" if row["misfire"] == "skip" else ""),
-            "queue": f"{row['queue']}, priority {row['priority']}",
-            "unique": row["unique_key"],
-            "tags": ", ".join(row["tags"]),
+            "warning": "; ".join(mistakes(row.cron)),
+            "misfire": row.misfire + (f", at most {row.grace_ms} ms late" if row.misfire == "skip" else ""),
+            "queue": f"{row.queue}, priority {row.priority}",
+            "unique": row.unique_key,
+            "tags": ", ".join(row.tags),
             "managed by": manager and f"the code of app {manager}",
             "state": _state_text(row),
-            "created": _zoned(row, "created_wt"),
-            "next": _zoned(row, "next_wt"),
-            "last slot": _zoned(row, "last_slot_wt"),
-            "last fired": _zoned(row, "last_fired_wt"),
-            "last job": row["last_job_id"] or "",
-            "fired": "once" if row["fired"] == 1 else f"{row['fired']} times",
+            "created": zoned_text(row, row.created_wt),
+            "next": zoned_text(row, row.next_wt),
+            "last slot": zoned_text(row, row.last_slot_wt),
+            "last fired": zoned_text(row, row.last_fired_wt),
+            "last job": row.last_job_id or "",
+            "fired": "once" if row.fired == 1 else f"{row.fired} times",
         }
     )
 
 
-def in_words(row: Row) -> str:
-    """What a cron expression means; "" for an interval."""
-    try:
-        return explain(row["cron"])
-    except BadSchedule:
-        return ""
-
-
-def _state_text(row: Row) -> str:
-    if row["error"]:
-        return f"error: {row['error']}; fires no more until it is set again"
-    if not row["paused"]:
+def _state_text(row: RecurringRow) -> str:
+    if row.error:
+        return f"error: {row.error}; fires no more until it is set again"
+    if not row.paused:
         return _state(row)
-    by, why = row["author"] and f" by {row['author']}", row["reason"] and f": {row['reason']}"
-    return f"paused since {_zoned(row, 'paused_wt')}{by}{why}"
+    by, why = row.author and f" by {row.author}", row.reason and f": {row.reason}"
+    return f"paused since {zoned_text(row, row.paused_wt)}{by}{why}"
 
 
 # When it fires ----------------------------------------------------------------------------------
@@ -198,33 +159,18 @@ async def show_next(
     if (recurring_id is None) == (cron is None):
         raise InvalidInput("give either the id of a recurring job, or --cron with an expression")
     if recurring_id is None:
-        timing = read_timing(cron, None, tz, "once", None)
-        for mistake in mistakes(timing.cron):
-            print_note(mistake)
-        row: Row = {
-            "id": None,
-            "cron": timing.cron,
-            "zone": timing.zone,
-            "every_ms": 0,
-            "next_wt": None,
-            "paused": False,
-            "error": "",
-        }
+        found = _slots_of_expression(cron, tz, limit)
+    elif tz is not None:
+        raise InvalidInput("--tz is only for --cron: a recurring job has its own zone")
     else:
-        row = await _scheduled(recurring_id, tz, client)
+        found = await _slots_of_stored(recurring_id, limit, client)
     now_wt = wall_ms()
-    slots = coming_slots(row, limit, now_wt)
-    if not slots:
-        why = f"has an error: {row['error']}" if row["error"] else "is paused"
-        if not row["error"] and not row["paused"]:
-            why = f"has no slot left before its end date, {_zoned(row, 'end_wt')}"
-        raise QuorkerError(f"{recurring_id} does not fire: it {why}")
     rows = [
-        {"id": row["id"], "slot": _slot_text(slot), "slot_wt": round(slot.timestamp() * 1000)}
-        for slot in slots
+        {"id": recurring_id, "slot": _slot_text(slot), "slot_wt": round(slot.timestamp() * 1000)}
+        for slot in found
     ]
-    columns: Columns = {
-        "SLOT": "slot",
+    columns: Columns[Fields] = {
+        "SLOT": itemgetter("slot"),
         "UTC": lambda each: _slot_text(
             datetime.fromtimestamp(each["slot_wt"] / 1000, UTC).replace(tzinfo=None)
         ),
@@ -233,15 +179,23 @@ async def show_next(
     print_rows(client.output, rows, columns)
 
 
-async def _scheduled(recurring_id: str, tz: str | None, client: ClientOptions) -> Row:
-    RECURRING.checked([recurring_id])
-    if tz is not None:
-        raise InvalidInput("--tz is only for --cron: a recurring job has its own zone")
-    async with client.connect() as connection:
-        row = await read_one(connection, recurring_id)
-    if row is None:
-        raise RECURRING.not_found([recurring_id])
-    return row
+def _slots_of_expression(cron: str | None, tz: str | None, count: int) -> list[datetime]:
+    timing = read_timing(cron, None, tz, "once", None)
+    for mistake in mistakes(timing.cron):
+        print_note(mistake)
+    found = slots(timing.cron, timing.zone, wall_ms(), bounds.INSTANT_MAX, count)
+    return [datetime.fromtimestamp(slot / 1000, zone_of(timing.zone)) for slot in found]
+
+
+async def _slots_of_stored(recurring_id: str, count: int, client: ClientOptions) -> list[datetime]:
+    kinds.RECURRING.checked([recurring_id])
+    row = await read(client, reads.recurring_job(recurring_id))
+    if found := row.next_slots(count, wall_ms()):
+        return found
+    why = f"has an error: {row.error}" if row.error else "is paused"
+    if not row.error and not row.paused:
+        why = f"has no slot left before its end date, {zoned_text(row, row.end_wt)}"
+    raise QuorkerError(f"{recurring_id} does not fire: it {why}")
 
 
 def _slot_text(slot: datetime) -> str:
@@ -259,35 +213,26 @@ async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
     The next slots do not change.
     """
     made: dict[str, str | None] = {}
-    names = RECURRING.checked(ids)
+    names = kinds.RECURRING.checked(ids)
     try:
         async with client.connect(writes=True) as connection:
             for name in names:
-                made[name] = await _triggered(connection, name)
+                made[name] = await _triggered(connection, client.actor, name)
     finally:  # what was enqueued has to be printed, also when the cluster stops answering
         rows = [{"id": name, "job_id": job_id} for name, job_id in made.items() if job_id]
         if rows or len(made) == len(names):
-            print_rows(client.output, rows, {"RECURRING": "id", "JOB": "job_id"})
+            print_rows(client.output, rows, {"RECURRING": itemgetter("id"), "JOB": itemgetter("job_id")})
     if len(rows) < len(names):
-        raise RECURRING.not_found(name for name, job_id in made.items() if not job_id)
+        raise kinds.RECURRING.not_found(name for name, job_id in made.items() if not job_id)
 
 
-async def _triggered(connection: Connection, name: str) -> str | None:
+async def _triggered(connection: Connection, actor: str, name: str) -> str | None:
     """The id of the job; None when there is no such recurring job."""
     try:
-        job_id: str = await ask(connection, submit(RECURRING, name, TriggerRecurring(name)))
+        job_id: str = await run(connection, changes.trigger_recurring(actor, name))
     except RecurringNotFound:
         return None
     return job_id
-
-
-def _removal(recurring_id: str) -> Operation[ChangeResult]:
-    if not (yield from submit(RECURRING, recurring_id, RemoveRecurring(recurring_id))):
-        raise RECURRING.not_found([recurring_id])
-    return ChangeResult(recurring_id, "changed")
-
-
-REMOVE: Final = Verb("remove", "removed", _removal)
 
 
 @cron_program.command
@@ -297,9 +242,9 @@ async def rm(*ids: Names, client: ChangeOptions = ChangeOptions()) -> None:
     Those that code declares come back when a member or worker starts: remove them from the code,
     then use `prune`.
     """
-    chosen = await choose(client, RECURRING, REMOVE.name, ids)
+    chosen = await choose(client, RECURRING, _read_current(), "remove", ids)
     if chosen is not None:
-        await change_and_report(client, RECURRING, REMOVE, chosen[0])
+        await _remove(client, chosen[0])
 
 
 @cron_program.command
@@ -312,13 +257,16 @@ async def prune(*, app: AppOption = None, client: ChangeOptions = ChangeOptions(
     if app is None:
         raise InvalidInput("give --app MODULE:app, or set QUORKER_APP")
     loaded = load_app(app)
-    async with client.connect() as connection:
-        found = await read_all(connection)
-    gone = vanished(found, loaded)
-    rows = [row for row in found if row["id"] in gone]
-    if is_confirmed(client, RECURRING, REMOVE.name, rows):
-        await change_and_report(client, RECURRING, REMOVE, [row["id"] for row in rows])
-    await _report_waiting_jobs(client, {row["task"] for row in rows} - loaded.tasks.keys())
+    found = await read(client, _read_current())
+    gone = vanished([dict(row.reply) for row in found], loaded)
+    rows = [row for row in found if row.id in gone]
+    if is_confirmed(client, RECURRING, "remove", rows):
+        await _remove(client, [row.id for row in rows])
+    await _report_waiting_jobs(client, {row.task for row in rows} - loaded.tasks.keys())
+
+
+async def _remove(client: ClientOptions, ids: Sequence[str]) -> None:
+    await change_each(client, RECURRING, "removed", partial(changes.remove_recurring, client.actor), ids)
 
 
 async def _report_waiting_jobs(client: ClientOptions, tasks: set[str]) -> None:
@@ -338,12 +286,5 @@ async def _report_waiting_jobs(client: ClientOptions, tasks: set[str]) -> None:
 
 
 async def _count_waiting(connection: Connection, task: str) -> int:
-    count = 0
-    args: dict[str, Any] = {"task": task, "states": [ENQUEUED, SCHEDULED], "count_by": ["state"]}
-    while True:
-        page = (await connection.query("search_jobs", args)).value
-        by_state: dict[str, int] = page["counts"]["state"]
-        count += sum(by_state.values())
-        if page["next"] is None:
-            return count
-        args["after"] = page["next"]
+    search = JobSearch(task=task, states=(ENQUEUED, SCHEDULED))
+    return (await run(connection, count_jobs(search, is_over=lambda: False))).total

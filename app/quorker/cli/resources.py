@@ -6,124 +6,50 @@ A kind is declared once, as a `Resource`; its commands are made here.
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Annotated, Any, Final, Literal, Protocol, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar
 
 import trio
 from cyclopts import App as Program
 
-from quorker.cli.options import ChangeOptions, ClientOptions, client_program
-from quorker.cli.output import (
-    Columns,
-    Format,
-    Row,
-    count_text,
-    print_json,
-    print_note,
-    print_rows,
-    print_table,
-)
+from quorker.admin import changes, kinds, reads
+from quorker.admin.bulk import Change, change_all
+from quorker.admin.changes import ChangeResult
+from quorker.admin.kinds import Kind
+from quorker.admin.reads import run
+from quorker.admin.records import Page
+from quorker.admin.text import count_text
+from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
+from quorker.cli.output import Columns, Format, ProgressNotes, print_json, print_note, print_rows, print_table
 from quorker.cli.values import option
-from quorker.client.gateway import Submit
-from quorker.client.operations import ConnectionHost, Operation, run_operation
-from quorker.values.checks import author_or_default, checked_option
-from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected
-from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import Command
+from quorker.client.operations import Operation
+from quorker.values.checks import reason_and_author
+from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_transport.connection import Connection
 
 T = TypeVar("T")
-Read: TypeAlias = Callable[[Connection], Awaitable[Sequence[Row]]]
-Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
+Read: TypeAlias = Callable[[int | None, str], Operation[Page[T]]]
 
-PAGE_ROWS: Final = 500
 PREVIEW_ROWS: Final = 20
-UNDER_WAY_MAX: Final = 64
 READ_BACK_SECONDS: Final = 2.0
 
 
-def _as_it_is(row: Row) -> Row:
-    return row
+@dataclass(frozen=True)
+class Resource(Generic[T]):
+    """A kind of thing and the columns of its table. The first column is the name."""
 
+    kind: Kind
+    columns: Columns[T]
 
-async def _no_rows(connection: Connection) -> Sequence[Row]:
-    """For kinds that have commands of their own to find them."""
-    return ()
+    def name_of(self, row: T) -> str:
+        return str(next(iter(self.columns.values()))(row))
 
-
-class SetPaused(Protocol):
-    """A command that pauses one thing, or resumes it."""
-
-    def __call__(self, name: str, paused: bool, reason: str = "", author: str = "", /) -> Command: ...
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Resource:
-    """A kind of thing in the store: its columns, its JSON fields, and what can be done with it.
-
-    `about` and the other texts are the help of its group and commands. `read` finds all of them.
-    `key` is the field that names one, within the bounds of `check`; errors call that `name`.
-    `document` makes of a row what JSON shows. `missing` is the error for a name that nothing has,
-    and ends with `hint`; where any name is allowed, `unused` is a remark instead.
-    """
-
-    noun: str
-    command: str
-    about: str
-    columns: Columns
-    read: Read = _no_rows
-    list_text: str = ""
-    set_paused: SetPaused | None = None
-    pause_text: str = ""
-    resume_text: str = ""
-    key: str = "id"
-    name: str = ""
-    check: bounds.Check[str] = bounds.NAME
-    document: Callable[[Row], Row] = _as_it_is
-    missing: type[QuorkerError] = QuorkerError
-    hint: str = ""
-    unused: str = ""
-
-    def program(self) -> Program:
-        """The group of its commands, with those that this description is enough for."""
-        program = client_program(self.command, self.about)
-        if self.list_text:
-            program.command(partial(_list, self), name="ls", help=self.list_text)
-        if self.set_paused is not None:
-            program.command(partial(_pause, self), name="pause", help=self.pause_text)
-            program.command(partial(_resume, self), name="resume", help=self.resume_text)
-        return program
-
-    def print(self, rows: Sequence[Row], output: Format) -> None:
-        print_rows(output, rows, self.columns, self.document)
-
-    def checked(self, names: Sequence[str]) -> list[str]:
-        """Each name once. Raises `InvalidInput` for none, and for one that nothing can have."""
-        if not names:
-            raise InvalidInput(f"name at least one {self.noun}: `quorker {self.command} ls` lists them")
-        return list(dict.fromkeys(checked_option(self.name or self.noun, each, self.check) for each in names))
-
-    def not_found(self, names: Iterable[str]) -> QuorkerError:
-        hint = self.hint or f"`quorker {self.command} ls` lists them"
-        return self.missing(f"no {self.noun} {', '.join(names)} in this cluster: {hint}")
-
-
-async def ask(connection: Connection, operation: Operation[T]) -> T:
-    """Carry out a plan on a bare connection."""
-    return await run_operation(operation, ConnectionHost(connection))
-
-
-async def all_rows(connection: Connection, query: str, **args: Any) -> list[dict[str, Any]]:
-    """Every row of a read that takes `start` and `count`. Changes meanwhile may hide a row."""
-    found: list[dict[str, Any]] = []
-    while True:
-        page = (await connection.query(query, {**args, "start": len(found), "count": PAGE_ROWS})).value
-        found.extend(page)
-        if len(page) < PAGE_ROWS:
-            return found
+    def print(self, rows: Sequence[T], output: Format) -> None:
+        print_rows(output, rows, self.columns)
 
 
 async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float = 0.0) -> T | None:
@@ -145,34 +71,53 @@ async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float 
 # Commands that read -----------------------------------------------------------------------------
 
 
-async def _list(resource: Resource, *, client: ClientOptions = ClientOptions()) -> None:
+async def read(client: ClientOptions, operation: Operation[T]) -> T:
+    """Connect and run a read. A note on stderr says if the answer may be out of date."""
     async with client.connect() as connection:
-        rows = await resource.read(connection)
-    resource.print(rows, client.output)
+        await note_staleness(connection)
+        return await run(connection, operation)
+
+
+async def note_staleness(connection: Connection) -> None:
+    if why := reads.staleness(await connection.status()):
+        print_note(f"{why}: `quorker status` shows more")
+
+
+async def print_page(
+    client: ClientOptions, read_page: Read[T], columns: Columns[T], page: PageOptions
+) -> None:
+    """Print one page of a list, and say on stderr how to get the next one."""
+    found = await read(client, read_page(page.rows(client.output), page.after))
+    print_rows(client.output, found.items, columns)
+    if found.after:
+        print_note(f"there may be more: continue with --after {found.after}")
 
 
 async def show_each(
     client: ClientOptions,
-    resource: Resource,
+    resource: Resource[Any],
     ids: Sequence[str],
-    read: Callable[[Connection, str], Awaitable[Row | None]],
-    print_one: Callable[[Row], None],
+    read_one: Callable[[str], Operation[T]],
+    print_one: Callable[[T], None],
 ) -> None:
-    """Everything about the named ones. Raises the error of `resource` when some are missing."""
-    names = resource.checked(ids)
+    """Print the details of the named things, then raise an error if some are missing."""
+    names, found = resource.kind.checked(ids), dict[str, T]()
     async with client.connect() as connection:
-        found = {name: await read(connection, name) for name in names}
-    rows = [row for row in found.values() if row is not None]
+        await note_staleness(connection)
+        for name in names:
+            with suppress(resource.kind.missing):
+                found[name] = await run(connection, read_one(name))
+    rows = list(found.values())
     if client.output == "json" and len(names) == 1:
         for row in rows:
-            print_json(resource.document(row))
+            print_json(row)
     elif client.output != "table":
         resource.print(rows, client.output)
     for number, row in enumerate(rows if client.output == "table" else ()):
         print("\n" * (number > 0), end="")
         print_one(row)
     if len(rows) < len(names):
-        raise resource.not_found(name for name, row in found.items() if row is None)
+        raise resource.kind.not_found(name for name in names if name not in found)
 
 
 # Changes ----------------------------------------------------------------------------------------
@@ -180,9 +125,9 @@ async def show_each(
 
 def is_confirmed(
     client: ChangeOptions,
-    resource: Resource,
+    resource: Resource[T],
     verb: str,
-    rows: Sequence[Row],
+    rows: Sequence[T],
     of: str = "",
     count: int | None = None,
 ) -> bool:
@@ -192,12 +137,12 @@ def is_confirmed(
     Raises `InvalidInput` where there is no terminal, and `QuorkerError` when the answer is no.
     """
     count = len(rows) if count is None else count
-    what = f"{verb} {count_text(count, resource.noun)}{of}"
+    what = f"{verb} {count_text(count, resource.kind.noun)}{of}"
     if client.dry_run:
         if client.output != "table":
             resource.print(rows, client.output)
         elif not rows:
-            print(f"no {resource.noun} matches")
+            print(f"no {resource.kind.noun} matches")
         else:
             resource.print(rows[:PREVIEW_ROWS], client.output)
             cut = f" (the first {PREVIEW_ROWS} are shown)" if count > PREVIEW_ROWS else ""
@@ -213,68 +158,32 @@ def is_confirmed(
     return True
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeResult:
-    """What became of one. `unchanged`: it was so already. `skipped`: it was in another state.
-
-    `more`: further fields for programs.
-    """
-
-    id: str
-    ending: Ending
-    why: str = ""
-    error: QuorkerError | None = None
-    more: Row = field(default_factory=dict[str, Any])
-
-    def document(self) -> Row:
-        return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
+Apply: TypeAlias = Callable[[Connection, Callable[[ChangeResult], None]], Awaitable[object]]
+"""Makes changes on a connection, and calls the function with each outcome."""
 
 
-Change: TypeAlias = Callable[[str], Operation[ChangeResult]]
-
-
-@dataclass(frozen=True, slots=True)
-class Verb:
-    """What is done to things of a kind. `change`: to the one with this name."""
-
-    name: str
-    done: str
-    change: Change
-
-    def text(self, result: ChangeResult) -> str:
-        done = self.done if result.ending == "changed" else result.ending
-        return f"{done}: {result.why}" if result.why else done
-
-
-async def change_one(connection: Connection, change: Change, name: str) -> ChangeResult:
-    try:
-        return await ask(connection, change(name))
-    except QuorkerError as error:
-        return ChangeResult(name, "failed", str(error), error)
-
-
-async def change_all(
-    connection: Connection, change: Change, ids: Sequence[str], on_result: Callable[[ChangeResult], None]
+async def change_each(
+    client: ClientOptions, resource: Resource[T], done: str, change: Change, ids: Sequence[str]
 ) -> None:
-    """Change each, many at a time. Once the cluster stops answering, the rest is not tried."""
-    left = iter(ids)
+    """Make the same change to each of the named things, and print the outcomes."""
+    await change_and_report(
+        client, resource, done, ids, lambda connection, note: change_all(connection, change, ids, note)
+    )
 
-    async def work() -> None:
-        for each in left:
-            result = await change_one(connection, change, each)
-            on_result(result)
-            if isinstance(result.error, OperationError) and not isinstance(result.error, Rejected):
-                return
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(UNDER_WAY_MAX, len(ids))):
-            nursery.start_soon(work)
-    for each in left:
-        on_result(ChangeResult(each, "failed", "not tried: the cluster stopped answering"))
+def _outcome_text(result: ChangeResult, done: str) -> str:
+    outcome = done if result.ending == "changed" else result.ending
+    return f"{outcome}: {result.why}" if result.why else outcome
 
 
 async def change_and_report(
-    client: ClientOptions, resource: Resource, verb: Verb, ids: Sequence[str], *, are_named: bool = True
+    client: ClientOptions,
+    resource: Resource[T],
+    done: str,
+    ids: Sequence[str],
+    apply: Apply,
+    *,
+    are_named: bool = True,
 ) -> None:
     """Changes all and prints the results; of unnamed ones only those that did not change.
 
@@ -283,36 +192,42 @@ async def change_and_report(
     results: dict[str, ChangeResult] = {}
     unprinted = list(reversed(ids)) if client.output == "jsonl" else []
 
+    progress = ProgressNotes("done", len(ids))
+
     def note(result: ChangeResult) -> None:
         results[result.id] = result
+        progress(len(results))
         while unprinted and unprinted[-1] in results:
             print_json(results[unprinted.pop()].document(), client.output)
 
     if ids:
         async with client.connect(writes=True) as connection:
-            await change_all(connection, verb.change, ids, note)
+            await apply(connection, note)
     ordered = [results[each] for each in ids]
     failed = [each for each in ordered if each.ending == "failed" or (are_named and each.ending == "skipped")]
     if are_named and len(ids) == 1 and failed:
         raise failed[0].error or QuorkerError(
-            f"{resource.noun} {ids[0]} was not {verb.done}: {failed[0].why}"
+            f"{resource.kind.noun} {ids[0]} was not {done}: {failed[0].why}"
         )
     if client.output == "json":
         print_json([each.document() for each in ordered])
     elif client.output == "table":
-        _print_results(resource, verb, ordered, are_named)
+        _print_results(resource, done, ordered, are_named)
     if failed:
-        raise QuorkerError(f"{len(failed)} of {count_text(len(ids), resource.noun)} could not be {verb.done}")
+        raise QuorkerError(f"{len(failed)} of {count_text(len(ids), resource.kind.noun)} could not be {done}")
 
 
-def _print_results(resource: Resource, verb: Verb, results: list[ChangeResult], are_named: bool) -> None:
+def _print_results(resource: Resource[T], done: str, results: list[ChangeResult], are_named: bool) -> None:
     shown = results if are_named else [each for each in results if each.ending != "changed"]
     if shown:
-        print_table((next(iter(resource.columns)), "OUTCOME"), [(each.id, verb.text(each)) for each in shown])
+        print_table(
+            (next(iter(resource.columns)), "OUTCOME"),
+            [(each.id, _outcome_text(each, done)) for each in shown],
+        )
     if not results:
-        print(f"no {resource.noun} matches")
+        print(f"no {resource.kind.noun} matches")
     elif not are_named:
-        print(f"{verb.done} {count_text(len(results) - len(shown), resource.noun)}")
+        print(f"{done} {count_text(len(results) - len(shown), resource.kind.noun)}")
 
 
 # Changes by name or pattern ---------------------------------------------------------------------
@@ -321,70 +236,73 @@ Names: TypeAlias = Annotated[str, option("Names, or patterns with * and ?, which
 
 
 async def choose(
-    client: ChangeOptions, resource: Resource, verb: str, names: Sequence[str]
+    client: ChangeOptions,
+    resource: Resource[T],
+    read_all: Operation[Page[T]],
+    verb: str,
+    names: Sequence[str],
 ) -> tuple[list[str], frozenset[str]] | None:
     """What to change, and all known names. None after a dry run."""
     exact = [name for name in names if not any(sign in name for sign in "*?[")]
     if exact or not names:
-        exact = resource.checked(exact)
-    async with client.connect() as connection:
-        rows = await resource.read(connection)
-    known = frozenset(row[resource.key] for row in rows)
+        exact = resource.kind.checked(exact)
+    rows = list(await read(client, read_all))
+    known = frozenset(resource.name_of(row) for row in rows)
     if len(exact) == len(names) and not client.dry_run:
         return exact, known
     if missing := sorted(set(exact) - known):
-        raise resource.not_found(missing)
-    rows = [row for row in rows if any(fnmatchcase(row[resource.key], name) for name in names)]
+        raise resource.kind.not_found(missing)
+    rows = [row for row in rows if any(fnmatchcase(resource.name_of(row), name) for name in names)]
     if not is_confirmed(client, resource, verb, rows):
         return None
-    return [row[resource.key] for row in rows], known
+    return [resource.name_of(row) for row in rows], known
 
 
-def submit(resource: Resource, name: str, command: Command) -> Operation[Any]:
-    """The value of a command about one thing. Raises the error of its kind when there is none."""
-    try:
-        return (yield Submit(command))
-    except Rejected as refused:
-        if refused.reason == "not_found":
-            raise resource.not_found([name]) from None
-        raise
-
-
-async def _pause(
-    resource: Resource,
-    *names: Names,
-    reason: Annotated[str, option("Why, for whoever lists them.")] = "",
-    author: Annotated[str | None, option("Who pauses them. Default: USER@HOST.")] = None,
-    client: ChangeOptions = ChangeOptions(),
+def add_pause_commands(
+    program: Program,
+    resource: Resource[T],
+    read_all: Callable[[], Operation[Page[T]]],
+    pause_help: str,
+    resume_help: str,
 ) -> None:
-    checked_option("reason", reason, bounds.REASON)
-    await _set_paused(resource, names, client, True, reason, author_or_default(author))
+    """Add the commands `pause` and `resume` to the group of a resource."""
+
+    async def set_paused(
+        verb: str, names: Sequence[str], client: ChangeOptions, apply: Callable[[str], Operation[bool]]
+    ) -> None:
+        if chosen := await choose(client, resource, read_all(), verb, names):
+            ids, known = chosen
+            change = partial(_pause_outcome, resource.kind, verb == "pause", known, apply)
+            await change_each(client, resource, f"{verb}d", change, ids)
+
+    async def pause(
+        *names: Names,
+        reason: Annotated[str, option("Reason for the pause, which lists show.")] = "",
+        author: Annotated[str | None, option("Name of the person who pauses. Default: USER@HOST.")] = None,
+        client: ChangeOptions = ChangeOptions(),
+    ) -> None:
+        reason, author = reason_and_author(reason, author)
+        await set_paused("pause", names, client, partial(changes.pause, author, resource.kind, reason=reason))
+
+    async def resume(*names: Names, client: ChangeOptions = ChangeOptions()) -> None:
+        await set_paused("resume", names, client, partial(changes.resume, client.actor, resource.kind))
+
+    again = f"Pausing a paused {resource.kind.noun} replaces its reason and author."
+    program.command(pause, help=f"{pause_help}\n\n{again}")
+    program.command(resume, help=resume_help)
 
 
-async def _resume(resource: Resource, *names: Names, client: ChangeOptions = ChangeOptions()) -> None:
-    await _set_paused(resource, names, client, False)
-
-
-async def _set_paused(
-    resource: Resource, names: Sequence[str], client: ChangeOptions, paused: bool, *why: str
-) -> None:
-    command, verb = resource.set_paused, "pause" if paused else "resume"
-    assert command is not None, "only what can be paused has these commands"
-    chosen = await choose(client, resource, verb, names)
-    if chosen is None:
-        return
-    ids, known = chosen
+def _pause_outcome(
+    kind: Kind, paused: bool, known: frozenset[str], apply: Callable[[str], Operation[bool]], name: str
+) -> Operation[ChangeResult]:
+    changed = yield from apply(name)
     no_change = "it was paused already, its reason is replaced" if paused else "it was not paused"
-
-    def change(name: str) -> Operation[ChangeResult]:
-        changed: bool = yield from submit(resource, name, command(name, paused, *why))
-        remarks = ["" if changed else no_change, "" if name in known else resource.unused]
-        former = {"name": name, "paused": paused, "changed": changed, "was_known": name in known}
-        return ChangeResult(
-            name,
-            "changed" if changed else "unchanged",
-            "; ".join(filter(None, remarks)),
-            more=former if resource.key == "name" else {},
-        )
-
-    await change_and_report(client, resource, Verb(verb, f"{verb}d", change), ids)
+    is_unused = kind is kinds.QUEUE and name not in known
+    remarks = ["" if changed else no_change, "no job is in this queue" if is_unused else ""]
+    more = {"name": name, "paused": paused, "changed": changed, "was_known": name in known}
+    return ChangeResult(
+        name,
+        "changed" if changed else "unchanged",
+        "; ".join(filter(None, remarks)),
+        more={} if kind is kinds.RECURRING else more,
+    )

@@ -15,9 +15,9 @@ from typing import Final
 
 import trio
 
+from quorker.admin.text import count_text
 from quorker.application import App, load_app
 from quorker.cli.options import DESERTED_SECONDS
-from quorker.cli.output import count_text
 from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
 from quorker.options import QueueChoice, Workers, WorkerSettings

@@ -10,11 +10,13 @@ from typing import Annotated, Final
 import trio
 
 from quorker.admin.events import JobChanges
-from quorker.cli.jobs import JOBS, Filters
+from quorker.admin.rows import JobRow
+from quorker.admin.text import instant_text, row_call
+from quorker.cli.jobs import Filters
 from quorker.cli.options import ClientOptions, client_program
-from quorker.cli.output import Format, Row, instant_text, print_note, print_result, row_call
+from quorker.cli.output import Format, print_note, print_result
+from quorker.cli.resources import note_staleness
 from quorker.cli.values import AS_DURATION, option
-from quorker.values.checks import checked_states
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_transport.connection import Connection
@@ -39,7 +41,7 @@ async def tail(
     A job that changes several times between two queries appears once, in its last state: `quorker
     job show` prints its history. -o json prints one document a line, like jsonl.
     """
-    which.check()
+    which.search(now_wt=0)  # refuses wrong filters before connecting
     if not INTERVAL_MIN <= interval <= INTERVAL_MAX:  # also false for nan
         raise InvalidInput(f"--interval is {interval:g}: give {INTERVAL_MIN:g} to {INTERVAL_MAX:g} seconds")
     if limit is not None and limit < 1:
@@ -47,32 +49,34 @@ async def tail(
     left = math.inf if limit is None else limit
     output: Format = "table" if client.output == "table" else "jsonl"
 
-    def show(rows: Sequence[Row]) -> bool:
+    def show(rows: Sequence[JobRow]) -> bool:
         nonlocal left
         for row in rows[: int(min(left, len(rows)))]:
-            print_result(output, JOBS.document(row), _line(row))
+            print_result(output, row, _line(row))
         sys.stdout.flush()
         left -= len(rows)
         return left > 0
 
     async with client.connect() as connection:
+        await note_staleness(connection)
         await follow(connection, which, interval, show)
 
 
-def _line(row: Row) -> str:
-    reason = row["reason"] and f"  ({row['reason']})"
-    when, state = instant_text(row["state_wt"]), f"{row['state']:{STATE_CHARS}}"
-    return f"{when}  {row['id']}  {state}  {row['queue']}  {row_call(row)}{reason}"
+def _line(row: JobRow) -> str:
+    reason = row.reason and f"  ({row.reason})"
+    when, state = instant_text(row.state_wt), f"{row.state:{STATE_CHARS}}"
+    return f"{when}  {row.id}  {state}  {row.queue}  {row_call(row)}{reason}"
 
 
 async def follow(
-    connection: Connection, which: Filters, interval: float, show: Callable[[Sequence[Row]], bool]
+    connection: Connection, which: Filters, interval: float, show: Callable[[Sequence[JobRow]], bool]
 ) -> None:
     """Call `show` with all changes after this call, in order, until it returns False."""
-    changes = await JobChanges.from_now(connection, checked_states("--state", which.state) or STATES)
+    search = which.search(now_wt=0)
+    changes = await JobChanges.from_now(connection, search.states or STATES)
     print_note("following jobs (Ctrl-C stops)")
     while True:
         rows = await changes.read()
-        if rows is not None and not show(list(filter(which.matches, rows))):
+        if rows is not None and not show(list(filter(search.matches_names, rows))):
             return
         await trio.sleep(interval)

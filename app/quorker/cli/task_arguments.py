@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import NoneType, SimpleNamespace
 from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_type_hints, is_typeddict
 
-from quorker.cli.values import exact_json
+from quorker.admin.parsing import exact_json
 from quorker.limits import positional
 from quorker.values.typed_values import UNIONS, is_convertible, is_object, item_types
 from quorker_core.errors import InvalidInput

@@ -8,7 +8,7 @@ import trio
 
 from quorker.cli.members import raise_text, seen_by_leader
 from quorker.cli.options import ClientOptions, client_program
-from quorker.cli.output import Row, print_note, print_one, print_result
+from quorker.cli.output import Fields, print_note, print_one, print_result
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput
 from quorker_core.jobs.commands.bounds import NAME_CHARS_MAX
@@ -34,7 +34,7 @@ def _document(found: Status) -> dict[str, Any]:
     }
 
 
-def _fields(found: Status) -> Row:
+def _fields(found: Status) -> Fields:
     known, connected = dict(found.supports), found.connected
     supported = [
         f"level {known[node]} by {node}"

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import json
-import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
-from difflib import get_close_matches
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, TypeVar, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, get_args
 
 from cyclopts import Parameter, Token
 
@@ -24,21 +21,10 @@ else:
     StateChoice = Literal[tuple(state.lower() for state in STATES)]
 LevelChoice: TypeAlias = Literal["debug", "info", "warning", "error"]
 
-T = TypeVar("T")
 
 WAIT_SECONDS_MAX: Final = 30 * 86400.0
 WAIT_SECONDS_MIN: Final = 0.01
-NAMES_SHOWN: Final = 10
 DURATION_DIGITS_MAX: Final = 100
-
-
-def suggestion(name: str, known: Iterable[str]) -> str:
-    """`Did you mean 'mail'?`, or the names there are when none is close."""
-    names = sorted(known)
-    if close := get_close_matches(name, names, 1):
-        return f"Did you mean {close[0]!r}?"
-    left = len(names) - NAMES_SHOWN
-    return f"Known: {', '.join(names[:NAMES_SHOWN]) or 'none'}" + (f" and {left} more" if left > 0 else "")
 
 
 def option(text: str, *names: str, **more: Any) -> Parameter:
@@ -126,40 +112,6 @@ LevelOption: TypeAlias = Annotated[LevelChoice, option("Minimum log level.", con
 LogFormatOption: TypeAlias = Annotated[
     LogFormat, option("Lines of the log: text, or json with job, task and trace.")
 ]
-
-# Arguments of a task ----------------------------------------------------------------------------
-
-
-def argument(text: str) -> Any:
-    """The JSON value, or the text itself. Raises `InvalidInput` for too deep nesting."""
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text
-    except RecursionError:
-        raise InvalidInput(f"{text[:20]!r}... is nested too deeply for JSON") from None
-
-
-def without_duplicates(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
-    """Return the pairs as a dictionary. Raises `InvalidInput` if a name occurs twice."""
-    found: dict[str, T] = {}
-    for name, value in pairs:
-        if name in found:
-            raise InvalidInput(f"{name[:100]!r} is given twice: give it once")
-        found[name] = value
-    return found
-
-
-def exact_json(text: str | bytes) -> Any:
-    """Parse JSON like `json.loads`, but raise `InvalidInput` where that would silently drop a
-    duplicate key or turn a number into infinity."""
-    return json.loads(text, object_pairs_hook=without_duplicates, parse_float=_finite_float)
-
-
-def _finite_float(text: str) -> float:
-    if math.isinf(number := float(text)):
-        raise InvalidInput(f"the number {text[:40]} is too large for a float: pass it as a string")
-    return number
 
 
 # Members, workers, queues -----------------------------------------------------------------------

@@ -8,8 +8,9 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from quorker.cli.resources import ask
-from quorker.dashboard.audit import record
+from quorker.admin import changes
+from quorker.admin.reads import run
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.job_actions import ACTIONS, Action
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.rendering import address, page, root_of
@@ -31,8 +32,9 @@ class Actions:
     async def change_job(self, request: Request) -> Response:
         """Raises `JobNotFound`."""
         action, job_id = action_of(request), request.path_params["job_id"]
-        await record(request, self.pages.connection, f"{action.text}: job {job_id}", f"/jobs/{job_id}")
-        result = await ask(self.pages.connection, action.verb.change(job_id, action.states))
+        result = await run(
+            self.pages.connection, changes.change_job(user_of(request), action.verb, job_id, action.states)
+        )
         done = request.path_params["action"] if result.ending == "changed" else "unchanged"
         return RedirectResponse(address(root_of(request), f"/jobs/{job_id}", done=done), 303)
 

@@ -11,10 +11,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from quorker.admin import changes, kinds
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, JobVerb
 from quorker.admin.counts import count_jobs
-from quorker.admin.search import search_page
-from quorker.cli.jobs import CANCEL, DELETE, JOBS, REQUEUE, JobVerb
-from quorker.cli.resources import ask
+from quorker.admin.editing import edit_job
+from quorker.admin.reads import run
+from quorker.admin.search import search_page, time_limit
+from quorker.admin.search_language import current_search
 from quorker.client.operations import ConnectionHost
 from quorker.dashboard.api_cluster import ClusterApi
 from quorker.dashboard.api_description import LIMIT_MAX, WAIT_SECONDS_MAX, description
@@ -24,17 +27,14 @@ from quorker.dashboard.api_events import stream
 from quorker.dashboard.api_matching import change_matching
 from quorker.dashboard.api_parameters import check_parameters
 from quorker.dashboard.api_resources import ResourceApi
-from quorker.dashboard.audit import record
-from quorker.dashboard.editing import edit_job
 from quorker.dashboard.exports import export
 from quorker.dashboard.forms import read_body
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.job_actions import ACTIONS
 from quorker.dashboard.job_pages import JOBS_PER_PAGE, SEARCH_SECONDS
 from quorker.dashboard.members import Reporters
 from quorker.dashboard.pages import Pages
-from quorker.dashboard.paging import time_limit
 from quorker.dashboard.rendering import root_of
-from quorker.dashboard.search_box import current_search
 from quorker.errors import JobCancelled, JobFailed, JobPending
 from quorker.jobs import JobHandle
 from quorker.values.checks import parse_duration
@@ -68,8 +68,8 @@ class Api:
         limit = int(_number(request, "limit", JOBS_PER_PAGE, 1, LIMIT_MAX))
         after = request.query_params.get("after", "")
         plan = search_page(search, limit, after, is_over=time_limit(SEARCH_SECONDS))
-        rows, following = await ask(self.pages.connection, plan)
-        return json_answer({"jobs": [JOBS.document(row) for row in rows], "next": following})
+        rows, following = await run(self.pages.connection, plan)
+        return json_answer({"jobs": [row.document() for row in rows], "next": following})
 
     async def events(self, request: Request) -> Response:
         """Changes of jobs as they happen."""
@@ -87,18 +87,18 @@ class Api:
             raise InvalidInput(f"by is {name!r}: write {', '.join(COUNTED_BY)}")
         part = request.query_params.get("part", "").casefold()
         plan = count_jobs(await current_search(self.pages.connection, text), time_limit(COUNT_SECONDS), name)
-        found = await ask(self.pages.connection, plan)
+        found = await run(self.pages.connection, plan)
         values = [each for each in found.by[name].most_common() if part in each[0].casefold()]
         counts = [{"value": value, "jobs": number} for value, number in values[:VALUES_MAX]]
         return json_answer({"matches": found.total, "is_complete": found.is_complete, "counts": counts})
 
     async def job(self, request: Request) -> Response:
         """All about one job."""
-        return json_answer(JOBS.document(await self.pages.find_job(request.path_params["job_id"])))
+        return json_answer(await self.pages.find_job(request.path_params["job_id"]))
 
     async def result(self, request: Request) -> Response:
         """Wait until the job has finished, or the time is up."""
-        (job_id,) = JOBS.checked([request.path_params["job_id"]])
+        (job_id,) = kinds.JOB.checked([request.path_params["job_id"]])
         wait = _wait_seconds(request)
         handle: JobHandle[Any] = JobHandle(job_id, ConnectionHost(self.pages.connection))
         found = {"id": job_id, "outcome": "succeeded", "result": None, "message": ""}
@@ -121,8 +121,8 @@ class Api:
         body = read_object(await read_body(request, BODY_BYTES_MAX, "body"), ("args", "kwargs"), "a call")
         args = value_of_field(body, "args", list, "a list") if "args" in body else None
         kwargs = value_of_field(body, "kwargs", dict, "an object") if "kwargs" in body else None
-        (job_id,) = JOBS.checked([request.path_params["job_id"]])
-        await edit_job(request, self.pages.connection, job_id, args, kwargs)
+        (job_id,) = kinds.JOB.checked([request.path_params["job_id"]])
+        await run(self.pages.connection, edit_job(user_of(request), job_id, args, kwargs))
         return json_answer({"id": job_id, "changed": True})
 
     async def delete(self, request: Request) -> Response:
@@ -130,11 +130,8 @@ class Api:
         return await self._change(request, DELETE)
 
     async def _change(self, request: Request, verb: JobVerb) -> Response:
-        (job_id,) = JOBS.checked([request.path_params["job_id"]])
-        await record(
-            request, self.pages.connection, f"{verb.name.capitalize()}: job {job_id}", f"/jobs/{job_id}"
-        )
-        done = await ask(self.pages.connection, verb.change(job_id, verb.states))
+        (job_id,) = kinds.JOB.checked([request.path_params["job_id"]])
+        done = await run(self.pages.connection, changes.change_job(user_of(request), verb, job_id))
         if done.ending == "skipped":
             raise Rejected("wrong_state", f"job {job_id} was not {verb.done}: {done.why}")
         return json_answer({"id": job_id, "changed": done.ending == "changed"})

@@ -8,9 +8,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.cli.members import leaders_view, member_rows
+from quorker.admin.members import change_member, leaders_view, member_rows
 from quorker.dashboard.api_errors import json_answer
-from quorker.dashboard.member_changes import make_change, read_node
+from quorker.dashboard.guard import user_of
+from quorker.dashboard.member_changes import read_node
 from quorker.dashboard.pages import Pages
 from quorker_core.member.changes import Action, MemberChange
 
@@ -58,5 +59,5 @@ class ClusterApi:
 
     async def _change(self, request: Request, action: Action, address: str = "") -> Response:
         node = read_node(request.path_params["member_id"])
-        await make_change(request, self.pages.connection, MemberChange(action, node, address))
+        await change_member(self.pages.connection, user_of(request), MemberChange(action, node, address))
         return json_answer({"id": node, "changed": True})

@@ -3,34 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
+import trio
 from starlette.requests import Request
 
-from quorker.cli.enqueueing import EnqueueOptions, is_known, new_job
-from quorker.cli.resources import read_back
-from quorker.cli.values import exact_json, suggestion
+from quorker.admin import reads
+from quorker.admin.enqueueing import JobRequest, prepare_jobs
+from quorker.admin.parsing import exact_json, suggestion
+from quorker.admin.reads import run
 from quorker.dashboard.forms import read_body
 from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values
-from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.connection import Connection
 
 BODY_BYTES_MAX: Final = 4 * PAYLOAD_BYTES_MAX  # arguments are longer in JSON than in the store
 KEY_MS: Final = 24 * 3600 * 1000
-OPTIONS: Final = {
-    "queue": "queue",
-    "priority": "priority",
-    "delay": "delay",
-    "at": "at",
-    "timeout": "job_timeout",
-    "retries": "retries",
-    "after": "after",
-    "tags": "tags",
-    "hide": "hide",
-}
-"""Fields of the body, and what `quorker job enqueue` calls them."""
+OPTIONS: Final = ("queue", "priority", "delay", "at", "timeout", "retries", "after", "tags", "hide")
 FIELDS: Final = ("task", "args", "kwargs", "unchecked", *OPTIONS)
 
 
@@ -40,11 +32,12 @@ async def enqueue(request: Request, connection: Connection) -> str:
     Raises `InvalidInput`, and `Rejected` if the key belongs to another call.
     """
     body = read_object(await read_body(request, BODY_BYTES_MAX, "body"), FIELDS, "a job")
-    new = _read_job(body, request.headers.get("idempotency-key"))
-    if not value_of_field(body, "unchecked", bool, "true or false"):
-        await is_known(connection, new.task, 'Send "unchecked": true')
+    key = request.headers.get("idempotency-key")
+    remedy = None if value_of_field(body, "unchecked", bool, "true or false") else 'Send "unchecked": true'
+    (new,) = await run(connection, prepare_jobs([_read_job(body, key)], remedy))
+    new = new._replace(unique_ms=KEY_MS) if key else new
     job_id: str = (await connection.submit(EnqueueJobs((new,))))[0]
-    if new.unique_key:
+    if key:
         await _check_same_call(connection, job_id, new)
     return job_id
 
@@ -69,14 +62,13 @@ def read_object(body: bytes, known: Sequence[str], what: str) -> Mapping[str, An
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _read_job(body: Mapping[str, Any], key: str | None) -> NewJob:
+def _read_job(body: Mapping[str, Any], key: str | None) -> JobRequest:
     args = value_of_field(body, "args", list, "a list")
     kwargs = value_of_field(body, "kwargs", dict, "an object")
-    options = {OPTIONS[name]: value for name, value in body.items() if name in OPTIONS}
+    options = {name: value for name, value in body.items() if name in OPTIONS}
     if "at" in options:
         options["at"] = _instant(options["at"])
-    new = new_job(body.get("task", ""), args, kwargs, EnqueueOptions(**options, unique=key))
-    return new._replace(unique_ms=KEY_MS) if key else new
+    return JobRequest(task=body.get("task", ""), args=args, kwargs=kwargs, options={**options, "unique": key})
 
 
 def value_of_field(body: Mapping[str, Any], name: str, kind: type[Any], advice: str) -> Any:
@@ -100,11 +92,9 @@ def _instant(value: Any) -> datetime:
 async def _check_same_call(connection: Connection, job_id: str, new: NewJob) -> None:
     """A key that was used for something else is a mistake of the caller, who would wait for the
     wrong job."""
-
-    async def read() -> Any:
-        return (await connection.query("job_details", {"job_id": job_id})).value
-
-    found = await read_back(f"job {job_id} is stored", read)  # no error, or the caller thinks it is not
+    found = None
+    with trio.move_on_after(2), suppress(QuorkerError):  # an error would suggest that no job is stored
+        found = await run(connection, reads.find_job(job_id, "local"))
     call = {"args": new.args, "args_size": len(new.args)}
-    if found is not None and (found["task"], call_values(found)) != (new.task, call_values(call)):
+    if found is not None and (found.task, call_values(found.reply)) != (new.task, call_values(call)):
         raise Rejected("key_taken", f"{new.unique_key!r} is the key of job {job_id}, which is another call")

@@ -10,7 +10,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.cli.output import jsonable
+from quorker.admin.text import jsonable
 from quorker.errors import (
     BatchNotFound,
     Busy,

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncGenerator, Callable
-from typing import Any, Final
+from typing import Final
 
 import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from quorker.admin.events import JobChanges
-from quorker.cli.jobs import JOBS, Filters
-from quorker.cli.output import jsonable
+from quorker.admin.rows import JobRow
+from quorker.admin.search_language import search_of
+from quorker.admin.text import jsonable
 from quorker_core.errors import QuorkerError
 from quorker_transport.connection import Connection
 
@@ -24,14 +25,13 @@ HEADERS: Final = {"X-Accel-Buffering": "no"}  # else nginx holds events back
 async def stream(request: Request, connection: Connection) -> Response:
     """All changes after `Last-Event-ID`, or from now on. Raises `InvalidInput`."""
     query = request.query_params
-    which = Filters(task=query.get("task"), queue=query.get("queue"))
-    which.check()
+    search = search_of([(name, query[name]) for name in ("task", "queue") if name in query], now_wt=0)
     last = request.headers.get("last-event-id") or query.get("after", "")
     changes = JobChanges.after(connection, last) if last else await JobChanges.from_now(connection)
-    return StreamingResponse(_events(changes, which.matches), 200, HEADERS, "text/event-stream")
+    return StreamingResponse(_events(changes, search.matches_names), 200, HEADERS, "text/event-stream")
 
 
-async def _events(changes: JobChanges, is_wanted: Callable[[dict[str, Any]], bool]) -> AsyncGenerator[str]:
+async def _events(changes: JobChanges, is_wanted: Callable[[JobRow], bool]) -> AsyncGenerator[str]:
     """Only the last event of a read has an id, so that a broken connection misses none: it repeats
     those of that read."""
     yield f"retry: {INTERVAL_SECONDS * 1000:.0f}\nid: {changes.cursor}\n\n"
@@ -52,5 +52,5 @@ async def _events(changes: JobChanges, is_wanted: Callable[[dict[str, Any]], boo
         await trio.sleep(INTERVAL_SECONDS)
 
 
-def _event(row: dict[str, Any]) -> str:
-    return f"event: job\ndata: {json.dumps(jsonable(JOBS.document(row)))}\n\n"
+def _event(row: JobRow) -> str:
+    return f"event: job\ndata: {json.dumps(jsonable(row.document()))}\n\n"

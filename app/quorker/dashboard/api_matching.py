@@ -7,15 +7,16 @@ from typing import Any, Final
 
 from starlette.requests import Request
 
+from quorker.admin.bulk import change_step, changeable
 from quorker.admin.counts import count_jobs
+from quorker.admin.reads import run
 from quorker.admin.records import unknown_page
-from quorker.cli.resources import ask
+from quorker.admin.search_language import current_moment, read_moment, read_search
 from quorker.dashboard.api_enqueueing import BODY_BYTES_MAX, read_object, value_of_field
 from quorker.dashboard.api_parameters import check_parameters
 from quorker.dashboard.forms import read_body
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.job_actions import Action
-from quorker.dashboard.matching_jobs import change_matches, changeable, read_moment, record_step
-from quorker.dashboard.search_box import current_moment
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_transport.connection import Connection
 
@@ -36,17 +37,15 @@ async def change_matching(request: Request, connection: Connection, action: Acti
     at = read_moment(at_text) if after else await current_moment(connection, "linearizable")
     if at is None or (after and not colon):
         raise unknown_page(after)
-    search, found = changeable(text, action, at), ""
+    search = changeable(read_search(text, at.now_wt), action.verb, action.states, at)
     if not after:
         at_most = value_of_field(body, "at_most", int, "how many jobs you expect at most")
         if "at_most" not in body:
             raise InvalidInput("at_most is missing: write how many jobs you expect at most")
-        total = (await ask(connection, count_jobs(search, is_over=lambda: False))).total
+        total = (await run(connection, count_jobs(search, is_over=lambda: False))).total
         if total > at_most:
             raise Rejected("too_many", f"{total} jobs match, and at_most is {at_most}: nothing was changed")
-        found = str(total)
-    await record_step(request, connection, action, text, found)
-    step = await change_matches(connection, action.verb, search, cursor)
+    step = await change_step(connection, user_of(request), action.verb, search, cursor)
     return {
         "changed": step.changed,
         "left_alone": step.left_alone,

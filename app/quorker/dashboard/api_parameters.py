@@ -10,9 +10,9 @@ from typing import Final
 
 from starlette.requests import Request
 
-from quorker.cli.values import without_duplicates
+from quorker.admin.parsing import without_duplicates
+from quorker.admin.search_language import NAMES
 from quorker.dashboard.guard import ROLE
-from quorker.dashboard.search_box import NAMES
 from quorker_core.errors import InvalidInput
 
 CACHE_BUSTER: Final = "_"  # jQuery and other clients add it

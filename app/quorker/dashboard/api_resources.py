@@ -10,11 +10,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.cli.batches import read_batch
-from quorker.cli.cluster import read_limits, read_queues
-from quorker.cli.output import Row
-from quorker.cli.recurring import RECURRING, read_all
-from quorker.cli.resources import all_rows
+from quorker.admin import reads
+from quorker.admin.reads import run
 from quorker.dashboard.api_errors import json_answer
 from quorker.dashboard.members import Reporters
 from quorker.dashboard.pages import Pages
@@ -60,12 +57,12 @@ class ResourceApi:
 
     async def queues(self, request: Request) -> Response:
         """All queues."""
-        return json_answer({"queues": await read_queues(self.pages.connection)})
+        return json_answer({"queues": (await run(self.pages.connection, reads.queues())).items})
 
     async def recurring(self, request: Request) -> Response:
         """All of them, by id."""
-        rows = await read_all(self.pages.connection, "local")
-        return json_answer({"recurring": [{**RECURRING.document(row), "when": words(row)} for row in rows]})
+        rows = await run(self.pages.connection, reads.recurring_jobs())
+        return json_answer({"recurring": [{**row.document(), "when": words(row)} for row in rows]})
 
     async def trigger(self, request: Request) -> Response:
         """Enqueue a job now."""
@@ -80,7 +77,7 @@ class ResourceApi:
 
     async def batch(self, request: Request) -> Response:
         """How far it is."""
-        found = await read_batch(self.pages.connection, request.path_params["batch_id"], "local")
+        found = await run(self.pages.connection, reads.batch(request.path_params["batch_id"], "local"))
         return json_answer(found)
 
     async def workers(self, request: Request) -> Response:
@@ -89,11 +86,11 @@ class ResourceApi:
 
     async def limits(self, request: Request) -> Response:
         """All keys in use."""
-        return json_answer({"limits": await read_limits(self.pages.connection)})
+        return json_answer({"limits": (await run(self.pages.connection, reads.limits())).items})
 
     async def locks(self, request: Request) -> Response:
         """All that are held."""
-        return json_answer({"locks": await all_rows(self.pages.connection, "locks")})
+        return json_answer({"locks": (await run(self.pages.connection, reads.locks())).items})
 
 
 def _pause_routes(path: str, kind: Pausing) -> list[Route]:
@@ -108,5 +105,5 @@ async def _set_paused(kind: Pausing, paused: bool, request: Request) -> Response
     changed = await kind.change(
         request, name, paused, request.query_params.get("reason", "") if paused else ""
     )
-    found: Row = {"id": name, "changed": changed}
+    found = {"id": name, "changed": changed}
     return json_answer(found)

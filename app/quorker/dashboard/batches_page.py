@@ -9,14 +9,13 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from quorker.batches import cancel_batch
-from quorker.cli.batches import read_batch
-from quorker.cli.output import Row, count_text
-from quorker.cli.resources import ask
-from quorker.dashboard.audit import record
+from quorker.admin import changes, reads
+from quorker.admin.reads import run
+from quorker.admin.rows import BatchRow
+from quorker.admin.text import count_text
 from quorker.dashboard.batch_graph import lay_out
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.pages import Pages
-from quorker.dashboard.paging import newer, whole_number
 from quorker.dashboard.rendering import address, page, root_of
 
 BATCHES_SHOWN: Final = 50
@@ -39,21 +38,20 @@ class BatchPages:
 
     async def list(self, request: Request) -> Response:
         """The newest first."""
-        after = whole_number(request.query_params.get("after", ""))
-        asked = {"count": BATCHES_SHOWN, "after": after}
-        found = (await self.pages.connection.query("batches", asked)).value
+        found = await run(
+            self.pages.connection, reads.batches(BATCHES_SHOWN, request.query_params.get("after", ""))
+        )
         return page(request, "batches.html", {**await self.pages.frame(), "found": found})
 
     async def show(self, request: Request) -> Response:
         """Raises `BatchNotFound`."""
         batch = await self._read(request)
-        asked = {"batch_id": batch["id"], "count": JOBS_SHOWN}
-        jobs = await newer(self.pages.connection, "batch_graph", asked, [])
+        jobs = await run(self.pages.connection, reads.batch_graph(batch.id, JOBS_SHOWN))
         done = request.query_params.get("done", "")
         context = {
             "batch": batch,
             "graph": lay_out(jobs),
-            "shown": sum(job["part"] == "member" for job in jobs),
+            "shown": sum(job.part == "member" for job in jobs),
             "result": f"Cancelled: {count_text(int(done), 'job')} deleted." if done.isdecimal() else "",
         }
         return page(request, "batch.html", {**await self.pages.frame(), **context})
@@ -66,10 +64,9 @@ class BatchPages:
     async def cancel(self, request: Request) -> Response:
         """Raises `BatchNotFound`."""
         batch = await self._read(request)
-        path = f"/batches/{batch['id']}"
-        await record(request, self.pages.connection, f"Cancel: batch {batch['name'] or batch['id']}", path)
-        deleted = await ask(self.pages.connection, cancel_batch(batch["id"]))
+        path = f"/batches/{batch.id}"
+        deleted = await run(self.pages.connection, changes.cancel_batch(user_of(request), batch))
         return RedirectResponse(address(root_of(request), path, done=str(deleted)), 303)
 
-    async def _read(self, request: Request) -> Row:
-        return await read_batch(self.pages.connection, request.path_params["batch_id"], "local")
+    async def _read(self, request: Request) -> BatchRow:
+        return await run(self.pages.connection, reads.batch(request.path_params["batch_id"], "local"))

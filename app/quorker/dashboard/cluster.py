@@ -11,18 +11,12 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from quorker.cli.members import DONE, member_rows
-from quorker.cli.output import duration_text
+from quorker.admin.members import DONE, MemberRow, change_member, member_rows
+from quorker.admin.text import duration_text
 from quorker.dashboard.forms import read_form
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.leaders import bars, leaderships
-from quorker.dashboard.member_changes import (
-    STEPS,
-    comparison,
-    make_change,
-    next_id,
-    preview,
-    read_node,
-)
+from quorker.dashboard.member_changes import STEPS, comparison, next_id, preview, read_node
 from quorker.dashboard.members import Report, Reporters, leaders_status
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.quorum import quorum_of
@@ -41,7 +35,7 @@ SLOW_TIMES: Final = 3  # as slow as the fastest member
 class Row:
     """A member in the table. `report`: None if it does not answer."""
 
-    about: Mapping[str, Any]
+    about: MemberRow
     report: Report | None
     ahead: str
     is_wrong: bool
@@ -101,7 +95,7 @@ class ClusterPages:
         name, form = _step_name(request), await read_form(request)
         node, address_of_node = read_node(form["member"]), form.get("address", "").strip()
         asked = MemberChange(STEPS[name], node, address_of_node)
-        await make_change(request, self.pages.connection, asked)
+        await change_member(self.pages.connection, user_of(request), asked)
         return RedirectResponse(address(root_of(request), "/cluster", done=name, member=node), 303)
 
 
@@ -124,12 +118,12 @@ def rows_of(seen: Status, reports: Mapping[int, Report]) -> list[Row]:
     wrong = dict(seen.clocks)
     found = list[Row]()
     for about in member_rows(seen):
-        report = reports.get(about["id"])
+        report = reports.get(about.id)
         fsync_ms = (report and report.fsync_hour_ms) or 0.0
         is_slow = fsync_ms > max(SLOW_MS, SLOW_TIMES * fastest)
         points = _points(report.fsync_ms) if report else ""
         ahead = _ahead(report, reports.get(seen.leader))
-        found.append(Row(about, report, ahead, about["id"] in wrong, is_slow, points))
+        found.append(Row(about, report, ahead, about.id in wrong, is_slow, points))
     return found
 
 

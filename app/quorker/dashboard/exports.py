@@ -12,12 +12,13 @@ from typing import Any, Final
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
+from quorker.admin import reads
+from quorker.admin.reads import run
+from quorker.admin.rows import JobRow
 from quorker.admin.search import search_page
-from quorker.cli.jobs import JOBS
-from quorker.cli.output import Row, instant_text, json_text, jsonable
-from quorker.cli.resources import ask
+from quorker.admin.search_language import current_search
+from quorker.admin.text import instant_text, json_text, jsonable
 from quorker.dashboard.api_parameters import check_parameters
-from quorker.dashboard.search_box import current_search
 from quorker_core.jobs.queries.search import ROWS_MAX
 from quorker_transport.connection import Connection
 
@@ -37,32 +38,24 @@ async def export(request: Request, connection: Connection) -> Response:
     check_parameters(request, "q")
     search = await current_search(connection, request.query_params.get("q", ""))
     # Read before the answer begins, because later an error has no status.
-    page = await ask(connection, search_page(search, ROWS_MAX))
+    page = await run(connection, search_page(search, ROWS_MAX))
 
     async def pieces() -> AsyncIterator[str]:
         rows, after = page
         yield _csv_text([COLUMNS], BYTE_ORDER_MARK) if kind == "csv" else ""
         while True:
-            documents = [JOBS.document(await _whole(connection, row)) for row in rows]
+            documents = [await run(connection, reads.with_all_arguments(row)) for row in rows]
             yield _csv_text(map(_cells, documents)) if kind == "csv" else _json_lines(documents)
             if not after:
                 return
-            rows, after = await ask(connection, search_page(search, ROWS_MAX, after))
+            rows, after = await run(connection, search_page(search, ROWS_MAX, after))
 
     media = "text/csv; charset=utf-8" if kind == "csv" else "application/jsonl"
     headers = {"Content-Disposition": "attachment"}  # browsers take the name from the address
     return StreamingResponse(pieces(), 200, headers, media)
 
 
-async def _whole(connection: Connection, row: Row) -> Row:
-    """Lists have only the start of long arguments."""
-    if row["args_size"] <= len(row["args"]):
-        return row
-    found = (await connection.query("job", {"job_id": row["id"]})).value
-    return {**row, "args": found["args"]} if found else row
-
-
-def _json_lines(documents: Sequence[Row]) -> str:
+def _json_lines(documents: Sequence[JobRow]) -> str:
     return "".join([json.dumps(jsonable(each)) + "\n" for each in documents])
 
 
@@ -72,15 +65,15 @@ def _csv_text(rows: Any, start: str = "") -> str:
     return start + text.getvalue()
 
 
-def _cells(job: Row) -> list[object]:
-    error_type, message = job["error"] or ("", "")
+def _cells(job: JobRow) -> list[object]:
+    error_type, message = job.error or ("", "")
     cells = (
-        *(job["id"], job["state"] or "", job["task"], json_text(job["args"]), json_text(job["kwargs"])),
-        *(job["queue"], job["priority"], ", ".join(job["tags"])),
+        *(job.id, job.state or "", job.task, *map(json_text, job.shown_arguments())),
+        *(job.queue, job.priority, ", ".join(job.tags)),
         *(
-            instant_text(job["created_wt"]),
-            instant_text(job["state_wt"]),
-            job["failures"],
+            instant_text(job.created_wt),
+            instant_text(job.state_wt),
+            job.failures,
             error_type,
             message,
         ),

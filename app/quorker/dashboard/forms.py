@@ -12,7 +12,7 @@ import trio
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
-from quorker.cli.values import without_duplicates
+from quorker.admin.parsing import without_duplicates
 from quorker.dashboard.paging import whole_number
 from quorker_core.errors import InvalidInput
 

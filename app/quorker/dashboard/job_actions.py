@@ -6,8 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from quorker.cli.jobs import CANCEL, DELETE, REQUEUE, JobVerb
-from quorker_core.jobs.commands.catalogue import RequeueJob
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RUN_NOW, JobVerb
 from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, ENDED, SCHEDULED, STATES, UNFINISHED
 
 
@@ -24,7 +23,6 @@ class Action:
 
 
 ENDED_STATES: Final = tuple([state for state in STATES if state in ENDED])
-RUN_NOW: Final = JobVerb("run", "enqueued", "Run waiting jobs now.", RequeueJob, (SCHEDULED, AWAITING))
 ACTIONS: Final[Mapping[str, Action]] = {
     "requeue": Action("Requeue", REQUEUE, ENDED_STATES, "Requeued, with all its attempts."),
     "run": Action("Run now", RUN_NOW, (SCHEDULED, AWAITING), "Enqueued. It runs when a worker is free."),

@@ -9,17 +9,17 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from quorker.admin.search import reached_wt, search_page
-from quorker.cli.jobs import detail_fields
-from quorker.cli.output import Row
-from quorker.cli.resources import ask
+from quorker.admin import reads
+from quorker.admin.editing import why_not
+from quorker.admin.reads import run
+from quorker.admin.rows import JobRow
+from quorker.admin.search import reached_wt, search_page, time_limit
+from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
+from quorker.admin.text import detail_fields
 from quorker.dashboard.attempts import steps_of
-from quorker.dashboard.editing import why_not
 from quorker.dashboard.job_actions import actions_for, result_text
 from quorker.dashboard.pages import Pages
-from quorker.dashboard.paging import time_limit
 from quorker.dashboard.rendering import address, page, root_of
-from quorker.dashboard.search_box import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.tracebacks import parts_of
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
@@ -64,15 +64,15 @@ class JobPages:
         connection = self.pages.connection
         search = await current_search(connection, text)
         plan = search_page(search, JOBS_PER_PAGE, after, is_over=time_limit(SEARCH_SECONDS))
-        rows, following = await ask(connection, plan)
+        rows, following = await run(connection, plan)
         is_partial = bool(following) and len(rows) < JOBS_PER_PAGE
         sides, total = await self.pages.sides.read(connection, text)
         return {
             "rows": rows,
             "next": following,
-            "reached_wt": await ask(connection, reached_wt(search, following)) if is_partial else 0,
+            "reached_wt": await run(connection, reached_wt(search, following)) if is_partial else 0,
             "state": value_of(text, "state").capitalize(),
-            "actions": actions_for(*[row["state"] for row in rows]),
+            "actions": actions_for(*[row.state or "" for row in rows]),
             "sides": sides,
             "total": total,
         }
@@ -83,8 +83,7 @@ class JobPages:
             bounds.JOB_ID(text)
         except BadCommand:
             return ""
-        found = (await self.pages.connection.query("state", {"job_id": text})).value
-        return "" if found is None else text
+        return text if await run(self.pages.connection, reads.job_state(text)) else ""
 
     async def show(self, request: Request) -> Response:
         """All about one job: attempts, progress and log."""
@@ -95,23 +94,23 @@ class JobPages:
             "job": found,
             "fields": {name: text for name, text in fields.items() if text and name not in SHOWN_ABOVE},
             "progress": fields["progress"],
-            "actions": actions_for(found["state"]),
+            "actions": actions_for(found.state or ""),
             "is_editable": not why_not(found),
             "result": result_text(request.query_params.get("done", "")),
-            "steps": steps_of(found["history"], found["deliveries"]),
+            "steps": steps_of(found.history, found.deliveries),
             "parts_of": parts_of,
             **await self._alike(found),
         }
         return page(request, "job.html", context)
 
-    async def _alike(self, job: Row) -> dict[str, Any]:
+    async def _alike(self, job: JobRow) -> dict[str, Any]:
         """The search for jobs that failed with the same error, and how many others there are: None
         if there are too many to count."""
-        if not job["error"] or not job["error"][0]:
+        if not job.error or not job.error[0]:
             return {"alike": "", "others": None}
-        alike = with_term("state:failed", "error", job["error"][0])
+        alike = with_term("state:failed", "error", job.error[0])
         found = await self.pages.sides.count(self.pages.connection, alike)
-        others = max(0, found.total - (job["state"] == FAILED))  # the count may be older than the job
+        others = max(0, found.total - (job.state == FAILED))  # the count may be older than the job
         return {"alike": alike, "others": others if found.is_complete else None}
 
 

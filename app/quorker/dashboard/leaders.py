@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorker.cli.output import duration_text
+from quorker.admin.text import duration_text
 from quorker.dashboard.members import Event, Report
 
 LABEL_SHARE: Final = 6.0  # percent of the width that the text in a bar needs

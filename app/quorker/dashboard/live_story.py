@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from quorker.cli.output import duration_text
+from quorker.admin.text import duration_text
 from quorker.dashboard.members import Event as Remembered
 from quorker.dashboard.members import Report
 from quorker_sim.stories.story import NEMESIS, Event, Kind, Story

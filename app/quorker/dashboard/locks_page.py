@@ -9,11 +9,12 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.cli.cluster import lock_end
-from quorker.cli.output import Row
-from quorker.cli.resources import all_rows
+from quorker.admin import reads
+from quorker.admin.reads import run
+from quorker.admin.rows import LockRow, WorkerRow
+from quorker.admin.text import lock_end
 from quorker.dashboard.pages import Pages
-from quorker.dashboard.paging import read_page
+from quorker.dashboard.paging import ROWS, first_rank
 from quorker.dashboard.rendering import page
 
 
@@ -26,19 +27,23 @@ class LockPage:
     async def show(self, request: Request) -> Response:
         """In the order in which they were first taken."""
         connection = self.pages.connection
-        rows, following = await read_page(request, connection, "locks")
-        sessions = {row["id"]: row for row in await all_rows(connection, "sessions")} if rows else {}
-        context = {"rows": [_with_names(row, sessions) for row in rows], "next": following}
+        rows = await run(connection, reads.locks(ROWS, str(first_rank(request))))
+        sessions = (
+            {row.session: row for row in await run(connection, reads.workers(with_clients=True))}
+            if rows
+            else {}
+        )
+        context = {"rows": [_with_names(row, sessions) for row in rows], "next": rows.after}
         return page(request, "locks.html", {**await self.pages.frame(), **context})
 
 
-def _with_names(row: Row, sessions: Mapping[int, Mapping[str, Any]]) -> Row:
+def _with_names(row: LockRow, sessions: Mapping[int | None, WorkerRow]) -> dict[str, Any]:
     """`holder` and `queue`: names of the processes. `is_worker`: does the holder run jobs."""
-    holder = sessions.get(row["session"])
+    holder = sessions.get(row.session)
     return {
-        **row,
-        "holder": row["worker"] or row["owner"] or f"session {row['session']}",
-        "is_worker": bool(holder and holder["slots"]),
+        **vars(row),
+        "holder": row.holder,
+        "is_worker": bool(holder and holder.slots),
         "ends": lock_end(row),
-        "queue": [sessions[each]["name"] for each in row["waiters"] if each in sessions],
+        "queue": [sessions[each].name for each in row.waiters if each in sessions],
     }

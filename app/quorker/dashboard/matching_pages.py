@@ -10,24 +10,18 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from quorker.admin import kinds
+from quorker.admin.bulk import Step, change_jobs, change_step, changeable, states_to_change
 from quorker.admin.counts import count_jobs
-from quorker.cli.jobs import JOBS
-from quorker.cli.resources import ask
+from quorker.admin.reads import run
+from quorker.admin.search import time_limit
+from quorker.admin.search_language import current_moment, read_moment, read_search
 from quorker.dashboard.actions import action_of
-from quorker.dashboard.audit import record
 from quorker.dashboard.forms import read_form
-from quorker.dashboard.matching_jobs import (
-    Step,
-    change_matches,
-    change_selected,
-    changeable,
-    read_moment,
-    record_step,
-)
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.pages import Pages
-from quorker.dashboard.paging import time_limit, whole_number
+from quorker.dashboard.paging import whole_number
 from quorker.dashboard.rendering import page
-from quorker.dashboard.search_box import current_moment, read_search
 from quorker_core.errors import InvalidInput
 
 COUNT_SECONDS: Final = 1.0
@@ -56,12 +50,16 @@ class MatchingPages:
             "is_complete": True,
         }
         if "all" not in query:
-            ids = JOBS.checked(query.getlist("id"))
+            ids = kinds.JOB.checked(query.getlist("id"))
             return await self._page(request, {**context, "ids": " ".join(ids), "count": len(ids)}, text)
         listed = read_search(text, at.now_wt)
         needs_state = not listed.states and not action.verb.states
-        search = listed if needs_state else changeable(text, action, at)
-        found = await ask(self.pages.connection, count_jobs(search, is_over=time_limit(COUNT_SECONDS)))
+        search = (
+            listed
+            if needs_state
+            else changeable(read_search(text, at.now_wt), action.verb, action.states, at)
+        )
+        found = await run(self.pages.connection, count_jobs(search, is_over=time_limit(COUNT_SECONDS)))
         if needs_state:
             context["choices"] = {
                 state: count for state, count in found.by["state"].most_common() if state in action.states
@@ -80,13 +78,17 @@ class MatchingPages:
             raise InvalidInput(f"at is {form['at']!r}: open the page with the button again")
         connection = self.pages.connection
         if ids := form["ids"].split():
-            ids = JOBS.checked(ids)
-            await record(request, connection, f"{action.text}: the selected jobs {', '.join(ids)}")
-            step = await change_selected(connection, action, read_search(text, at.now_wt), ids)
+            ids = kinds.JOB.checked(ids)
+            states = states_to_change(read_search(text, at.now_wt), action.verb, action.states)
+            step = Step.of(
+                await change_jobs(connection, user_of(request), action.verb, dict.fromkeys(ids, states))
+            )
         else:
-            search, after = changeable(text, action, at), form.get("after", "")
-            await record_step(request, connection, action, text, "" if after else str(_number(form, "count")))
-            step = await change_matches(connection, action.verb, search, after)
+            search, after = (
+                changeable(read_search(text, at.now_wt), action.verb, action.states, at),
+                form.get("after", ""),
+            )
+            step = await change_step(connection, user_of(request), action.verb, search, after)
         context = {
             "action": action,
             "name": request.path_params["action"],

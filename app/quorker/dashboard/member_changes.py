@@ -3,28 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, Protocol, runtime_checkable
+from typing import Final
 
-from starlette.requests import Request
-
-from quorker.dashboard.audit import record
 from quorker.dashboard.paging import whole_number
 from quorker.dashboard.quorum import Quorum, quorum_of
-from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.errors import InvalidInput
 from quorker_core.member.changes import Action, MemberChange
-from quorker_transport.connection import Connection, Status
+from quorker_transport.connection import Status
 from quorker_transport.member.membership import check_change
 
 STEPS: Final = {"add": Action.ADD, "remove": Action.REMOVE, "lead": Action.LEAD}
 """The changes that the dashboard offers, by their names in addresses."""
-WORDS: Final = {Action.ADD: "Add", Action.REMOVE: "Remove", Action.LEAD: "Hand over to"}
-
-
-@runtime_checkable
-class ChangesMembers(Protocol):
-    """The connections to a real cluster."""
-
-    async def change_member(self, change: MemberChange, *, timeout: float | None = None) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +69,3 @@ def read_node(text: str) -> int:
     if node is None:
         raise InvalidInput(f"{text!r} is no id of a member: give a number such as 4")
     return node
-
-
-async def make_change(request: Request, connection: Connection, change: MemberChange) -> None:
-    """Returns once it is in force. Raises `InvalidInput`, or `Rejected` with the reason."""
-    check_change(change)
-    if not isinstance(connection, ChangesMembers):
-        raise Rejected("no_members", "a store in memory has no members to change")
-    where = f" at {change.address}" if change.address else ""
-    await record(request, connection, f"{WORDS[change.action]} member {change.node_id}{where}", "/cluster")
-    await connection.change_member(change)

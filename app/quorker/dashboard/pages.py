@@ -9,15 +9,15 @@ from typing import Any, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.cli.jobs import JOBS, read_details
-from quorker.cli.members import untaken_tasks
-from quorker.cli.output import Row
+from quorker.admin import reads
+from quorker.admin.reads import run
+from quorker.admin.rows import JobDetailRow
+from quorker.admin.search_language import with_term
 from quorker.client.gateway import OpensClients
 from quorker.dashboard.history import PERIODS, read_bars
 from quorker.dashboard.queue_table import count_late, read_by_lateness
 from quorker.dashboard.quorum import quorum_of
 from quorker.dashboard.rendering import page
-from quorker.dashboard.search_box import with_term
 from quorker.dashboard.side_lists import SideLists
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_transport.connection import Connection, Status
@@ -43,7 +43,7 @@ class Pages:
             "by": by,
             "periods": PERIODS,
             "queues": (await read_by_lateness(self.connection))[:QUEUES_SHOWN],
-            "untaken": await untaken_tasks(self.connection, TASK_SAMPLE),
+            "untaken": await run(self.connection, reads.untaken_tasks(TASK_SAMPLE)),
             "failures": await self._failures(),
         }
         return page(request, "overview.html", {**await self.frame(), **context})
@@ -55,14 +55,9 @@ class Pages:
         errors = found.by["error"].most_common(ERRORS_SHOWN) if found.is_complete else []
         return [(error, jobs, with_term("state:failed", "error", error)) for error, jobs in errors if error]
 
-    async def find_job(self, job_id: str) -> Row:
+    async def find_job(self, job_id: str) -> JobDetailRow:
         """Also without a leader, if the asked member has the job. Raises `JobNotFound`."""
-        JOBS.checked([job_id])
-        found = await read_details(self.connection, job_id, "local")
-        found = found or await read_details(self.connection, job_id)
-        if found is None:
-            raise JOBS.not_found([job_id])
-        return found
+        return await run(self.connection, reads.job(job_id))
 
     async def frame(self) -> dict[str, Any]:
         """What every page shows around its content."""

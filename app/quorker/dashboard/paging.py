@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
-import trio
 from starlette.requests import Request
 
 from quorker_core.errors import QuorkerError
@@ -23,15 +22,6 @@ def one_page(request: Request, rows: Sequence[T]) -> tuple[Sequence[T], int | No
     return rows[start:following], following if len(rows) > following else None
 
 
-async def read_page(
-    request: Request, connection: Connection, query: str
-) -> tuple[list[dict[str, Any]], int | None]:
-    """The same for a query that takes `start` and `count`."""
-    start = first_rank(request)
-    rows = (await connection.query(query, {"start": start, "count": ROWS + 1})).value
-    return rows[:ROWS], start + ROWS if len(rows) > ROWS else None
-
-
 def first_rank(request: Request) -> int:
     return whole_number(request.query_params.get("start", ""), 9) or 0
 
@@ -39,12 +29,6 @@ def first_rank(request: Request) -> int:
 def whole_number(text: str, digits_max: int = 18) -> int | None:
     """A number out of an address or a form; None for any other text."""
     return int(text) if text.isascii() and text.isdecimal() and len(text) <= digits_max else None
-
-
-def time_limit(seconds: float) -> Callable[[], bool]:
-    """For searches and counts, which ask it whether their time is over."""
-    until = trio.current_time() + seconds
-    return lambda: trio.current_time() > until
 
 
 async def newer(connection: Connection, query: str, args: dict[str, Any], otherwise: Any) -> Any:

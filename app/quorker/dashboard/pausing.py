@@ -8,15 +8,14 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from quorker.cli.output import Row, shortened
-from quorker.cli.resources import Resource, ask, submit
-from quorker.dashboard.audit import record
+from quorker.admin import changes
+from quorker.admin.kinds import Kind
+from quorker.admin.reads import run
+from quorker.admin.rows import QueueRow, RecurringRow, WorkerRow
 from quorker.dashboard.forms import read_form
-from quorker.dashboard.guard import USER
+from quorker.dashboard.guard import user_of
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.rendering import address, page, root_of
-from quorker.values.checks import reason_and_author
-from quorker_core.jobs.commands import bounds
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +24,7 @@ class Pausing:
     send. `note`: what a pause does."""
 
     pages: Pages
-    resource: Resource
+    kind: Kind
     noun: str
     path: str
     note: str
@@ -57,25 +56,16 @@ class Pausing:
 
     async def change(self, request: Request, name: str, paused: bool, reason: str = "") -> bool:
         """Returns whether it changed. Raises like `pause`."""
-        resource, connection = self.resource, self.pages.connection
-        (name,) = resource.checked([name])
-        user = request.scope.get(USER)
-        author = None if user is None else shortened(str(user), bounds.NAME_CHARS_MAX)
-        why = reason_and_author(reason, author) if paused else ()
-        assert resource.set_paused is not None, "only what can be paused has these buttons"
-        what = f"{'Pause' if paused else 'Resume'}: {self.noun} {name}"
-        await record(request, connection, what, address("", self.path, name=name))
-        command = resource.set_paused(name, paused, *why)
-        return bool(await ask(connection, submit(resource, name, command)))
+        if paused:
+            return await run(self.pages.connection, changes.pause(user_of(request), self.kind, name, reason))
+        return await run(self.pages.connection, changes.resume(user_of(request), self.kind, name))
 
-    def result(self, request: Request, row: Row | None) -> str:
+    def result(self, request: Request, row: QueueRow | WorkerRow | RecurringRow | None) -> str:
         """What to say after a button was pressed, as it is by now."""
         if row is None or request.query_params.get("done") != "pause":
             return ""
-        is_paused = row["paused"] if "paused" in row else row["pause"]
-        return (
-            f"{self.noun.capitalize()} {row[self.resource.key]} is {'paused' if is_paused else 'not paused'}."
-        )
+        name = row.id if isinstance(row, RecurringRow) else row.name
+        return f"{self.noun.capitalize()} {name} is {'paused' if row.paused else 'not paused'}."
 
 
 def back(request: Request, path: str, name: str, done: str = "pause") -> Response:

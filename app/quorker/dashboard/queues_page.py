@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.cli.cluster import QUEUES
+from quorker.admin import kinds
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.pausing import Pausing
 from quorker.dashboard.queue_table import read_by_lateness
@@ -30,10 +30,10 @@ class QueuePages:
     async def show(self, request: Request) -> Response:
         """All queues, the late ones first."""
         queues = await read_by_lateness(self.pages.connection)
-        chosen = next((row for row in queues if row["name"] == request.query_params.get("name")), None)
+        chosen = next((row for row in queues if row.name == request.query_params.get("name")), None)
         context = {"queues": queues, "result": self.pausing().result(request, chosen)}
         return page(request, "queues.html", {**await self.pages.frame(), **context})
 
     def pausing(self) -> Pausing:
         """Their buttons Pause and Resume."""
-        return Pausing(self.pages, QUEUES, "queue", "/queues", NOTE)
+        return Pausing(self.pages, kinds.QUEUE, "queue", "/queues", NOTE)

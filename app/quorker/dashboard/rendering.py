@@ -13,7 +13,7 @@ from markupsafe import Markup, escape
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
-from quorker.cli.output import (
+from quorker.admin.text import (
     age_text,
     call_text,
     count_text,

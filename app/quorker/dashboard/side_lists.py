@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from quorker.admin.counts import JobCounts, count_jobs
-from quorker.cli.resources import ask
-from quorker.dashboard.search_box import current_search, value_of, with_term
+from quorker.admin.reads import run
+from quorker.admin.search_language import current_search, value_of, with_term
 from quorker_transport.connection import Connection
 
 FRESH_SECONDS: Final = 5.0
@@ -52,7 +52,7 @@ class SideLists:
         counted, found = self._kept.get(text, (0.0, None))
         if found is None or now - counted > FRESH_SECONDS:
             search = await current_search(connection, text)
-            found = await ask(connection, count_jobs(search, lambda: True, *NAMES))
+            found = await run(connection, count_jobs(search, lambda: True, *NAMES))
             if len(self._kept) >= KEPT_MAX:
                 self._kept.clear()
             self._kept[text] = now, found

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorker.cli.output import duration_text
+from quorker.admin.text import duration_text
 from quorker_sim.stories.explain import RARE, chosen
 from quorker_sim.stories.spans import Span, spans_of
 from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story

@@ -6,8 +6,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
-from quorker.cli.output import Row
-from quorker.recurring import coming_slots, zone_of
+from quorker.admin.rows import RecurringRow
 from quorker_core.jobs.cron import BadSchedule, next_clock_change, slots
 
 MINUTE_MS: Final = 60_000
@@ -22,23 +21,23 @@ def axis_start(now_wt: int) -> int:
     return now_wt // HOUR_MS * HOUR_MS
 
 
-def day_ticks(row: Row, now_wt: int) -> list[int]:
+def day_ticks(row: RecurringRow, now_wt: int) -> list[int]:
     """Minutes from the start of the axis to each run that is still to come today; of runs that
     follow closely, only some."""
     start = axis_start(now_wt)
-    if row["paused"] or row["error"]:
+    if row.paused or row.error:
         return []
-    if row["every_ms"]:
-        coming = coming_slots(row, 1, now_wt)
+    if row.every_ms:
+        coming = row.next_slots(1, now_wt)
         first = round(coming[0].timestamp() * 1000) if coming else start + DAY_MS
-        step = row["every_ms"] * -(-APART_MS // row["every_ms"])
+        step = row.every_ms * -(-APART_MS // row.every_ms)
         found = tuple(range(first, start + DAY_MS, step))
     else:
         try:
-            found = _cron_ticks(row["cron"], row["zone"], start)
+            found = _cron_ticks(row.cron, row.zone, start)
         except BadSchedule:  # a zone that only other machines know
             return []
-    begin_wt, end_wt = max(now_wt, row.get("start_wt") or 0), row.get("end_wt") or start + DAY_MS
+    begin_wt, end_wt = max(now_wt, row.start_wt or 0), row.end_wt or start + DAY_MS
     return [(slot - start) // MINUTE_MS for slot in found if begin_wt <= slot <= end_wt]
 
 
@@ -52,38 +51,38 @@ def _cron_ticks(cron: str, zone: str, start: int) -> tuple[int, ...]:
     return tuple(found)
 
 
-def clock_warning(row: Row, now_wt: int) -> tuple[datetime, str] | None:
+def clock_warning(row: RecurringRow, now_wt: int) -> tuple[datetime, str] | None:
     """The day of the next change of the clock that moves, repeats or leaves out a run, and what it
     does. None for intervals, and for runs in each hour."""
-    parts = row["cron"].split()
-    if row["error"] or len(parts) < 5 or parts[-4].startswith("*"):
+    parts = row.cron.split()
+    if row.error or len(parts) < 5 or parts[-4].startswith("*"):
         return None
-    after = max(now_wt, row.get("start_wt") or 0)
-    until_wt = min(now_wt + YEAR_MS, row.get("end_wt") or now_wt + YEAR_MS)
+    after = max(now_wt, row.start_wt or 0)
+    until_wt = min(now_wt + YEAR_MS, row.end_wt or now_wt + YEAR_MS)
     try:
-        while change := next_clock_change(row["zone"], after, until_wt):
+        while change := next_clock_change(row.zone, after, until_wt):
             if text := _effect(row, *change):
-                return datetime.fromtimestamp(change[0] / 1000, zone_of(row)), text
+                return datetime.fromtimestamp(change[0] / 1000, row.time_zone), text
             after = change[0]
     except BadSchedule:
         pass
     return None
 
 
-def _effect(row: Row, at_wt: int, forward_ms: int) -> str:
+def _effect(row: RecurringRow, at_wt: int, forward_ms: int) -> str:
     """What a change does to the runs that are due in the hour that the clock skips or repeats."""
-    zone = zone_of(row)
+    zone = row.time_zone
     before = datetime.fromtimestamp(at_wt / 1000 - 1, zone).replace(tzinfo=None) + timedelta(seconds=1)
     shown_wt = round((before - datetime(1970, 1, 1)).total_seconds() * 1000)
     begin_wt = shown_wt if forward_ms > 0 else shown_wt + forward_ms
-    due = slots(row["cron"], "UTC", begin_wt - 1, begin_wt + abs(forward_ms) - 1, 1)
+    due = slots(row.cron, "UTC", begin_wt - 1, begin_wt + abs(forward_ms) - 1, 1)
     if not due:
         return ""
     time = f"{datetime(1970, 1, 1) + timedelta(milliseconds=due[0]):%H:%M}"
     if forward_ms > 0:
         runs_at = datetime.fromtimestamp(at_wt / 1000, zone)
         return f"runs at {runs_at:%H:%M}. Clocks go forward, so {time} does not exist that day."
-    runs = slots(row["cron"], row["zone"], at_wt + forward_ms - 1, at_wt - forward_ms - 1, 1000)
+    runs = slots(row.cron, row.zone, at_wt + forward_ms - 1, at_wt - forward_ms - 1, 1000)
     shown = [datetime.fromtimestamp(slot / 1000, zone).strftime("%H:%M") for slot in runs]
     times = "once" if shown.count(time) == 1 else "twice"
     return f"runs {times}. Clocks go back, so {time} comes twice that day."

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.cli.cluster import SERVERS, queue_shares, read_servers
-from quorker.cli.output import Row
+from quorker.admin import kinds, reads
+from quorker.admin.reads import run
+from quorker.admin.rows import WorkerRow
+from quorker.admin.text import queue_shares
 from quorker.dashboard.members import Report, Reporters
 from quorker.dashboard.pages import Pages
 from quorker.dashboard.paging import one_page
@@ -38,37 +40,47 @@ class WorkerPages:
         found = await read_workers(self.pages.connection, self.reporters)
         shown, following = one_page(request, found)
         name = request.query_params.get("name")
-        chosen = next((row for row in found if row["name"] == name), None)
+        chosen = next((row for row in found if row.name == name), None)
         context = {
             "rows": shown,
             "next": following,
             "count": len(found),
-            "busy": sum(row["busy"] or 0 for row in found),
-            "slots": sum(row["slots"] for row in found),
+            "busy": sum(row.busy or 0 for row in found),
+            "slots": sum(row.slots for row in found),
             "chosen": chosen,
-            "jobs": await _jobs_of(self.pages.connection, chosen) if chosen else (),
+            "jobs": (await run(self.pages.connection, reads.jobs_of_worker(chosen)))[:JOBS_SHOWN]
+            if chosen
+            else (),
             "result": self.pausing().result(request, chosen),
         }
         return page(request, "workers.html", {**await self.pages.frame(), **context})
 
     def pausing(self) -> Pausing:
         """Their buttons Pause and Resume."""
-        return Pausing(self.pages, SERVERS, "worker", "/workers", NOTE)
+        return Pausing(self.pages, kinds.WORKER, "worker", "/workers", NOTE)
 
 
-async def read_workers(connection: Connection, reporters: Reporters) -> list[Row]:
+@dataclass(frozen=True, kw_only=True)
+class ShownWorker(WorkerRow):
+    shares: str
+    member: int | None
+    version: str | None
+    memory_mib: int | None
+
+
+async def read_workers(connection: Connection, reporters: Reporters) -> list[ShownWorker]:
     """The busiest first. `member`: the one that it is. `version` and `memory_mib`: None for workers
     of 0.1.0, and for half a minute after a worker has changed its member."""
     known = _known(await reporters.read())
-    unknown: Row = {"member": None, "version": None, "memory_mib": None}
+    unknown: Mapping[str, Any] = {"member": None, "version": None, "memory_mib": None}
     found = [
-        {**row, "shares": queue_shares(row), **known.get(row["session"], unknown)}
-        for row in await read_servers(connection)
+        ShownWorker.of(row.reply, shares=queue_shares(row), **known.get(row.session, unknown))
+        for row in await run(connection, reads.workers())
     ]
-    return sorted(found, key=lambda row: (-(row["busy"] or 0) / row["slots"], row["name"]))
+    return sorted(found, key=lambda row: (-(row.busy or 0) / row.slots, row.name))
 
 
-def _known(reports: Mapping[int, Report]) -> Mapping[int, Row]:
+def _known(reports: Mapping[int, Report]) -> Mapping[int | None, Mapping[str, Any]]:
     """By session."""
     return {
         session: {
@@ -79,12 +91,3 @@ def _known(reports: Mapping[int, Report]) -> Mapping[int, Row]:
         for node, report in reports.items()
         for session, version, memory_mib in report.workers
     }
-
-
-async def _jobs_of(connection: Connection, worker: Row) -> list[Row]:
-    """The jobs that run there, the longest first."""
-    found: list[Row] = []
-    for queue in worker["queues"]:
-        taken = (await connection.query("fetched_jobs", {"queue": queue, "count": 10_000})).value
-        found += [row for _, row in taken if row and row["lease"]["session"] == worker["session"]]
-    return sorted(found, key=lambda row: row["lease"]["since_wt"])[:JOBS_SHOWN]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
+from functools import partial
 from typing import Any
 
 import pytest
@@ -11,18 +12,13 @@ import trio.testing
 
 from quorker import Retry
 from quorker.admin import events
-from quorker.admin.search import JobSearch, Row, search_page
-from quorker.cli.jobs import (
-    CANCEL,
-    DELETE,
-    EVERYTHING,
-    REQUEUE,
-    Filters,
-    JobVerb,
-    SearchFilters,
-    retries_text,
-)
-from quorker.cli.resources import ChangeResult, ask, change_all, change_one
+from quorker.admin.bulk import change_all, change_one
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, ChangeResult, JobVerb
+from quorker.admin.reads import run
+from quorker.admin.rows import JobRow, RetryRow
+from quorker.admin.search import JobSearch, search_page
+from quorker.admin.text import retries_text
+from quorker.cli.jobs import EVERYTHING, Filters, SearchFilters
 from quorker.cli.tail import follow
 from quorker.cli.values import Duration
 from quorker.client.operations import ConnectionHost, run_operation
@@ -58,11 +54,11 @@ def wanted(**given: Any) -> JobSearch:
 
 
 async def found(connection: MemoryConnection, **given: Any) -> list[str]:
-    return [row["id"] for row in await everything(connection, wanted(**given))]
+    return [row.id for row in await everything(connection, wanted(**given))]
 
 
-async def everything(connection: MemoryConnection, search: JobSearch) -> list[Row]:
-    return (await ask(connection, search_page(search, EVERYTHING)))[0]
+async def everything(connection: MemoryConnection, search: JobSearch) -> list[JobRow]:
+    return (await run(connection, search_page(search, EVERYTHING)))[0]
 
 
 async def ids_by_page(connection: MemoryConnection, search: JobSearch, limit: int) -> list[list[str]]:
@@ -70,8 +66,8 @@ async def ids_by_page(connection: MemoryConnection, search: JobSearch, limit: in
     pages: list[list[str]] = []
     after = ""
     while True:
-        rows, after = await ask(connection, search_page(search, limit, after))
-        pages.append([row["id"] for row in rows])
+        rows, after = await run(connection, search_page(search, limit, after))
+        pages.append([row.id for row in rows])
         if not after:
             return pages
 
@@ -126,18 +122,18 @@ async def test_every_page_matches_all_filters(memory: MemoryStore, given: dict[s
     pages = await ids_by_page(connection, wanted(**given), 3)
     ids = [job_id for page in pages for job_id in page]
     assert len(ids) == len(set(ids))
-    assert set(ids) == {row["id"] for row in await everything(connection, JobSearch()) if fits(row, given)}
+    assert set(ids) == {row.id for row in await everything(connection, JobSearch()) if fits(row, given)}
 
 
-def fits(row: Row, given: dict[str, Any]) -> bool:
+def fits(row: JobRow, given: dict[str, Any]) -> bool:
     """A simple reference for the filters."""
-    states = [state.capitalize() for state in given.get("state", [row["state"]])]
-    number = decode_call(row["args"])[1]["number"]
+    states = [state.capitalize() for state in given.get("state", [row.state])]
+    number = decode_call(row.args)[1]["number"]
     return (
-        row["state"] in states
-        and fnmatchcase(row["task"], given.get("task", "*"))
-        and row["queue"] == given.get("queue", row["queue"])
-        and given.get("tag", "t") in row["tags"]
+        row.state in states
+        and fnmatchcase(row.task, given.get("task", "*"))
+        and row.queue == given.get("queue", row.queue)
+        and given.get("tag", "t") in row.tags
         and ("where" not in given or number == 7)
     )
 
@@ -146,12 +142,12 @@ async def test_jobs_deleted_between_pages_hide_no_others(memory: MemoryStore) ->
     connection = memory.connect()
     ids = await enqueue(memory, connection, *[NewJob("send", b"")] * 10)
     search = wanted(state=("enqueued",))
-    rows, after = await ask(connection, search_page(search, 4))
-    assert [row["id"] for row in rows] == ids[:5:-1]
+    rows, after = await run(connection, search_page(search, 4))
+    assert [row.id for row in rows] == ids[:5:-1]
     for gone in (ids[9], ids[6], ids[3]):
         await connection.submit(DeleteJob(gone))
-    rest, after = await ask(connection, search_page(search, 100, after))
-    assert [row["id"] for row in rest] == [ids[5], ids[4], *ids[2::-1]]
+    rest, after = await run(connection, search_page(search, 100, after))
+    assert [row.id for row in rest] == [ids[5], ids[4], *ids[2::-1]]
     assert after == ""
 
 
@@ -162,8 +158,8 @@ async def test_stopped_search_continues_where_it_was(memory: MemoryStore) -> Non
     found, after, pages = list[str](), "", 0
     while after or not pages:
         search = search_page(wanted(where=("share=0.5",)), 5, after, is_over=lambda: True)
-        rows, after = await ask(connection, search)
-        found.extend(row["id"] for row in rows)
+        rows, after = await run(connection, search)
+        found.extend(row.id for row in rows)
         pages += 1
     assert found == ids[:1]
     assert pages == 3
@@ -172,14 +168,14 @@ async def test_stopped_search_continues_where_it_was(memory: MemoryStore) -> Non
 async def test_last_match_has_no_next_page(memory: MemoryStore) -> None:
     connection = memory.connect()
     ids = await enqueue(memory, connection, *[NewJob("send", b"")] * 3, NewJob("count", b""))
-    rows, after = await ask(connection, search_page(wanted(task="count", state=("enqueued",)), 1))
-    assert ([row["id"] for row in rows], after) == ([ids[3]], "")
+    rows, after = await run(connection, search_page(wanted(task="count", state=("enqueued",)), 1))
+    assert ([row.id for row in rows], after) == ([ids[3]], "")
 
 
 async def test_bad_page_cursor_is_refused(memory: MemoryStore) -> None:
     for after in ("Failed:1", "changed:x", "changed:-1", ",", "created"):
         with pytest.raises(InvalidInput, match="no page begins after"):
-            await ask(memory.connect(), search_page(JobSearch(), 1, after))
+            await run(memory.connect(), search_page(JobSearch(), 1, after))
 
 
 # Search -------------------------------------------------------------------------------------------
@@ -219,19 +215,19 @@ async def test_parameters_of_a_known_task_have_names(memory: MemoryStore) -> Non
     rows, _ = await run_operation(
         search_page(search, 9, names={"send": ("user",)}.__getitem__), ConnectionHost(connection)
     )
-    assert [row["id"] for row in rows] == [by_name, by_place]
+    assert [row.id for row in rows] == [by_name, by_place]
 
 
 async def test_jobs_are_found_by_age(memory: MemoryStore) -> None:
     connection = memory.connect()
     old, new = await enqueue(memory, connection, NewJob("send", b""), NewJob("send", b""))
-    (row,) = [row for row in await everything(connection, JobSearch()) if row["id"] == new]
-    search = SearchFilters(since=Duration(1)).search(row["created_wt"] + 1000)
-    assert [each["id"] for each in await everything(connection, search)] == [new]
+    (row,) = [row for row in await everything(connection, JobSearch()) if row.id == new]
+    search = SearchFilters(since=Duration(1)).search(row.created_wt + 1000)
+    assert [each.id for each in await everything(connection, search)] == [new]
     memory.advance(10)
     await connection.submit(DeleteJob(old))
-    search = SearchFilters(changed_since=Duration(1)).search(row["created_wt"] + 1001)
-    assert [each["id"] for each in await everything(connection, search)] == [old]
+    search = SearchFilters(changed_since=Duration(1)).search(row.created_wt + 1001)
+    assert [each.id for each in await everything(connection, search)] == [old]
 
 
 @pytest.mark.parametrize(
@@ -258,7 +254,7 @@ async def test_job_that_left_its_state_is_skipped(memory: MemoryStore) -> None:
     (job_id,) = await enqueue(memory, connection, NewJob("send", b"", delay_ms=LATER_MS))
 
     async def change(verb: JobVerb, job_id: str, *states: str) -> ChangeResult:
-        return await change_one(connection, verb.on({job_id: states}).change, job_id)
+        return await change_one(connection, partial(verb.apply, expected=states), job_id)
 
     assert (await change(REQUEUE, job_id, "Failed")).ending == "skipped"
     assert await change(CANCEL, job_id, "Scheduled") == ChangeResult(job_id, "changed")
@@ -285,7 +281,7 @@ async def test_every_job_is_reported_when_the_cluster_stops_answering(memory: Me
     silent = SoonSilent(memory, "test", LATER_MS)
     silent.takes = 50
     outcomes: list[ChangeResult] = []
-    await change_all(silent, DELETE.on(dict.fromkeys(ids, ())).change, ids, outcomes.append)
+    await change_all(silent, partial(DELETE.apply, expected=()), ids, outcomes.append)
     assert sorted(each.id for each in outcomes) == sorted(ids)
     assert sum(each.ending == "changed" for each in outcomes) == 50
     whys = [each.why for each in outcomes if each.ending == "failed"]
@@ -309,10 +305,10 @@ class Watcher:
     async def run(self) -> None:
         await follow(self._connection, self._wanted, 1.0, self._show)
 
-    def _show(self, rows: list[Row]) -> bool:
+    def _show(self, rows: list[JobRow]) -> bool:
         self.looks += 1
         for row in rows:
-            self._send.send_nowait((row["id"], row["state"]))
+            self._send.send_nowait((row.id, row.state))
         return True
 
     async def see(self, count: int) -> list[tuple[str, str]]:
@@ -373,7 +369,7 @@ async def test_tail_reads_only_the_clock_while_nothing_happens(
     assert connection.asked == ["clock"] * 10
 
 
-def go_on(_: list[Row]) -> bool:
+def go_on(_: list[JobRow]) -> bool:
     return True
 
 
@@ -398,5 +394,5 @@ class Counted(MemoryConnection):
     ],
 )
 async def test_retry_rules_in_words(rule: Retry, text: str) -> None:
-    assert retries_text(rule.policy()._asdict()) == text
+    assert retries_text(RetryRow.of(rule.policy()._asdict())) == text
     assert retries_text(None) == ""

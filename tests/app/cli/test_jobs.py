@@ -391,19 +391,19 @@ def test_purge_refuses_what_does_not_wait(quorker: Quorker) -> None:
 @pytest.mark.slow
 def test_enqueueing_to_an_unserved_queue_is_noted(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "send", "1", "--queue", "mial")
-    assert "quorker: no server takes jobs from queue 'mial': the job waits until one does\n" in ran.err
+    assert "quorker: no worker takes jobs from queue 'mial': the job waits until one does\n" in ran.err
     assert queue_row(quorker, "mial")["servers"] == 0
     assert queue_row(quorker, "mail")["servers"] == 1
     assert re.search(r"^mial +1 +\d+ m?s +0 +0  no", ok(quorker("queue", "ls")), re.MULTILINE)
-    assert "no server" not in quorker("job", "enqueue", "send", "1", "--queue", "mail").err
+    assert "no worker" not in quorker("job", "enqueue", "send", "1", "--queue", "mail").err
 
 
 def test_servers_are_processes_that_run_jobs(quorker: Quorker) -> None:
-    rows = documents(quorker("server", "ls", "-o", "jsonl"))
+    rows = documents(quorker("workers", "ls", "-o", "jsonl"))
     assert [(row["name"], row["slots"], row["queues"]) for row in rows] == [
         ("node-1", 4, ["mail", "default"])
     ]
-    assert re.search(r"^node-1 +\d+  mail, default +4 ", ok(quorker("server", "ls")), re.MULTILINE)
+    assert re.search(r"^node-1 +\d+  mail, default +4 ", ok(quorker("workers", "ls")), re.MULTILINE)
 
 
 def test_locks_are_listed_with_their_holders(quorker: Quorker, node: Node) -> None:
@@ -422,7 +422,7 @@ def test_locks_are_listed_with_their_holders(quorker: Quorker, node: Node) -> No
         assert (row["resource"], row["token"], row["waiting"]) == ("invoice:7", lock.fence, 0)
         (client,) = [
             each
-            for each in documents(quorker("server", "ls", "--all", "-o", "jsonl"))
+            for each in documents(quorker("workers", "ls", "--all", "-o", "jsonl"))
             if each["session"] == row["session"]
         ]
         assert (client["slots"], client["locks"]) == (0, 1)

@@ -124,7 +124,7 @@ def test_status_of_a_node(quorker: Quorker) -> None:
     assert re.search(
         r"^log      applied (\d+), committed \d+, last \d+, behind by \d+$", shown, re.MULTILINE
     ), shown
-    until(lambda: as_json(quorker("server", "ls", "-o", "json")), "the workers have reported")
+    until(lambda: as_json(quorker("workers", "ls", "-o", "json")), "the workers have reported")
     found = as_json(quorker("status", "-o", "json"))
     assert found["member"]["leader"] == 1
     assert {queue["name"] for queue in found["queues"]} >= {"mail", "default"}
@@ -362,19 +362,19 @@ def test_dropped_log_lines_are_counted(quorker: Quorker) -> None:
 
 @pytest.mark.slow
 def test_server_is_paused_and_resumed(quorker: Quorker) -> None:
-    (server,) = until(lambda: as_json(quorker("server", "ls", "-o", "json")), "the workers have reported")
+    (server,) = until(lambda: as_json(quorker("workers", "ls", "-o", "json")), "the workers have reported")
     name = server["name"]
-    assert f"{name}  paused" in ok(quorker("server", "pause", name, "--reason", "why", "--author", "ann"))
-    assert "by ann: why" in ok(quorker("server", "ls"))
-    assert "was paused already" in ok(quorker("server", "pause", name))
+    assert f"{name}  paused" in ok(quorker("workers", "pause", name, "--reason", "why", "--author", "ann"))
+    assert "by ann: why" in ok(quorker("workers", "ls"))
+    assert "was paused already" in ok(quorker("workers", "pause", name))
     job_id = as_json(quorker("job", "enqueue", "talk", "0", "--app", "shop:app", "-o", "json"))["id"]
     assert as_json(quorker("job", "show", job_id, "-o", "json"))["state"] == "Enqueued"
-    assert f"{name}  resumed" in ok(quorker("server", "resume", name))
+    assert f"{name}  resumed" in ok(quorker("workers", "resume", name))
     assert ok(quorker("job", "log", job_id, "--follow")) == ""
-    ran = quorker("server", "pause", "nobody")
+    ran = quorker("workers", "pause", "nobody")
     assert (ran.code, ran.err) == (
         EXIT_CORRUPT,
-        "quorker: no server nobody in this cluster: `quorker server ls` lists them\n",
+        "quorker: no worker nobody in this cluster: `quorker workers ls` lists them\n",
     )
 
 
@@ -423,7 +423,7 @@ def test_server_is_paused_and_resumed(quorker: Quorker) -> None:
         (("node", "shop:app", "--queues", "mail=3,default"), "--queues 'default': write mail,default"),
         (("node", "shop:app", "--workers", "mail=many"), "--workers 'mail=many': write 8, or mail=4"),
         (("node", "shop:app", "--workers", "mail=4", "--queues", "mail"), "names the queues already"),
-        (("server", "pause"), "name at least one server: `quorker server ls` lists them"),
+        (("workers", "pause"), "name at least one worker: `quorker workers ls` lists them"),
         (("job", "log", ""), "job id=''"),
         (
             ("node", "shop:app", "--shutdown-timeout", "-1"),
@@ -491,12 +491,12 @@ def test_damaged_configuration_file_is_named(quorker: Quorker, tmp_path: Path) -
 
 def test_task_that_no_server_has_is_refused(quorker: Quorker) -> None:
     """With --unchecked it waits for a member with newer code."""
-    (server,) = until(lambda: as_json(quorker("server", "ls", "-o", "json")), "the workers have reported")
+    (server,) = until(lambda: as_json(quorker("workers", "ls", "-o", "json")), "the workers have reported")
     assert server["tasks"] == ["hourly", "send", "talk", "thumbnails"]
     ran = quorker("job", "enqueue", "sent")
     assert (ran.code, ran.out) == (EXIT_USAGE, "")
     assert ran.err == (
-        "quorker: no server has task 'sent'. Did you mean 'send'? Use --unchecked to enqueue it anyway\n"
+        "quorker: no worker has task 'sent'. Did you mean 'send'? Use --unchecked to enqueue it anyway\n"
     )
     job_id = ok(quorker("job", "enqueue", "sent", "--unchecked"), unchecked("sent"))[:13]
     until(lambda: "Scheduled" in ok(quorker("job", "show", job_id)), "a server has put it off")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker.dashboard import matching_jobs
+from quorker.admin import bulk
 
 API = "/api/v1"
 
@@ -93,8 +93,8 @@ async def test_jobs_are_cancelled_requeued_and_deleted(open_dashboard):
 
 @pytest.mark.trio
 async def test_all_that_match_are_changed_unless_too_many(open_dashboard, monkeypatch):
-    monkeypatch.setattr(matching_jobs, "STEP_SECONDS", 0)
-    monkeypatch.setattr(matching_jobs, "ROWS_AT_A_TIME", 2)
+    monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
+    monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 2)
     async with open_dashboard(workers=0) as browser:
         ids = [await enqueued(browser, args=[number], unchecked=True) for number in range(5)]
         change = {"q": "task:welcome", "at_most": 4}

@@ -16,6 +16,7 @@ async def test_each_action_leaves_an_entry(shop, open_dashboard, see):
         job = await shop.tasks["welcome"].aenqueue(1)
         await browser.post(f"/jobs/{job.id}/cancel", headers=OWN)
         await browser.post("/queues/pause", data={"name": "mail"}, headers=OWN)
+        await job.arequeue()
         await browser.delete(f"/api/v1/jobs/{job.id}")
         shown = see((await browser.get("/audit")).text)
         order = [shown.text.index(text) for text in ("Delete: job", "Pause: queue mail", "Cancel: job")]
@@ -29,18 +30,18 @@ async def test_edits_and_changes_of_many_jobs_leave_entries(shop, open_dashboard
     async with open_dashboard(workers=0) as browser:
         job = await shop.tasks["welcome"].aenqueue(1)
         async with shop.batch("letters") as batch:
-            await shop.tasks["welcome"].aenqueue(2)
+            await shop.tasks["welcome"].using(batch=batch).aenqueue(2)
         await browser.post(f"/jobs/{job.id}/edit", data={"args": "[3]", "kwargs": "{}"}, headers=OWN)
         await browser.post(f"/batches/{batch.id}/cancel", headers=OWN)
         await browser.post("/api/v1/jobs/requeue", json={"q": "state:deleted", "at_most": 5})
         shown = see((await browser.get("/audit")).text).text
-        for entry in (f"Edit: job {job.id}", "Cancel: batch letters", "jobs that match state:deleted"):
+        for entry in (f"Edit: job {job.id}", "Cancel: batch letters", "1 job matching state:deleted"):
             assert entry in shown
 
 
 @pytest.mark.trio
 async def test_old_entries_are_forgotten(shop, open_dashboard, see, monkeypatch):
-    monkeypatch.setattr(audit, "ENTRIES_MAX", 3)
+    monkeypatch.setattr("quorker_core.jobs.rules.audit.AUDIT_ENTRIES_MAX", 3)
     monkeypatch.setattr(audit, "ENTRIES_PER_PAGE", 2)
     async with open_dashboard(workers=0) as browser:
         for number in range(5):

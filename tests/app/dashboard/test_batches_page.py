@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from quorker.dashboard.batch_graph import LINE, lay_out
@@ -40,7 +42,7 @@ async def test_unknown_batch_is_explained(open_dashboard, see):
 
 
 def job(job_id, parent_id="", part="member"):
-    return {"id": job_id, "parent_id": parent_id, "part": part, "task": "t", "args": b"", "args_size": 1}
+    return SimpleNamespace(id=job_id, parent_id=parent_id, part=part, task="t", has_all_arguments=False)
 
 
 def test_continuations_stand_at_the_right_of_their_parents():
@@ -55,7 +57,7 @@ def test_continuations_stand_at_the_right_of_their_parents():
     ]
     graph = lay_out(jobs)
     columns = sorted({node.x for node in graph.nodes})
-    places = {node.job["id"]: (columns.index(node.x), node.y // LINE) for node in graph.nodes}
+    places = {node.job.id: (columns.index(node.x), node.y // LINE) for node in graph.nodes}
     assert places == {
         "a": (0, 0),
         "c": (1, 0),
@@ -66,4 +68,4 @@ def test_continuations_stand_at_the_right_of_their_parents():
         "g": (3, 0),
     }
     assert graph.height == 4 * LINE
-    assert [node.job["id"] for node in graph.nodes if not node.from_x] == ["a", "b", "f"]
+    assert [node.job.id for node in graph.nodes if not node.from_x] == ["a", "b", "f"]

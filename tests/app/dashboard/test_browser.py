@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorker import JobFailed
-from quorker.dashboard import job_pages, matching_jobs
+from quorker.admin import bulk
+from quorker.dashboard import job_pages
 from quorker_jepsen_like.processes import process_cluster
 
 pytestmark = pytest.mark.slow
@@ -77,8 +78,8 @@ async def test_page_that_lost_its_server_says_so_until_it_is_back(shop, open_das
 
 @pytest.mark.trio
 async def test_all_matches_are_cancelled_in_steps(shop, open_dashboard, open_chromium, monkeypatch):
-    monkeypatch.setattr(matching_jobs, "STEP_SECONDS", 0)
-    monkeypatch.setattr(matching_jobs, "ROWS_AT_A_TIME", 10)
+    monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
+    monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 10)
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(60)])
         await page.visit(f"{browser.base_url}/jobs?q=state:enqueued")

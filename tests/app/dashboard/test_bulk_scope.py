@@ -9,8 +9,9 @@ import httpx2
 import pytest
 import trio
 
+from quorker.admin import search_language
 from quorker.cli import main
-from quorker.dashboard import asgi, search_box
+from quorker.dashboard import asgi
 from quorker.dashboard.job_actions import ACTIONS
 from quorker_core.jobs.commands.catalogue import CompleteJob, FailJob, FetchJobs
 from quorker_transport.clock import wall_ms
@@ -183,7 +184,7 @@ async def test_web_app_may_have_parameters_of_its_own(shop, tmp_path):
 async def test_wrong_clock_of_the_dashboard_does_not_widen_a_change(
     shop, open_dashboard, see, monkeypatch, error_ms
 ):
-    monkeypatch.setattr(search_box, "wall_ms", lambda: wall_ms() + error_ms)
+    monkeypatch.setattr(search_language, "wall_ms", lambda: wall_ms() + error_ms)
     async with open_dashboard(workers=0) as browser:
         counted = await shop.tasks["welcome"].aenqueue(1)
         listed = await browser.get("/api/v1/jobs", params={"q": "longer:0"})

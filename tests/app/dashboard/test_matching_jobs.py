@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker.dashboard import matching_jobs
+from quorker.admin import bulk
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
 FORM = {"q": "", "at": "5", "ids": ""}
@@ -49,8 +49,8 @@ async def test_all_matches_are_counted_then_changed(shop, open_dashboard, see):
 
 @pytest.mark.trio
 async def test_long_change_continues_step_by_step(shop, open_dashboard, see, monkeypatch):
-    monkeypatch.setattr(matching_jobs, "STEP_SECONDS", 0)
-    monkeypatch.setattr(matching_jobs, "ROWS_AT_A_TIME", 4)
+    monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
+    monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 4)
     async with open_dashboard(workers=0) as browser:
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(10)])
         shown = see((await browser.get("/jobs/*/cancel?all=on&q=state:enqueued")).text)
@@ -63,8 +63,8 @@ async def test_long_change_continues_step_by_step(shop, open_dashboard, see, mon
             seen.append(shown.text)
         assert "Cancelled 9 jobs" in shown.text
         audit = see((await browser.get("/audit")).text).text
-        assert "Cancel: 10 jobs that match state:enqueued" in audit
-        assert "Cancel: more jobs that match state:enqueued" in audit
+        assert audit.count("Cancel: 4 jobs matching state:enqueued") == 2
+        assert "Cancel: 2 jobs matching state:enqueued" in audit
         assert set(await states_of(jobs)) == {"Deleted"}
 
 

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
 from datetime import UTC, datetime
 
 import pytest
 
+from quorker.admin.rows import RecurringRow
 from quorker.dashboard.timetable import DAY_MS, clock_warning, day_ticks
 
 NOON = round(datetime(2026, 12, 14, 12, 30, tzinfo=UTC).timestamp() * 1000)
 
 
-def row(cron="", zone="UTC", every_ms=0, paused=False, next_wt=None):
-    return {
-        "cron": cron,
-        "zone": zone,
-        "every_ms": every_ms,
-        "paused": paused,
-        "error": "",
-        "next_wt": next_wt,
-    }
+def row(cron="", zone="UTC", **more):
+    return RecurringRow.of(
+        dict.fromkeys(each.name for each in fields(RecurringRow)[1:]), cron=cron, zone=zone, **more
+    )
 
 
 @pytest.fixture
@@ -62,8 +59,8 @@ async def test_dates_and_mistaken_steps_are_shown(shop, open_dashboard, see):
 
 def test_ticks_lie_between_the_dates():
     dates = {"start_wt": NOON + DAY_MS // 24, "end_wt": NOON + DAY_MS // 8}
-    assert day_ticks({**row("@hourly"), **dates}, NOON) == [120, 180]
-    assert day_ticks({**row(every_ms=60_000), "ended": True}, NOON) == []
+    assert day_ticks(row("@hourly", **dates), NOON) == [120, 180]
+    assert day_ticks(row(every_ms=60_000, ended=True), NOON) == []
 
 
 @pytest.mark.slow

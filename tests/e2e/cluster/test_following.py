@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorker.admin.search import Row
+from quorker.admin.rows import JobRow
 from quorker.cli.jobs import Filters
 from quorker.cli.tail import follow
 from quorker_jepsen_like.waiting import wait_until
@@ -34,10 +34,10 @@ async def test_followed_jobs_are_complete_although_members_stop(
     shown: list[str] = []
     looks = 0
 
-    def show(rows: list[Row]) -> bool:
+    def show(rows: list[JobRow]) -> bool:
         nonlocal looks
         looks += 1
-        shown.extend(row["id"] for row in rows)
+        shown.extend(row.id for row in rows)
         return True
 
     addresses = [node.address for node in cluster.nodes]

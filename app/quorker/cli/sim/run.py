@@ -8,7 +8,8 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Annotated, Final
 
-from quorker.cli.output import Format, print_json, print_result, print_table, shortened
+from quorker.admin.text import shortened
+from quorker.cli.output import Format, print_json, print_result, print_table
 from quorker.cli.sim.runs import (
     Bug,
     Judged,

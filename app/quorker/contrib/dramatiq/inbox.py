@@ -7,12 +7,11 @@ import queue
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from dramatiq.broker import Consumer, MessageProxy
 from dramatiq.errors import BrokerError, ConnectionFailed, DecodeError
 
-from quorker.admin.search import Row
 from quorker.contrib.broker.client import client_of
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.contrib.broker.reader import QueueReader
@@ -133,7 +132,7 @@ class Inbox:
             self._held.discard(grant.token)
         return is_lost
 
-    def history_of(self, grant: JobGrant) -> list[Row]:
+    def history_of(self, grant: JobGrant) -> list[dict[str, Any]]:
         """The states of its job, newest first."""
         with suppress(OperationError):
             job = client_of(self._settings).query("job_details", "linearizable", job_id=grant.job_id)

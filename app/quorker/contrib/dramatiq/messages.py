@@ -11,7 +11,6 @@ from typing import Any, Final, TypeAlias
 
 from dramatiq import Message, MessageProxy
 
-from quorker.admin.search import Row
 from quorker.contrib.broker.queue_names import stored_queue
 from quorker.values.failure import describe
 from quorker.values.payload import decode_call, encode_call
@@ -62,7 +61,9 @@ def message_of(grant: JobGrant, queue_name: str) -> AnyMessage:
     return Message(queue_name, grant.task, tuple(args), kwargs, {}, grant.job_id, grant.created_wt)
 
 
-def retry_options(grant: JobGrant, sent: Mapping[str, Any], history: Iterable[Row]) -> dict[str, Any]:
+def retry_options(
+    grant: JobGrant, sent: Mapping[str, Any], history: Iterable[dict[str, Any]]
+) -> dict[str, Any]:
     """What `Retries` adds to a message when it sends it again. `history`: newest first."""
     retries = {"retries": sent.get("retries", 0) + grant.attempt - 1}
     last = next((each for each in history if each["name"] == FAILED), None)

@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from quorker.dashboard.search_box import read_search, search_in_errors, value_of, with_term
+from quorker.admin.search_language import read_search, search_in_errors, value_of, with_term
 from quorker_core.errors import InvalidInput
 
 NOW = 10_000_000
@@ -65,7 +65,14 @@ def test_times_are_ages_or_instants_in_utc(value, at):
         ("task:a task:b", "twice"),
         ("bank is closed", 'write error:"timed out"'),
         ("-mail", "no negation"),
-        ("-queue:mail", "no negation"),
+        ("-since:2h", "only -task, -queue"),
+        ("-args.id:1", "no negation"),
+        ("queue:a,", "queue=''"),
+        ("state:failed -state:failed", "excludes every state"),
+        ("tz:Mars/Base", "no time zone"),
+        ("tz:../x", "no time zone"),
+        ("longer:nan", "not a duration"),
+        ("after:" + "9" * 400, "write 2h"),
         ("NOT state:failed", "no negation"),
         ("state:failed or state:deleted", "no operators"),
         ("state:failed queue:", "queue: has no value"),

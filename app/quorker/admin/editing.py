@@ -13,23 +13,35 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
-from quorker.cli.output import Row, jsonable
-from quorker.values.hidden import SHOWN, hidden_in, without_hidden
-from quorker.values.payload import readable_call
-from quorker_core.errors import InvalidInput
+from quorker.admin import kinds, reads
+from quorker.admin.changes import submit_audited
+from quorker.admin.rows import JobDetailRow
+from quorker.admin.text import jsonable
+from quorker.client.operations import Operation
+from quorker.values.hidden import SHOWN, without_hidden
+from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands.catalogue import EditJob
+from quorker_core.jobs.tables.lifecycle import WAITING
+from quorker_transport.client.session_driver import LEVEL_HINT
 
 Place: TypeAlias = int | str
 """The index of a positional argument, or the name of a keyword argument."""
 
 
+REFUSALS: Final = {"wrong_state": "a worker has it", "bad_command": LEVEL_HINT}
+MESSAGE_FIELDS: Final = frozenset({"args", "kwargs", "message"})
+"""The keyword arguments of a Celery or Dramatiq job. `args` and `kwargs` are only labels."""
+
+
 class StoredArguments:
     """The arguments of a job, and what users see of them. Raises `BadPayload`."""
 
-    def __init__(self, job: Row) -> None:
-        self._args, self._kwargs = readable_call(job["args"])
-        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, hidden_in(job))
+    def __init__(self, job: JobDetailRow) -> None:
+        self._args, self._kwargs = readable_call(job.args)
+        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, job.hidden_arguments)
         self._values = _by_place(self._args, self._kwargs)
         shown = _by_place(self.shown_args, self.shown_kwargs)
         self._hidden = {place for place, value in shown.items() if value is SHOWN}
@@ -108,3 +120,44 @@ def _inexact_error(place: Place) -> InvalidInput:
         f"{_name(place)} contains a value that JSON cannot express, such as bytes or a key that is not a "
         "string: leave this argument as it is shown, or cancel the job and enqueue a new one"
     )
+
+
+def why_not(found: JobDetailRow) -> str:
+    """Why a job cannot be edited, or "". `found`: from `job_details`."""
+    if found.state not in WAITING:
+        return f"it is {found.state}"
+    args, kwargs = found.shown_arguments()
+    if args is None or kwargs is None:
+        return "its arguments are in a format that the dashboard cannot read"
+    if not args and kwargs.keys() == MESSAGE_FIELDS and "message" in found.hidden_arguments:
+        return (
+            "it is a message of Celery or Dramatiq, whose worker reads the arguments from the serialized "
+            "message. Cancel the job and send the task again"
+        )
+    return ""
+
+
+def not_editable(job_id: str, why: str) -> Rejected:
+    return Rejected("not_editable", f"job {job_id} cannot be edited: {why}")
+
+
+def edit_job(
+    actor: str, job_id: str, args: list[Any] | None, kwargs: dict[str, Any] | None
+) -> Operation[None]:
+    """Replace the arguments of a job. None stands for a field that the request does not have.
+
+    Raises `JobNotFound`, `InvalidInput`, and `Rejected` if the job cannot be edited.
+    """
+    job = yield from reads.find_job(job_id)
+    if job is None:
+        raise kinds.JOB.not_found([job_id])
+    if why := why_not(job):
+        raise not_editable(job_id, why)
+    encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)  # refuses too deep nesting
+    packed = encode_call(*StoredArguments(job).edited(args, kwargs), bytes_max=PAYLOAD_BYTES_MAX)
+    try:
+        yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")
+    except Rejected as refused:
+        if refused.reason not in REFUSALS:
+            raise
+        raise not_editable(job_id, REFUSALS[refused.reason]) from None

@@ -1,0 +1,240 @@
+"""Changes many jobs at a time.
+
+A job is changed only while it is in the state in which it was found, so a job that a worker takes
+in the meantime is left alone. The audit trail gets one entry with the number of changed jobs. A
+long change is also recorded when it starts, because its process may not live to see the end.
+
+There are three ways to run a change. `change_jobs` reports the outcome for each job. `change_step`
+stops after a bounded time and returns a cursor, so an HTTP client can continue through any member.
+`change_matches` only counts, which makes it the fastest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, TypeAlias
+from urllib.parse import urlencode
+
+import trio
+
+from quorker.admin import audit, kinds
+from quorker.admin.changes import ChangeResult, JobVerb, States
+from quorker.admin.reads import run
+from quorker.admin.rows import JobRow
+from quorker.admin.search import JobSearch, search_page, time_limit
+from quorker.admin.search_language import Moment, search_of
+from quorker.admin.text import count_text
+from quorker.client.gateway import SubmitEach
+from quorker.client.operations import PAGE_ROWS, Operation
+from quorker.errors import JobNotFound
+from quorker.values.checks import checked_states
+from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.tables.lifecycle import ENQUEUED, WAITING
+from quorker_transport.connection import Connection
+
+STEP_SECONDS: Final = 1.0
+ROWS_AT_A_TIME: Final = 250
+IN_FLIGHT_MAX: Final = 64
+Change: TypeAlias = Callable[[str], Operation[ChangeResult]]
+
+
+async def change_one(connection: Connection, change: Change, name: str) -> ChangeResult:
+    try:
+        return await run(connection, change(name))
+    except QuorkerError as error:
+        return ChangeResult(name, "failed", str(error), error)
+
+
+async def change_all(
+    connection: Connection, change: Change, ids: Sequence[str], on_result: Callable[[ChangeResult], None]
+) -> None:
+    """Change each, many at a time. Once the cluster stops answering, the rest is not tried."""
+    left = iter(ids)
+
+    async def work() -> None:
+        for each in left:
+            result = await change_one(connection, change, each)
+            on_result(result)
+            if isinstance(result.error, OperationError) and not isinstance(result.error, Rejected):
+                return
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(IN_FLIGHT_MAX, len(ids))):
+            nursery.start_soon(work)
+    for each in left:
+        on_result(ChangeResult(each, "failed", "not tried: the cluster stopped answering"))
+
+
+def found_states(rows: Sequence[JobRow]) -> dict[str, States]:
+    """Return the state of each job of a search by id, in the order in which to change them."""
+    return {row.id: (row.state or "",) for row in reversed(rows)}
+
+
+def _record(actor: str, verb: JobVerb, count: int, scope: str, note: str = "") -> Operation[None]:
+    """Record a change of the jobs that match the search `scope`."""
+    what = f"{verb.title}: {count_text(count, 'job')}{note and f' ({note})'} matching {scope or 'anything'}"
+    return audit.write(actor, what, f"/jobs?{urlencode({'q': scope})}")
+
+
+async def change_jobs(
+    connection: Connection,
+    actor: str,
+    verb: JobVerb,
+    expected: Mapping[str, States],
+    scope: str | None = None,
+    on_result: Callable[[ChangeResult], None] = lambda _: None,
+) -> list[ChangeResult]:
+    """Change each job if it is in its expected states, and return the outcomes. `scope` is the
+    search that found the jobs, or None if the user named them."""
+    results: list[ChangeResult] = []
+
+    def note(result: ChangeResult) -> None:
+        results.append(result)
+        on_result(result)
+
+    if scope is not None and len(expected) > PAGE_ROWS:
+        await run(connection, _record(actor, verb, len(expected), scope, "started"))
+    try:
+        await change_all(
+            connection, lambda job_id: verb.apply(job_id, expected[job_id]), list(expected), note
+        )
+    finally:
+        await _record_results(connection, actor, verb, results, scope)
+    return results
+
+
+async def _record_results(
+    connection: Connection, actor: str, verb: JobVerb, results: Sequence[ChangeResult], scope: str | None
+) -> None:
+    """Record what was changed, even if the caller is being cancelled."""
+    unknown = [each.id for each in results if isinstance(each.error, Unknown)]
+    ids = [each.id for each in results if each.ending == "changed"] + unknown
+    note = f"outcome unknown for {len(unknown)}" if unknown else ""
+    if not ids:
+        return
+    if scope is None:
+        jobs, path = ("job", f"/jobs/{ids[0]}") if len(ids) == 1 else (f"{len(ids)} jobs:", "")
+        entry = audit.write(
+            actor, f"{verb.title}{note and f' ({note})'}: {jobs} {', '.join(sorted(ids))}", path
+        )
+    else:
+        entry = _record(actor, verb, len(ids), scope, note)
+    with trio.CancelScope(shield=True):
+        await run(connection, entry)
+
+
+# In steps ---------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """`left_alone`: jobs that changed their state meanwhile, or are gone. `after`: where the next
+    step continues, "" at the end. `error`: why the jobs in `failed` could not be changed."""
+
+    changed: int = 0
+    left_alone: int = 0
+    after: str = ""
+    failed: tuple[str, ...] = ()
+    error: str = ""
+
+    @classmethod
+    def of(cls, results: Sequence[ChangeResult], after: str = "") -> Step:
+        """Return the summary of these outcomes."""
+        failed = [each for each in results if _has_failed(each)]
+        changed = sum(each.ending == "changed" for each in results)
+        return cls(
+            changed=changed,
+            left_alone=len(results) - len(failed) - changed,
+            after=after,
+            failed=tuple([each.id for each in failed]),
+            error=failed[0].why if failed else "",
+        )
+
+
+def _has_failed(result: ChangeResult) -> bool:
+    return result.ending == "failed" and not isinstance(result.error, JobNotFound)
+
+
+def changeable(search: JobSearch, verb: JobVerb, allowed: States, at: Moment) -> JobSearch:
+    """Narrow a search to the jobs that were in one of the `allowed` states at that moment.
+
+    Raises `InvalidInput` if the search names no state and the change means something else in each.
+    """
+    if not search.states and not verb.states:
+        raise InvalidInput(
+            f"to {verb.name} all that match, say in which state: add state:failed, for example"
+        )
+    return replace(search, states=states_to_change(search, verb, allowed)).unchanged_since(at.stored_wt)
+
+
+def states_to_change(search: JobSearch, verb: JobVerb, allowed: States) -> States:
+    """Return the allowed states of a search. Raises `InvalidInput` if there are none, because an
+    empty tuple would stand for every state."""
+    states = tuple([each for each in search.states or allowed if each in allowed])
+    if not states:
+        raise InvalidInput(f"cannot {verb.name} {search.states[0].lower()} jobs")
+    return states
+
+
+async def change_step(
+    connection: Connection, actor: str, verb: JobVerb, search: JobSearch, after: str = ""
+) -> Step:
+    """Change matching jobs for about a second, starting at the cursor `after`."""
+    is_over, results = time_limit(STEP_SECONDS), list[ChangeResult]()
+    expected: dict[str, States] = {}
+
+    def change(job_id: str) -> Operation[ChangeResult]:
+        return verb.apply(job_id, expected[job_id])
+
+    try:
+        while True:
+            rows, following = await run(
+                connection, search_page(search, ROWS_AT_A_TIME, after, is_over=is_over)
+            )
+            expected = found_states(rows)
+            await change_all(connection, change, list(expected), results.append)
+            if any(map(_has_failed, results)):
+                return Step.of(results, after)
+            after = following
+            if not after or is_over():
+                return Step.of(results, after)
+    finally:
+        await _record_results(connection, actor, verb, results, search.text)
+
+
+# All at once ------------------------------------------------------------------------------------
+
+
+def waiting_search(queue: str, state: str | Sequence[str], task: str, what: str = "state") -> JobSearch:
+    """Return the search for the jobs that a purge deletes. `what` names the option in errors."""
+    states = checked_states(what, state) or (ENQUEUED,)
+    if wrong := [each for each in states if each not in WAITING]:
+        raise InvalidInput(f"{what}: {wrong[0]} jobs do not wait in a queue: write {', '.join(WAITING)}")
+    kinds.QUEUE.checked([queue])
+    terms = [("queue", queue), ("state", ",".join(states).lower())]
+    return search_of([*terms, ("task", task)] if task else terms, now_wt=0)
+
+
+def change_matches(
+    actor: str, verb: JobVerb, search: JobSearch, on_progress: Callable[[int], None] = lambda _: None
+) -> Operation[int]:
+    """Change all matching jobs, and return how many changed. `on_progress` gets the running
+    total."""
+    changed, after, is_recorded = 0, "", False
+    while True:
+        rows, after = yield from search_page(search, PAGE_ROWS, after)
+        commands = tuple([verb.command(job_id, states) for job_id, states in found_states(rows).items()])
+        try:
+            changed += sum(map(bool, (yield SubmitEach(commands)))) if commands else 0
+        except QuorkerError:
+            yield from _record(
+                actor, verb, changed + len(rows), search.text, f"outcome unknown for {len(rows)}"
+            )
+            raise
+        if changed and not (after and is_recorded):
+            yield from _record(actor, verb, changed, search.text, "so far" if after else "")
+            is_recorded = True
+        if not after:
+            return changed
+        on_progress(changed)

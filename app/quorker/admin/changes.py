@@ -1,0 +1,189 @@
+"""Changes one job, queue, worker, batch or recurring job, or the limits of the store.
+
+`actor` is the name under which a change appears in the audit trail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields
+from typing import Any, Final, Literal, TypeAlias
+from urllib.parse import urlencode
+
+from quorker import batches, jobs
+from quorker.admin import kinds, reads
+from quorker.admin.audit import audited
+from quorker.admin.kinds import Kind
+from quorker.admin.rows import BatchRow
+from quorker.admin.text import shortened
+from quorker.client.gateway import Submit
+from quorker.client.operations import Operation
+from quorker.errors import JobNotFound
+from quorker.values.checks import checked_option
+from quorker_core.errors import QuorkerError, Rejected
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.catalogue import (
+    Command,
+    DeleteJob,
+    RequeueJob,
+    SetLimits,
+    SetQueuePaused,
+    SetRangeInHash,
+    SetServerPaused,
+)
+from quorker_core.jobs.commands.recurring import PauseRecurring, RemoveRecurring, TriggerRecurring
+from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.tables.lifecycle import AWAITING, SCHEDULED, UNFINISHED
+from quorker_core.jobs.tables.limits import Limits
+
+States: TypeAlias = tuple[str, ...]
+Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeResult:
+    """What became of one. `unchanged`: it was so already. `skipped`: it was in another state.
+
+    `more`: further fields for programs.
+    """
+
+    id: str
+    ending: Ending
+    why: str = ""
+    error: QuorkerError | None = None
+    more: Mapping[str, Any] = field(default_factory=dict[str, Any])
+
+    def document(self) -> Mapping[str, Any]:
+        return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
+
+
+# Jobs -------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class JobVerb:
+    """A change that can be made to jobs. `states` are the states that allow it; () means all."""
+
+    name: str
+    done: str
+    command: Callable[[str, States], jobs.Change]
+    states: States = ()
+
+    @property
+    def title(self) -> str:
+        return self.name.capitalize()
+
+    def apply(self, job_id: str, expected: States) -> Operation[ChangeResult]:
+        """Change a job if it is in an expected state. The caller writes the audit entry."""
+        if (yield from jobs.change_job(self.command(job_id, expected))):
+            return ChangeResult(job_id, "changed")
+        state = yield from reads.job_state(job_id)
+        if not state:
+            raise JobNotFound(f"job {job_id} has expired meanwhile")
+        if expected and state not in expected:
+            return ChangeResult(job_id, "skipped", f"it is {state}")
+        return ChangeResult(job_id, "unchanged", f"it is {state} already")
+
+
+REQUEUE: Final = JobVerb("requeue", "requeued", RequeueJob)
+RUN_NOW: Final = JobVerb("run now", "enqueued", RequeueJob, (SCHEDULED, AWAITING))
+DELETE: Final = JobVerb("delete", "deleted", DeleteJob)
+CANCEL: Final = JobVerb("cancel", "cancelled", DeleteJob, UNFINISHED)
+
+
+def change_job(actor: str, verb: JobVerb, job_id: str, expected: States = ()) -> Operation[ChangeResult]:
+    """Change one job, if it is in an expected state. Raises `JobNotFound`."""
+    kinds.JOB.checked([job_id])
+    return audited(
+        verb.apply(job_id, expected or verb.states),
+        actor,
+        f"{verb.title}: job {job_id}",
+        f"/jobs/{job_id}",
+        is_change=lambda result: result.ending == "changed",
+    )
+
+
+def cancel_batch(actor: str, batch: BatchRow) -> Operation[int]:
+    """Delete the unfinished jobs of a batch, and return how many there were."""
+    what = f"Cancel: batch {batch.name or batch.id}"
+    return audited(batches.cancel_batch(batch.id), actor, what, f"/batches/{batch.id}", is_change=bool)
+
+
+# Queues, workers and recurring jobs -------------------------------------------------------------
+
+_PAUSE_COMMANDS: Final[Mapping[Kind, Callable[[str, bool, str, str], Command]]] = {
+    kinds.QUEUE: SetQueuePaused,
+    kinds.WORKER: SetServerPaused,
+    kinds.RECURRING: PauseRecurring,
+}
+
+
+def pause(actor: str, kind: Kind, name: str, reason: str = "") -> Operation[bool]:
+    """Pause a queue, worker or recurring job, and return whether it was running. If it was paused
+    already, its reason and author are replaced."""
+    kind.checked([name])
+    checked_option("reason", reason, bounds.REASON)
+    command = _PAUSE_COMMANDS[kind](name, True, reason, shortened(actor, bounds.NAME_CHARS_MAX))
+    what = f"Pause: {kind.noun} {name}" + (reason and f" ({reason})")
+    return audited(_submit(kind, name, command), actor, what, _path(kind, name))
+
+
+def resume(actor: str, kind: Kind, name: str) -> Operation[bool]:
+    """Resume a queue, worker or recurring job, and return whether it was paused."""
+    kind.checked([name])
+    change = _submit(kind, name, _PAUSE_COMMANDS[kind](name, False, "", ""))
+    return audited(change, actor, f"Resume: {kind.noun} {name}", _path(kind, name), is_change=bool)
+
+
+def trigger_recurring(actor: str, name: str) -> Operation[str]:
+    """Enqueue a job of a recurring job now, and return its id. Raises `RecurringNotFound`."""
+    kinds.RECURRING.checked([name])
+    change = _submit(kinds.RECURRING, name, TriggerRecurring(name))
+    return audited(change, actor, f"Trigger: recurring job {name}", _path(kinds.RECURRING, name))
+
+
+def remove_recurring(actor: str, name: str) -> Operation[ChangeResult]:
+    """Remove a recurring job, but not the jobs that it has enqueued. Raises `RecurringNotFound`."""
+    kinds.RECURRING.checked([name])
+    change = _submit(kinds.RECURRING, name, RemoveRecurring(name))
+    if not (yield from audited(change, actor, f"Remove: recurring job {name}", is_change=bool)):
+        raise kinds.RECURRING.not_found([name])
+    return ChangeResult(name, "changed")
+
+
+def _path(kind: Kind, name: str) -> str:
+    return f"{kind.path}?{urlencode({'name': name})}"
+
+
+def _submit(kind: Kind, name: str, command: Command) -> Operation[Any]:
+    try:
+        return (yield Submit(command))
+    except Rejected as refused:
+        if refused.reason == "not_found":
+            raise kind.not_found([name]) from None
+        raise
+
+
+# The store --------------------------------------------------------------------------------------
+
+
+def submit_audited(actor: str, command: Command, what: str, path: str = "") -> Operation[Any]:
+    """Submit a command, record it as `what`, and return its value."""
+
+    def submit() -> Operation[Any]:
+        return (yield Submit(command))
+
+    return audited(submit(), actor, what, path)
+
+
+def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
+    """Change limits of the store. The keys are field names of `StoreLimitsRow`."""
+    names = [each.name for each in fields(Limits)]
+    if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
+        values = [limits.get(name) for name in names]
+        while len(values) > names.index("untaken_ms") and values[-1] is None:
+            values.pop()  # older levels refuse the limits that were added later
+        yield from submit_audited(actor, SetLimits(tuple(values)), f"Set store limits: {given}")
+    if (least_ms := limits.get(LEAST_RETENTION)) is not None:
+        command = SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(least_ms)),))
+        yield from submit_audited(actor, command, f"Set store limits: {LEAST_RETENTION}={least_ms}")

@@ -1,0 +1,76 @@
+"""Makes a job from the name of its task, for the command line and the HTTP API."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from quorker.admin import reads
+from quorker.admin.parsing import suggestion
+from quorker.client.operations import Operation
+from quorker.options import JobSettings, read_options
+from quorker.retry import Retry
+from quorker.tasks import RegisteredTask
+from quorker.values.checks import checked_option
+from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.catalogue import NewJob
+
+RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobRequest:
+    """A job that is requested by name. `options` are those of `Task.using`, with a number of
+    `retries` instead of `retry`. An option that is None is not given."""
+
+    task: str
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    options: Mapping[str, Any]
+
+
+def new_job(request: JobRequest, task: RegisteredTask | None = None) -> NewJob:
+    """Return the job for a request, with the options of `task` if it is known. Raises
+    `InvalidInput`."""
+    given = {name: value for name, value in request.options.items() if value is not None}
+    if "retries" in given:
+        given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
+    options = read_options(given)
+    if task is not None:
+        return task.with_options(options).new_job(*request.args, **request.kwargs)
+    checked_option("task", request.task, bounds.TASK)
+    packed = encode_call(request.args, request.kwargs, bytes_max=PAYLOAD_BYTES_MAX)
+    return JobSettings(**options).new_job(request.task, packed)
+
+
+def prepare_jobs(requests: Sequence[JobRequest], remedy: str | None) -> Operation[list[NewJob]]:
+    """Return the jobs for these requests. Raises `InvalidInput`.
+
+    A task that no worker has is refused, with `remedy` as the way to enqueue it anyway. None for
+    `remedy` skips that check.
+    """
+    names = dict.fromkeys(checked_option("task", each.task, bounds.TASK) for each in requests)
+    if remedy is not None:
+        announced = [worker.tasks for worker in (yield from reads.workers())]
+        for name in names:
+            is_among(name, announced, remedy)
+    return [new_job(each) for each in requests]
+
+
+def is_known(task: str) -> Operation[bool]:
+    """Return whether a worker has this task. Raises `InvalidInput` if it is certain that none
+    has."""
+    return is_among(task, [worker.tasks for worker in (yield from reads.workers())])
+
+
+def is_among(task: str, announced: Sequence[Sequence[str]], remedy: str = "Use --unchecked") -> bool:
+    """The same from the tasks that each worker announced, which may be none."""
+    known = {name for names in announced for name in names}
+    if task in known or not announced or not all(announced):
+        return task in known
+    hint = suggestion(task, known)
+    end = "" if hint.endswith("?") else "."
+    raise InvalidInput(f"no worker has task {task!r}. {hint}{end} {remedy} to enqueue it anyway")

@@ -1,0 +1,64 @@
+"""The kinds of things that operators name, and the errors for wrong names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from quorker.errors import BatchNotFound, JobNotFound, RecurringNotFound, ServerNotFound
+from quorker.values.checks import checked_option
+from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.recurring import RECURRING_ID
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kind:
+    """A kind of thing in the store. `command` and `path` are the command and the dashboard page
+    that list such things. `label` is what errors call the name, if that is not the noun."""
+
+    noun: str
+    command: str
+    path: str
+    check: bounds.Check[str] = bounds.NAME
+    label: str = ""
+    missing: type[QuorkerError] = QuorkerError
+    hint: str = ""
+
+    def checked(self, names: Sequence[str]) -> list[str]:
+        """Return the names without duplicates. Raises `InvalidInput` for none or an invalid one."""
+        if not names:
+            raise InvalidInput(f"name at least one {self.noun}: `quorker {self.command} ls` lists them")
+        return list(
+            dict.fromkeys(checked_option(self.label or self.noun, each, self.check) for each in names)
+        )
+
+    def not_found(self, names: Iterable[str]) -> QuorkerError:
+        """Return the error for names that the cluster does not know."""
+        hint = self.hint or f"`quorker {self.command} ls` lists them"
+        return self.missing(f"no {self.noun} {', '.join(names)} in this cluster: {hint}")
+
+
+JOB: Final = Kind(
+    noun="job",
+    command="job",
+    path="/jobs",
+    check=bounds.JOB_ID,
+    label="job id",
+    missing=JobNotFound,
+    hint="it was never enqueued here, or it has expired",
+)
+QUEUE: Final = Kind(noun="queue", command="queue", path="/queues", check=bounds.QUEUE)
+WORKER: Final = Kind(noun="worker", command="workers", path="/workers", missing=ServerNotFound)
+BATCH: Final = Kind(
+    noun="batch", command="batch", path="/batches", check=bounds.BATCH_ID, missing=BatchNotFound
+)
+RECURRING: Final = Kind(
+    noun="recurring job",
+    command="cron",
+    path="/recurring",
+    check=RECURRING_ID,
+    label="recurring id",
+    missing=RecurringNotFound,
+)

@@ -1,0 +1,376 @@
+"""Reads jobs, queues, workers and everything else that operators look at.
+
+Lists return a `Page` of at most `limit` rows, or of all rows if `limit` is None. `after` is the
+`after` of the previous page. The member that is connected answers, even without a leader;
+`staleness` says whether its answers may be old.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final, TypeVar
+
+from quorker.admin import kinds
+from quorker.admin.records import Page, unknown_page
+from quorker.admin.rows import (
+    BatchJobRow,
+    BatchRow,
+    JobDetailRow,
+    JobLogRow,
+    JobRow,
+    LimitJobsRow,
+    LimitRow,
+    LimitRuleRow,
+    LockRow,
+    QueueRow,
+    RecurringRow,
+    StoreLimitsRow,
+    TaskRow,
+    TaskStatsRow,
+    WorkerRow,
+)
+from quorker.admin.text import duration_text
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import PAGE_ROWS, ConnectionHost, Operation, run_operation
+from quorker.jobs import read_job
+from quorker.schedules import find_recurring, list_recurring
+from quorker.values.checks import checked_option
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.search import SAMPLE_MAX
+from quorker_core.jobs.tables.lifecycle import AWAITING, QUARANTINED, UNFINISHED
+from quorker_transport.connection import Connection, Consistency, Status
+
+T = TypeVar("T")
+
+STALE_MS: Final = 5_000
+STALE_ENTRIES: Final = 1_000
+_LABEL_FORMATS: Final = {"day": "%Y-%m-%d", "hour": "%Y-%m-%d-%H"}
+
+
+async def run(connection: Connection, operation: Operation[T]) -> T:
+    """Run an operation on a connection, for front ends that have no `App`."""
+    return await run_operation(operation, ConnectionHost(connection))
+
+
+def staleness(status: Status) -> str:
+    """Return why the answers of this member may be out of date, or "" if they are current."""
+    silent_ms = status.leader_contact_age_ms or 0
+    if not status.leader:
+        why = "has no leader"
+    elif status.leader != status.node_id and silent_ms > STALE_MS:
+        why = f"has not heard from the leader for {duration_text(silent_ms)}"
+    elif (status.lag or 0) > STALE_ENTRIES:
+        why = f"is {status.lag} log entries behind the leader"
+    else:
+        return ""
+    return f"this answer may be out of date, because member {status.node_id} {why}"
+
+
+# Paging -----------------------------------------------------------------------------------------
+
+
+def position(after: str) -> int:
+    """Parse the cursor of a page that begins at a number. Raises `InvalidInput`."""
+    if after and not (after.isascii() and after.isdigit() and len(after) < 19):
+        raise unknown_page(after)
+    return int(after or 0)
+
+
+def _page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
+    """Return the page that begins at rank `start`. An item beyond `limit` proves that more
+    follow."""
+    return Page(tuple(items[:limit]), str(start + limit) if limit and len(items) > limit else "")
+
+
+def _by_rank(
+    query: str, limit: int | None, after: str, at_a_time: int = PAGE_ROWS, **args: Any
+) -> Operation[Page[Any]]:
+    """Read a query that takes `start` and `count`. Concurrent changes can hide a row."""
+    start, found = position(after), list[Any]()
+    while count := at_a_time if limit is None else min(at_a_time, limit + 1 - len(found)):
+        reply = yield QueryRequest(query, {**args, "start": start + len(found), "count": count})
+        rows = reply["rows"] if query == "jobs_by_state" else reply
+        found += rows
+        if len(rows) < count:
+            break
+    return _page_from(start, found, limit)
+
+
+def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Operation[Page[JobRow]]:
+    """Read a list of pairs of id and job, without the jobs that have expired."""
+    page = yield from _by_rank(query, limit, after, **args)
+    return Page(tuple([JobRow.of(job) for _, job in page if job is not None]), page.after)
+
+
+def _if_supported(query: str, **args: Any) -> Operation[Any]:
+    """Return the reply to a query, or None from a member of 0.1.0, which refuses it."""
+    try:
+        return (yield QueryRequest(query, args))
+    except (InvalidInput, Rejected):
+        return None
+
+
+# Jobs -------------------------------------------------------------------------------------------
+
+
+def find_job(job_id: str, consistency: Consistency = "linearizable") -> Operation[JobDetailRow | None]:
+    """Return a job without its log, or None if it is not stored."""
+    kinds.JOB.checked([job_id])
+    found = yield QueryRequest("job_details", {"job_id": job_id}, consistency)
+    return None if found is None else JobDetailRow.of(found)
+
+
+def job(job_id: str, consistency: Consistency = "local") -> Operation[JobDetailRow]:
+    """Return a job with its progress and log. Raises `JobNotFound`, but only once the leader has
+    confirmed that the job is missing."""
+    found = (yield from find_job(job_id, consistency)) or (yield from find_job(job_id))
+    if found is None:
+        raise kinds.JOB.not_found([job_id])
+    log = (yield from job_log(job_id)).reply
+    return JobDetailRow.of(found.reply, progress=log["progress"], log=log["lines"])
+
+
+def job_log(job_id: str, after: int = 0) -> Operation[JobLogRow]:
+    """Return the lines of a job's log whose number is above `after`. Raises `JobNotFound`."""
+    return JobLogRow.of((yield from read_job(job_id, "job_journal", after=after)))
+
+
+def job_state(job_id: str) -> Operation[str]:
+    """Return the state of a job, or "" if the job is not stored."""
+    found = (yield QueryRequest("state", {"job_id": job_id})) if job_id else None
+    return str(found["name"]) if found else ""
+
+
+def with_all_arguments(row: JobRow) -> Operation[JobRow]:
+    """Return the row with its complete arguments, unless the job has expired meanwhile."""
+    found = None if row.has_all_arguments else (yield QueryRequest("job", {"job_id": row.id}))
+    return JobRow.of(row.reply, args=found["args"]) if found else row
+
+
+def enqueued_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+    """Return the jobs that wait in a queue, the next one first."""
+    kinds.QUEUE.checked([queue])
+    return _job_entries("enqueued_jobs", limit, after, queue=queue)
+
+
+def running_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+    """Return the jobs of a queue that workers are running, each with its lease."""
+    kinds.QUEUE.checked([queue])
+    return _job_entries("fetched_jobs", limit, after, queue=queue)
+
+
+def scheduled_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+    """Return the delayed jobs and the retries, the next one first."""
+    return _job_entries("scheduled_jobs", limit, after)
+
+
+def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+    """Return the jobs that wait for a parent, the oldest first."""
+    page = yield from _by_rank("jobs_by_state", limit, after, state=AWAITING, newest_first=False)
+    return page.map(JobRow.of)
+
+
+# Queues and workers -----------------------------------------------------------------------------
+
+
+def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operation[Page[QueueRow]]:
+    """Return the queues by name. The reply for each queue includes its `first` jobs."""
+    slots = defaultdict[str, list[int]](list)
+    for worker in (yield from workers()):
+        for name in worker.queues:
+            slots[name].append(worker.slots_by_queue.get(name, worker.slots))
+    page = yield from _by_rank("queues", limit, after, PAGE_ROWS // (first + 1), first=first)
+    return page.map(
+        lambda row: QueueRow.of(row, workers=len(slots[row["name"]]), slots=sum(slots[row["name"]]))
+    )
+
+
+def workers(
+    limit: int | None = None, after: str = "", with_clients: bool = False
+) -> Operation[Page[WorkerRow]]:
+    """Return the workers, the longest connected first. `with_clients` adds the processes that run
+    no jobs."""
+    start = position(after)
+    found = [*map(_worker_of_session, (yield from _by_rank("sessions", None, "")))]
+    if announced := (yield QueryRequest("servers", {})):
+        now_lt = (yield QueryRequest("clock", {}))["lt"]
+        found += [_worker_of_storage_api(row, now_lt) for row in announced]
+    return _page_from(start, [row for row in found if row.slots or with_clients][start:], limit)
+
+
+def _worker_of_session(row: Mapping[str, Any]) -> WorkerRow:
+    same = ("name", "queues", "slots", "locks", "weights", "slots_by_queue", "pause", "tasks")
+    return WorkerRow.of(
+        {name: row[name] for name in same},
+        session=row["id"],
+        busy=row["leases"],
+        since_wt=row["opened_wt"],
+        heard_ms_ago=max(0, row["ttl_ms"] - row["expires_in_ms"]),
+    )
+
+
+def _worker_of_storage_api(row: Mapping[str, Any], now_lt: int) -> WorkerRow:
+    return WorkerRow.of(
+        dict.fromkeys(("session", "busy", "locks", "pause")),
+        name=row["server_id"],
+        queues=row["queues"],
+        slots=row["worker_count"],
+        since_wt=row["started_wt"],
+        heard_ms_ago=max(0, now_lt - row["heartbeat_lt"]),
+        weights={},
+        slots_by_queue={},
+        tasks=[],
+    )
+
+
+def jobs_of_worker(worker: WorkerRow) -> Operation[list[JobRow]]:
+    """Return the jobs that a worker is running, the oldest first."""
+    found: list[JobRow] = []
+    for queue in worker.queues:
+        running = yield from running_jobs(queue)
+        found += [row for row in running if row.lease and row.lease.session == worker.session]
+    return sorted(found, key=lambda row: row.state_wt)
+
+
+# Batches and recurring jobs ---------------------------------------------------------------------
+
+
+def batches(limit: int, after: str = "") -> Operation[Page[BatchRow]]:
+    """Return the batches, the newest first. The last page can be empty."""
+    page = yield QueryRequest("batches", {"count": limit, "after": position(after) if after else None})
+    return Page(tuple(map(BatchRow.of, page["rows"])), "" if page["next"] is None else str(page["next"]))
+
+
+def batch(batch_id: str, consistency: Consistency = "linearizable") -> Operation[BatchRow]:
+    """Return a batch with its callbacks. Raises `BatchNotFound`."""
+    found = yield QueryRequest("batch", {"batch_id": _batch_id(batch_id)}, consistency)
+    if found is None:
+        raise kinds.BATCH.not_found([batch_id])
+    return BatchRow.of(found)
+
+
+def _batch_id(text: str) -> str:
+    try:
+        return kinds.BATCH.checked([text])[0]
+    except InvalidInput:
+        raise kinds.BATCH.not_found([repr(text)]) from None
+
+
+def jobs_of_batch(
+    batch_id: str, states: Collection[str], limit: int | None = None, after: str = ""
+) -> Operation[Page[JobRow]]:
+    """Return the jobs of a batch in these states, or in any, in the order of their creation."""
+    start, found = position(after), list[JobRow]()
+    args = {"batch_id": _batch_id(batch_id), "count": PAGE_ROWS, "newest_first": False}
+    cursor: int | None = 0
+    while cursor is not None and (limit is None or len(found) <= start + limit):
+        page: Mapping[str, Any] = yield QueryRequest("jobs_by_batch", {**args, "after": cursor})
+        found += [JobRow.of(row) for row in page["rows"] if not states or row["state"] in states]
+        cursor = page["next"]
+    return _page_from(start, found[start:], limit)
+
+
+def batch_graph(batch_id: str, count: int) -> Operation[list[BatchJobRow]]:
+    """Return the first jobs of a batch, their continuations and the callbacks."""
+    return [
+        *map(BatchJobRow.of, (yield from _if_supported("batch_graph", batch_id=batch_id, count=count)) or ())
+    ]
+
+
+def recurring_jobs(
+    limit: int | None = None, after: str = "", consistency: Consistency = "local"
+) -> Operation[Page[RecurringRow]]:
+    """Return the recurring jobs by id."""
+    start = position(after)
+    return _page_from(start, (yield from list_recurring(consistency))[start:], limit).map(RecurringRow.of)
+
+
+def recurring_job(recurring_id: str) -> Operation[RecurringRow]:
+    """Return a recurring job with its complete arguments. Raises `RecurringNotFound`."""
+    kinds.RECURRING.checked([recurring_id])
+    found = yield from find_recurring(recurring_id)
+    if found is None:
+        raise kinds.RECURRING.not_found([recurring_id])
+    return RecurringRow.of(found)
+
+
+# Locks and limits -------------------------------------------------------------------------------
+
+
+def locks(limit: int | None = None, after: str = "") -> Operation[Page[LockRow]]:
+    """Return the locks that are held, in the order in which they were first taken."""
+    return (yield from _by_rank("locks", limit, after)).map(LockRow.of)
+
+
+def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow]]:
+    """Return the limit keys that are in use, by name."""
+    page = yield from _by_rank("limits", limit, after)
+    now_lt = (yield QueryRequest("clock", {}))["lt"]
+    return page.map(lambda row: LimitRow.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt)))
+
+
+def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
+    """Return the rules for the same page of `limits`, by key."""
+    found = yield from _if_supported("limit_rules", start=position(after), count=limit)
+    return {rule.key: rule for rule in map(LimitRuleRow.of, found or ())}
+
+
+def jobs_of_limit(key: str, count: int) -> Operation[LimitJobsRow | None]:
+    """Return the first jobs under a limit key, or None if the member cannot list them."""
+    found = yield from _if_supported("limit_jobs", key=key, count=count)
+    return None if found is None else LimitJobsRow.of(found)
+
+
+# Tasks and the store ----------------------------------------------------------------------------
+
+
+def tasks(limit: int | None = None, after: str = "") -> Operation[Page[TaskRow]]:
+    """Return the tasks of the stored jobs, by name."""
+    return (yield from _by_rank("tasks", limit, after)).map(TaskRow.of)
+
+
+def task_stats(task: str, sample: int = SAMPLE_MAX) -> Operation[TaskStatsRow]:
+    """Return statistics of the newest `sample` jobs of a task."""
+    checked_option("task", task, bounds.TASK)
+    return TaskStatsRow.of((yield QueryRequest("task_figures", {"task": task, "sample": sample})))
+
+
+def untaken_tasks(sample: int = SAMPLE_MAX) -> Operation[dict[str, int]]:
+    """Return the tasks that no worker has, each with the number of its newest `sample` jobs that
+    are unfinished or quarantined. The result is empty unless the tasks of all workers are known."""
+    announced = [worker.tasks for worker in (yield from workers())]
+    if not announced or not all(announced):
+        return {}
+    known, untaken = {name for names in announced for name in names}, dict[str, int]()
+    for row in (yield from tasks()):
+        if row.task not in known:
+            states = (yield from task_stats(row.task, sample)).states
+            untaken[row.task] = sum(states.get(name, 0) for name in (*UNFINISHED, QUARANTINED))
+    return {task: count for task, count in untaken.items() if count}
+
+
+def statistics() -> Operation[Mapping[str, int]]:
+    """Return the numbers of jobs by state, and those of queues, workers and limit keys."""
+    counts: Mapping[str, int] = yield QueryRequest("statistics", {})
+    return {**counts, "workers": counts["servers"]}
+
+
+def history(what: str, unit: str, count: int) -> Operation[list[tuple[datetime, int]]]:
+    """Return how many jobs ended as `what` in each of the last hours or days, the newest first."""
+    rows = yield QueryRequest("history", {"what": what, "unit": unit, "count": count})
+    return [
+        (datetime.strptime(label, _LABEL_FORMATS[unit]).replace(tzinfo=UTC), jobs) for label, jobs in rows
+    ]
+
+
+def store_limits() -> Operation[StoreLimitsRow]:
+    """Return the current limits of the store."""
+    return StoreLimitsRow.of((yield QueryRequest("store_limits", {})))
+
+
+def stored_time(consistency: Consistency = "local") -> Operation[int]:
+    """Return the wall time of the newest log entry, in milliseconds."""
+    return int((yield QueryRequest("clock", {}, consistency))["wt"])

@@ -1,0 +1,240 @@
+"""The search language: `state:failed queue:mail,sms -task:test_* args.user_id:42`.
+
+A search is a list of terms, and a job must match all of them. The filter options of the command
+line and of `app.monitoring` are turned into the same terms.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, time, timedelta, tzinfo
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from quorker.admin import reads
+from quorker.admin.parsing import argument, suggestion
+from quorker.admin.reads import run
+from quorker.admin.search import TASK_PATTERN, Filter, JobSearch, condition
+from quorker.values.checks import checked_option, checked_states, parse_duration
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_transport.clock import wall_ms
+from quorker_transport.connection import Connection, Consistency
+
+TERM: Final = re.compile(r'(?:(-?[A-Za-z]+|args[.\[][^\s:"]*):)?("[^"]*"|[^\s"]+)(?=\s|$)')
+TEXTS: Final = {
+    "task": TASK_PATTERN,
+    "queue": bounds.QUEUE,
+    "tag": bounds.text("tag", 1, 64),
+    "error": bounds.NAME,
+}
+TIMES: Final = {
+    "since": "created_from",
+    "after": "created_from",
+    "before": "created_until",
+    "changed": "changed_from",
+}
+NAMES: Final = (*TEXTS, "state", *TIMES, "longer", "tz")
+NEGATED: Final = tuple([f"-{name}" for name in (*TEXTS, "state")])
+LISTS: Final = ("task", "queue")
+"""These terms take several values. In a tag or an error, a comma is ordinary text."""
+NAMED: Final = re.compile(rf"(?<!\S)-?(?:{'|'.join(NAMES)}|args[.\[]\S*?):\S")
+SEARCH_CHARS_MAX: Final = 1000
+OPERATORS: Final = ("not", "and", "or")
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """When a search was made, as two wall times in milliseconds.
+
+    Terms such as `longer:10m` count back from `now_wt`. `stored_wt` is the time of the cluster's
+    newest log entry. It separates the jobs that the search saw from jobs that change later, even if
+    the clock of this machine is wrong.
+    """
+
+    now_wt: int
+    stored_wt: int
+
+    def __str__(self) -> str:
+        return f"{self.now_wt}-{self.stored_wt}"
+
+
+def read_moment(text: str) -> Moment | None:
+    """Parse the text of a `Moment`, or return None. A single number stands for both times."""
+    found = re.fullmatch("([0-9]{1,15})(?:-([0-9]{1,15}))?", text)
+    return Moment(int(found[1]), int(found[2] or found[1])) if found else None
+
+
+async def current_moment(connection: Connection, consistency: Consistency = "local") -> Moment:
+    """Return the moment for a search that begins now."""
+    stored_wt = await run(connection, reads.stored_time(consistency))
+    return Moment(max(wall_ms(), stored_wt), stored_wt)
+
+
+async def current_search(connection: Connection, text: str, zone: tzinfo = UTC) -> JobSearch:
+    """Parse a search with the clock that bulk actions use too. Raises `InvalidInput`."""
+    return read_search(text, (await current_moment(connection)).now_wt, zone)
+
+
+def read_search(text: str, now_wt: int, zone: tzinfo = UTC) -> JobSearch:
+    """Parse a search. Times without an offset are in `zone`, unless the search has a `tz:` term.
+    Raises `InvalidInput`, which names the wrong term."""
+    return search_of([*terms_of(text)], now_wt, zone)
+
+
+def search_of(terms: Sequence[tuple[str, str]], now_wt: int, zone: tzinfo = UTC) -> JobSearch:
+    """Return the search for pairs of name and value. Raises `InvalidInput`."""
+    _refuse_repeated(terms)
+    zone = next((read_zone(value) for name, value in terms if name == "tz"), zone)
+    found: dict[str, Any] = {"states": _states(terms), "where": (), "filters": ()}
+    for name, value in terms:
+        if name.startswith("args"):
+            found["where"] += (condition(name.removeprefix("args."), argument(value)),)
+        elif name in TIMES:
+            found[TIMES[name]] = _instant(name, value, now_wt, zone)
+        elif name == "longer":
+            found["changed_until"] = _longer(value, now_wt)
+        elif name.removeprefix("-") in TEXTS:
+            wanted = _filter(name, value)
+            is_for_store = len(wanted.values) == 1 and not wanted.is_negated
+            found |= {name: value} if is_for_store else {"filters": (*found["filters"], wanted)}
+    return JobSearch(**found, text=" ".join(_written(name, value) for name, value in terms))
+
+
+def _refuse_repeated(terms: Sequence[tuple[str, str]]) -> None:
+    seen: set[str] = set()
+    for name, _ in terms:
+        if name in NAMES and name != "state" and TIMES.get(name, name) in seen:
+            example = f", as in {name}:a,b" if name in LISTS else ""
+            raise InvalidInput(f"the search has {name}: twice: write it once{example}")
+        seen.add(TIMES.get(name, name))
+
+
+def _states(terms: Sequence[tuple[str, str]]) -> tuple[str, ...]:
+    wanted, excluded = (
+        checked_states("state", [each for name, value in terms if name == term for each in value.split(",")])
+        for term in ("state", "-state")
+    )
+    states = tuple([each for each in dict.fromkeys(wanted or STATES) if each not in excluded])
+    if not states:  # to the store, no state means every state
+        raise InvalidInput("-state excludes every state of this search, so no job can match")
+    return states if wanted or excluded else ()
+
+
+def _filter(term: str, value: str) -> Filter:
+    name = term.removeprefix("-")
+    values = value.split(",") if name in LISTS and "," in str(value) else [value]
+    return Filter(name, tuple([checked_option(name, each, TEXTS[name]) for each in values]), term != name)
+
+
+def read_zone(name: str) -> tzinfo:
+    """Return the time zone with this IANA name. Raises `InvalidInput`."""
+    try:
+        return UTC if name.upper() == "UTC" else ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        raise InvalidInput(
+            f"there is no time zone {name!r}: write UTC or a name like Europe/Berlin"
+        ) from None
+
+
+def _ago(text: str, now_wt: int) -> int | None:
+    """Return the wall time that lies a duration back, or None if the text is not a duration."""
+    seconds = parse_duration(text)
+    if seconds is None or not 0 <= seconds < math.inf:
+        return None
+    return now_wt - round(min(1000 * seconds, now_wt))
+
+
+def _longer(text: str, now_wt: int) -> int:
+    until_wt = _ago(text, now_wt + 1)
+    if until_wt is None:
+        raise InvalidInput(f"longer: {text!r} is not a duration: write 90, 90s, 250ms, 10m, 2h or 1d")
+    return until_wt
+
+
+def _instant(name: str, text: str, now_wt: int, zone: tzinfo) -> int:
+    """Return the wall time of `2h` (ago), `13:30` (the last one), `2026-12-09` or
+    `2026-12-09T13:30`."""
+    if (ago_wt := _ago(text, now_wt)) is not None:
+        return ago_wt
+    with suppress(ValueError):
+        clock = time.fromisoformat(text)
+        today = datetime.combine(datetime.fromtimestamp(now_wt / 1000, clock.tzinfo or zone), clock)
+        return _wall_ms(today - timedelta(days=_wall_ms(today, zone) > now_wt), zone)
+    with suppress(ValueError):
+        return _wall_ms(datetime.fromisoformat(text), zone)
+    raise InvalidInput(f"{name} is {text!r}: write 2h for two hours ago, 13:30, or 2026-12-09T13:30 ({zone})")
+
+
+def _wall_ms(at: datetime, zone: tzinfo) -> int:
+    return max(0, round((at if at.tzinfo else at.replace(tzinfo=zone)).timestamp() * 1000))
+
+
+def with_term(text: str, name: str, value: str) -> str:
+    """The search with another value for this name; "" removes it."""
+    kept = [_written(*term) for term in terms_of(text) if term[0] != name]
+    return " ".join([*kept, *([_written(name, value)] if value else [])])
+
+
+def value_of(text: str, name: str) -> str:
+    """The value that a search has for this name, or ""."""
+    return next((value for found, value in terms_of(text) if found == name), "")
+
+
+def terms_of(text: str) -> Iterator[tuple[str, str]]:
+    """Names and values. A word alone is a part of the name of a task."""
+    if len(text) > SEARCH_CHARS_MAX:
+        raise InvalidInput(f"the search has {len(text)} characters: at most {SEARCH_CHARS_MAX} are allowed")
+    at, has_word = 0, False
+    while text[at:].strip():
+        at += len(text[at:]) - len(text[at:].lstrip())
+        found = TERM.match(text, at)
+        if found is None:
+            raise InvalidInput(f'cannot read {text[at:]!r}: write name:value, or name:"two words"')
+        name, value = found[1], found[2].strip('"')
+        if name is None:
+            _check_word(found[2], is_last=not text[found.end() :].strip())
+            if has_word:
+                raise InvalidInput(
+                    "only one word can stand alone, as a part of a task's name. "
+                    'To find an error, write error:"timed out"'
+                )
+            has_word = True
+            name, value = "task", value if "*" in value else f"*{value}*"
+        elif name.startswith("-") and name not in NEGATED:
+            raise InvalidInput(f"cannot read {name}: only {', '.join(NEGATED)} exclude jobs")
+        elif name not in (*NAMES, *NEGATED) and not re.match(r"args($|[.\[])", name):
+            raise InvalidInput(
+                f"jobs have no {name!r} to search by. {suggestion(name, (*NAMES, 'args.NAME'))}"
+            )
+        yield name, value
+        at = found.end()
+
+
+def _check_word(word: str, is_last: bool) -> None:
+    """Refuse a word that was meant as an operator or a filter. It would be taken for a part of a
+    task's name, so that `-mail` would match the very tasks that it was meant to exclude."""
+    if word.startswith(("-", "!")) or (word.lower() in OPERATORS and not is_last):
+        raise InvalidInput(
+            f"cannot read {word!r}: a search has no operators, and no negation of a bare word. Write "
+            "queue:a,b for either value, and -task:mail to exclude one. "
+            "To search for this text in the names of tasks, put it in double quotes"
+        )
+    if word.endswith(":") and word[:-1] in NAMES:
+        raise InvalidInput(f"{word} has no value: write the value directly after the colon")
+
+
+def search_in_errors(text: str) -> str:
+    """The search for this text in errors; "" if the text names what to search for."""
+    text = text.strip(' "')
+    return "" if not text or NAMED.search(text) else _written("error", text)
+
+
+def _written(name: str, value: str) -> str:
+    value = value.partition('"')[0]  # no term can have one; the rest is a part of it
+    return f'{name}:"{value}"' if re.search(r"\s", value) else f"{name}:{value}"

@@ -1,0 +1,194 @@
+"""Formats the values that more than one front end displays."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from datetime import UTC, datetime
+from typing import Any, Final, cast
+
+from quorker.admin.records import instant, result_value
+from quorker.admin.rows import (
+    CallRow,
+    JobDetailRow,
+    LockRow,
+    ProgressRow,
+    RecurringRow,
+    RetryRow,
+    Row,
+    WorkerRow,
+)
+from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.cron import BadSchedule, explain
+from quorker_transport.clock import wall_ms
+
+CALL_CHARS: Final = 60
+_UNSEEN: Final = re.compile(r"[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+"""Control, line-break and bidirectional characters that JSON allows in text."""
+_UNITS: Final = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"), (1, "ms"))
+
+
+def json_text(value: object, indent: int | None = None, is_ascii: bool = False) -> str:
+    """JSON for people: what cannot be seen is escaped."""
+    text = json.dumps(jsonable(value), ensure_ascii=is_ascii, indent=indent)
+    return _UNSEEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def jsonable(value: Any) -> Any:
+    """The value in JSON's types: bytes become `{"bytes": hex}`, infinities their names."""
+    if isinstance(value, Row):
+        return jsonable(value.document())
+    if is_dataclass(value):
+        return {each.name: jsonable(getattr(value, each.name)) for each in fields(value)}
+    if isinstance(value, Mapping):
+        items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
+        return {str(key): jsonable(item) for key, item in items.items()}
+    if isinstance(value, (list, tuple)):
+        return [jsonable(item) for item in cast("Sequence[Any]", value)]
+    if isinstance(value, bytes):
+        return {"bytes": value.hex()}
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(value)
+    return value if value is None or isinstance(value, (bool, int, float, str)) else repr(value)
+
+
+def count_text(count: int, noun: str) -> str:
+    """`1 job`, `3 jobs`."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def duration_text(ms: int) -> str:
+    """The largest whole unit: 350 ms, 12 s, 4 min, 3 h, 2 d."""
+    size, unit = next((each for each in _UNITS if ms >= each[0]), _UNITS[-1])
+    return f"{ms // size} {unit}"
+
+
+def exact_duration_text(ms: int) -> str:
+    """In the largest unit that divides it: 90 s."""
+    size, unit = next(each for each in _UNITS if ms % each[0] == 0)
+    return f"{ms // size} {unit}"
+
+
+def instant_text(wall_ms: int | None, zone: str = "") -> str:
+    """An instant in UTC, to the second, with `zone` behind it; "" for none."""
+    if not wall_ms:
+        return ""
+    return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S") + zone
+
+
+def age_text(since_wt: int | None) -> str:
+    """How long ago that was; "" for never."""
+    return duration_text(max(0, wall_ms() - since_wt)) if since_wt else ""
+
+
+def shortened(text: str, width: int) -> str:
+    return text if len(text) <= width else text[: width - 1] + "…"
+
+
+# Jobs -------------------------------------------------------------------------------------------
+
+
+def row_call(row: CallRow) -> str:
+    """Return the call of a job, shortened for a list."""
+    return shortened(call_text(row) if row.has_all_arguments else row.task, CALL_CHARS)
+
+
+def call_text(row: CallRow) -> str:
+    """Return the call of a job as Python would write it: `send_welcome(42, subject='x')`."""
+    args, kwargs = row.shown_arguments()
+    if args is None or kwargs is None:
+        return f"{row.task}(<{row.args_size} bytes that cannot be shown>)"
+    shown = [repr(value) for value in args] + [f"{name}={value!r}" for name, value in kwargs.items()]
+    return f"{row.task}({', '.join(shown)})"
+
+
+def detail_fields(job: JobDetailRow) -> dict[str, str]:
+    """What is known of a job besides its history and log, as text."""
+    lease, parent, reason = job.lease, job.parent, job.reason
+    return {
+        "job": job.id,
+        "call": call_text(job),
+        "state": (job.state or "none") + (reason and f" ({reason})"),
+        "result": "" if job.result is None else repr(result_value(job.result)),
+        "queue": f"{job.queue}, priority {job.priority}",
+        "attempts": f"{job.failures} failed, {job.deliveries} started",
+        "retries": retries_text(job.retry),
+        "timeout": duration_text(job.timeout_ms) if job.timeout_ms else "",
+        "created": instant_text(job.created_wt, " UTC"),
+        "due": instant_text(job.due_wt, " UTC"),
+        "runs at": lease.worker if lease else "",
+        "progress": _progress_text(job.progress),
+        "after": f"{parent.id} ({parent.state or 'gone'})" if parent else "",
+        "recurring": _recurring_text(job.headers),
+        "limit": job.limit_key + (", waiting for it" if job.waits_for_limit else ""),
+        "expires": instant_text(job.start_by_wt, " UTC"),
+        "batch": job.batch or "",
+        "unique": job.unique_key,
+        "tags": ", ".join(job.tags),
+        "kept": (job.expires_wt and f"until {instant_text(job.expires_wt)} UTC") or "",
+    }
+
+
+def retries_text(policy: RetryRow | None) -> str:
+    """How often a job is retried, and when; "" for one without a rule of its own."""
+    if policy is None:
+        return ""
+    then = "; then it is deleted" if policy.on_exceed == "delete" else ""
+    if not policy.attempts:
+        return "none" + then
+    waits = ", ".join(map(duration_text, policy.delays_ms))
+    if policy.base_ms:
+        cap = f" up to {duration_text(policy.cap_ms)}" if policy.cap_ms else ""
+        waits = f"{duration_text(policy.base_ms)}, doubled each time{cap}"
+    return f"at most {policy.attempts}" + (f", after {waits}" if waits else "") + then
+
+
+def _progress_text(progress: ProgressRow | None) -> str:
+    """`30 of 120 (25%): images`."""
+    if progress is None:
+        return ""
+    done, total, message = progress.done, progress.total, progress.message
+    share = f" of {total:g} ({100 * done / total:.0f}%)" if total else ""
+    return f"{done:g}{share}" + (message and f": {message}")
+
+
+def _recurring_text(headers: Mapping[str, str]) -> str:
+    """The recurring job that enqueued it, and for which slot."""
+    recurring_id, slot = headers.get(RECURRING_HEADER, ""), headers.get(SLOT_HEADER, "")
+    when = f"slot {instant_text(int(slot))} UTC" if slot.isdecimal() else "triggered"
+    return recurring_id and f"{recurring_id}, {when}"
+
+
+# Workers, locks and recurring jobs --------------------------------------------------------------
+def queue_shares(row: WorkerRow) -> str:
+    """The queues of a server, each with its slots or weight if it has one."""
+    shares = {**row.weights, **row.slots_by_queue}
+    return ", ".join(f"{name}={shares[name]}" if name in shares else name for name in row.queues)
+
+
+def lock_end(row: LockRow) -> str:
+    left_ms = row.expires_in_ms
+    return "with its session" if left_ms is None else f"in {duration_text(max(0, left_ms))}"
+
+
+def dates_text(row: RecurringRow) -> str:
+    """Return `from 2027-01-01 00:00:00+01:00 until ...`, or "" for a schedule without dates."""
+    dates = {"from": zoned_text(row, row.start_wt), "until": zoned_text(row, row.end_wt)}
+    return " ".join(f"{word} {date}" for word, date in dates.items() if date)
+
+
+def in_words(row: RecurringRow) -> str:
+    """What a cron expression means; "" for an interval."""
+    try:
+        return explain(row.cron)
+    except BadSchedule:
+        return ""
+
+
+def zoned_text(row: RecurringRow, at_wt: int | None) -> str:
+    """Return a time in the zone of a recurring job, or "" for none."""
+    at = instant(at_wt, row.time_zone)
+    return at.isoformat(" ", "seconds") if at else ""

@@ -14,9 +14,8 @@ from functools import cache
 from typing import Any, Literal, Self, cast, get_args, get_type_hints
 
 from quorker.admin.records import result_value
-from quorker.recurring import coming_slots, managing_app
+from quorker.recurring import coming_slots, managing_app, zone_of
 from quorker.values.hidden import hidden_in, shown_values
-from quorker_core.jobs.cron import zone_of
 
 
 @dataclass(frozen=True, kw_only=True)

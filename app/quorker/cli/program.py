@@ -93,7 +93,6 @@ because importing all of them takes a second."""
 PARTS: Final = {name: path for _, commands in COMMANDS for name, path in commands.items()}
 for _name, _path in PARTS.items():
     program.command(_path, name=_name)
-program.command(PARTS["workers"], name="server", show=False)  # the name in 0.2.0
 sim.register(program)
 
 
@@ -115,6 +114,8 @@ def run(arguments: Sequence[str]) -> int:
     if hasattr(stdout, "reconfigure"):
         stdout.reconfigure(errors="backslashreplace")  # an ASCII locale must not end a command
     arguments = [each.encode(errors="surrogateescape").decode(errors="surrogateescape") for each in arguments]
+    if arguments[:1] == ["server"]:  # the name in 0.2.0
+        arguments[0] = "workers"
     if not arguments or arguments[0] in program.help_flags:
         _arrange_help()
     return exit_code_of(lambda: program(arguments, exit_on_error=False, print_error=False, backend="trio"))

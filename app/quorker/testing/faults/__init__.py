@@ -1,8 +1,7 @@
 """`@survives` and `try_faults`: tests whose workers die, freeze and lose answers."""
 
-from quorker.testing.faults.decorator import survives
-from quorker.testing.faults.exploring import Tried, try_faults
-from quorker.testing.faults.lists import at_least_once, each_once, in_order, no_orphans
+from quorker.testing.faults.assertions import at_least_once, each_once, in_order, no_orphans
+from quorker.testing.faults.exploring import Tried, survives, try_faults
 from quorker.testing.faults.simulation import Request
 from quorker.testing.faults.world import World
 

@@ -11,10 +11,9 @@ from quorker.client.gateway import refuse_blocking
 from quorker.connection_context import Attachable
 from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span_ms
 from quorker.testing.faults.event_loops import replaced
-from quorker.testing.faults.gateway import WorldGateway
 from quorker.testing.faults.plan import Plan
 from quorker.testing.faults.simulation import Request, RunsJobs, Simulation
-from quorker.testing.faults.watched import PerProcess, Watched
+from quorker.testing.faults.watched import PerProcess, Watched, WorldGateway
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput

@@ -1,4 +1,4 @@
-"""`app.monitoring`: reads about jobs, queues, workers and tasks.
+"""`app.monitoring` reads jobs, queues, workers and tasks from Python code.
 
 A read costs what it returns, however many jobs are stored.
 """
@@ -60,34 +60,35 @@ _LIMIT: Final = bounds.whole("limit", 1, 10_000)
 
 
 class SearchOptions(TypedDict, total=False):
-    """What `app.monitoring.jobs(...)` looks for. A job must match all that is given."""
+    """The criteria of `app.monitoring.jobs(...)`. A job must match all of them."""
 
     search: str
     """Terms of the search language, as in "state:failed -queue:mail"."""
     state: States
-    """In this state, or in one of these."""
+    """The job is in this state, or in one of these states."""
     task: str
-    """A name, or a pattern as in "send_*"."""
+    """The job's task has this name, or matches a pattern such as "send_*"."""
     queue: str
-    """In this queue."""
+    """The job is in this queue."""
     tag: str
-    """With this tag."""
+    """The job has this tag."""
     error: str
-    """Part of the type or message of the last failure, in upper or lower case."""
+    """The type or message of the job's last failure contains this text, ignoring case."""
     where: Mapping[str, object]
-    """Arguments with their values: `{"user_id": 42, "order.lines[0].sku": "x1", "args[0]": 7}`.
-    Positional arguments have names if this app has the task."""
+    """The job has these arguments: `{"user_id": 42, "order.lines[0].sku": "x1", "args[0]": 7}`. A
+    name also finds an argument that was passed by position."""
     created: Span
-    """Created from the first instant on, before the second one: aware datetimes, or None."""
+    """The job was created at or after the first time, and before the second. Each is an aware
+    datetime or None."""
     changed: Span
-    """The same for the last change of state."""
+    """The job last changed its state between these two times."""
     longer: Duration
-    """In their state for at least this long. Waiting jobs enter the state "Enqueued" when they
-    could start, so a delay does not count."""
+    """The job has been in its state for at least this long. A delayed job becomes "Enqueued" when
+    it is due, so its delay does not count."""
 
 
 class Monitoring:
-    """Reads about jobs, queues, workers and tasks. Methods that begin with `a` are for async code.
+    """Reads jobs, queues, workers and tasks. Methods that begin with `a` are for async code.
 
     Lists come in pages: `after` is the `after` of the previous page. Jobs that come and go
     meanwhile can be missed.
@@ -111,7 +112,7 @@ class Monitoring:
         return await run_async(self._host, self._found("Monitoring.ajobs", search, limit, after))
 
     def job(self, job_id: str) -> JobDetails:
-        """All details of a job. Raises `JobNotFound`."""
+        """Return all details of a job. Raises `JobNotFound`."""
         return run_sync(self._host, "app.monitoring.ajob(...)", _job(job_id))
 
     async def ajob(self, job_id: str) -> JobDetails:
@@ -119,8 +120,8 @@ class Monitoring:
         return await run_async(self._host, _job(job_id))
 
     def statistics(self) -> Mapping[str, int]:
-        """How many jobs there are by state, queues and servers. `succeeded` and `deleted` count all
-        since the cluster began."""
+        """Return the numbers of jobs by state, and the numbers of queues and workers. `succeeded`
+        and `deleted` are totals since the cluster began."""
         return run_sync(self._host, "app.monitoring.astatistics()", reads.statistics())
 
     async def astatistics(self) -> Mapping[str, int]:
@@ -130,8 +131,8 @@ class Monitoring:
     def history(
         self, what: Ended, unit: Unit = "hour", count: int = 24
     ) -> builtins.list[tuple[datetime, int]]:
-        """How many jobs ended this way in each of the last `count` hours or days (UTC), newest
-        first.
+        """Return how many jobs ended this way in each of the last `count` hours or days (UTC),
+        newest first.
 
         The cluster keeps 24 hours and 31 days.
         """
@@ -144,7 +145,7 @@ class Monitoring:
         return await run_async(self._host, reads.history(what, unit, count))
 
     def queues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
-        """The queues by name, each with its `first` jobs (at most 100)."""
+        """Return the queues by name, each with its `first` jobs (at most 100)."""
         return run_sync(self._host, "app.monitoring.aqueues()", _queues(first))
 
     async def aqueues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
@@ -152,7 +153,7 @@ class Monitoring:
         return await run_async(self._host, _queues(first))
 
     def enqueued_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
-        """The jobs that wait in a queue, the next one first."""
+        """Return the jobs that wait in a queue, the next one first."""
         page = _page(job_summary, reads.enqueued_jobs(queue, _limit(limit), after))
         return run_sync(self._host, "app.monitoring.aenqueued_jobs(...)", page)
 
@@ -165,7 +166,7 @@ class Monitoring:
         )
 
     def fetched_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[FetchedJob]:
-        """The jobs of a queue that workers have, and which worker has each."""
+        """Return the jobs of a queue that workers have, and which worker has each."""
         page = _page(fetched_job, reads.running_jobs(queue, _limit(limit), after))
         return run_sync(self._host, "app.monitoring.afetched_jobs(...)", page)
 
@@ -178,7 +179,7 @@ class Monitoring:
         )
 
     def scheduled_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
-        """The jobs that wait for their time, retries included; the next one first."""
+        """Return the jobs that wait for their time, retries included; the next one first."""
         page = _page(job_summary, reads.scheduled_jobs(_limit(limit), after))
         return run_sync(self._host, "app.monitoring.ascheduled_jobs()", page)
 
@@ -187,8 +188,8 @@ class Monitoring:
         return await run_async(self._host, _page(job_summary, reads.scheduled_jobs(_limit(limit), after)))
 
     def awaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
-        """The jobs that wait for another job or a batch, with the state of that; the longest
-        waiting first."""
+        """Return the jobs that wait for another job or a batch, the oldest first, each with the
+        state of its parent."""
         return run_sync(self._host, "app.monitoring.aawaiting_jobs()", _awaiting(limit, after))
 
     async def aawaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
@@ -196,7 +197,7 @@ class Monitoring:
         return await run_async(self._host, _awaiting(limit, after))
 
     def batches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchFacts]:
-        """The batches, newest first, and how their members have ended."""
+        """Return the batches, newest first, and how their members have ended."""
         return run_sync(self._host, "app.monitoring.abatches()", read_batches(limit, after))
 
     async def abatches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchFacts]:
@@ -204,7 +205,7 @@ class Monitoring:
         return await run_async(self._host, read_batches(limit, after))
 
     def locks(self) -> builtins.list[LockFacts]:
-        """The locks that are held."""
+        """Return the locks that are held."""
         return run_sync(self._host, "app.monitoring.alocks()", _all(lock_info, reads.locks()))
 
     async def alocks(self) -> builtins.list[LockFacts]:
@@ -212,7 +213,7 @@ class Monitoring:
         return await run_async(self._host, _all(lock_info, reads.locks()))
 
     def limits(self) -> builtins.list[LimitFacts]:
-        """The keys that limit jobs now, by name."""
+        """Return the keys that limit jobs now, by name."""
         return run_sync(self._host, "app.monitoring.alimits()", _all(limit_info, reads.limits()))
 
     async def alimits(self) -> builtins.list[LimitFacts]:
@@ -220,7 +221,7 @@ class Monitoring:
         return await run_async(self._host, _all(limit_info, reads.limits()))
 
     def workers(self) -> builtins.list[WorkerFacts]:
-        """The connected processes, the longest connected first."""
+        """Return the connected processes, the longest connected first."""
         return run_sync(self._host, "app.monitoring.aworkers()", _workers())
 
     async def aworkers(self) -> builtins.list[WorkerFacts]:
@@ -228,7 +229,7 @@ class Monitoring:
         return await run_async(self._host, _workers())
 
     def tasks(self) -> Mapping[str, int]:
-        """How many jobs are stored of each task, by name."""
+        """Return how many jobs are stored of each task, by name."""
         return run_sync(self._host, "app.monitoring.atasks()", _tasks())
 
     async def atasks(self) -> Mapping[str, int]:
@@ -236,8 +237,8 @@ class Monitoring:
         return await run_async(self._host, _tasks())
 
     def task(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:
-        """States of the newest `sample` jobs of a task, and percentiles of how long they waited and
-        ran."""
+        """Return states of the newest `sample` jobs of a task, and percentiles of how long they
+        waited and ran."""
         return run_sync(self._host, "app.monitoring.atask(...)", _task(name, sample))
 
     async def atask(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:

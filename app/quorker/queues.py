@@ -1,4 +1,5 @@
-"""`app.queues` and `app.workers`: list, pause and resume queues, and processes that run jobs."""
+"""`app.queues` and `app.workers` list and change queues and workers. Their changes are recorded in
+the audit trail."""
 
 from __future__ import annotations
 
@@ -33,8 +34,8 @@ class Queues:
         self._host = host
 
     def list(self) -> builtins.list[QueueFacts]:
-        """The known queues by name: how many jobs wait and run, whether it is paused, by whom and
-        why."""
+        """Return the queues by name, with their numbers of waiting and running jobs and their
+        pauses."""
         return run_sync(self._host, "app.queues.alist()", _queues())
 
     async def alist(self) -> builtins.list[QueueFacts]:
@@ -42,7 +43,7 @@ class Queues:
         return await run_async(self._host, _queues())
 
     def pause(self, name: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Pause a queue, even one that has never had jobs. `author`: USER@HOST by default.
+        """Pause a queue, even one that has never had jobs. The default `author` is USER@HOST.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
         """
@@ -53,7 +54,7 @@ class Queues:
         return await run_async(self._host, _pause(kinds.QUEUE, name, reason, author))
 
     def resume(self, name: str) -> bool:
-        """Returns whether the queue was paused."""
+        """Let workers take jobs from a queue again. Returns whether the queue was paused."""
         return run_sync(self._host, "app.queues.aresume(...)", _resume(kinds.QUEUE, name))
 
     async def aresume(self, name: str) -> bool:
@@ -61,11 +62,11 @@ class Queues:
         return await run_async(self._host, _resume(kinds.QUEUE, name))
 
     def purge(self, name: str, *, task: str = "", state: WaitingStates = ENQUEUED) -> int:
-        """Delete the jobs that wait in a queue; returns how many. Jobs that run or come meanwhile
-        stay.
+        """Delete the jobs that wait in a queue, and return how many. Running jobs and jobs that
+        arrive meanwhile are not deleted.
 
-        `task`: only those of this task, or of a pattern as in "send_*". `state`: "Scheduled" and
-        "Awaiting" are for jobs of the queue that wait for their time or for another job.
+        `task` selects one task, or a pattern such as "send_*". With `state` "Scheduled" or
+        "Awaiting", the purge deletes the jobs that wait for their time or for another job.
         """
         return run_sync(self._host, "app.queues.apurge(...)", _purge(name, state, task))
 
@@ -84,7 +85,7 @@ class Workers:
         self._host = host
 
     def list(self) -> builtins.list[WorkerFacts]:
-        """The connected workers, the longest connected first."""
+        """Return the connected workers, the longest connected first."""
         return run_sync(self._host, "app.workers.alist()", _workers())
 
     async def alist(self) -> builtins.list[WorkerFacts]:
@@ -92,7 +93,7 @@ class Workers:
         return await run_async(self._host, _workers())
 
     def pause(self, name: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Pause a worker. `author`: USER@HOST by default. Raises `ServerNotFound`.
+        """Pause a worker. The default `author` is USER@HOST. Raises `WorkerNotFound`.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
         """
@@ -104,7 +105,7 @@ class Workers:
         return await run_async(self._host, _pause(kinds.WORKER, name, reason, author))
 
     def resume(self, name: str) -> bool:
-        """Returns whether the worker was paused. Raises `ServerNotFound`."""
+        """Let a worker take jobs again. Returns whether it was paused. Raises `WorkerNotFound`."""
         return run_sync(self._host, "app.workers.aresume(...)", _resume(kinds.WORKER, name))
 
     async def aresume(self, name: str) -> bool:

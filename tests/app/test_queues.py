@@ -152,7 +152,7 @@ async def test_paused_server_takes_no_new_jobs(app: App, memory: MemoryStore) ->
         assert await app.servers.aresume("node-1")
         await second.aresult()
         assert not await app.servers.aresume("node-1")
-        with pytest.raises(ServerNotFound, match="no server node-7 is connected"):
+        with pytest.raises(ServerNotFound, match="no worker node-7 in this cluster"):
             await app.servers.apause("node-7")
 
 

@@ -49,7 +49,8 @@ async def change_one(connection: Connection, change: Change, name: str) -> Chang
 async def change_all(
     connection: Connection, change: Change, ids: Sequence[str], on_result: Callable[[ChangeResult], None]
 ) -> None:
-    """Change each, many at a time. Once the cluster stops answering, the rest is not tried."""
+    """Make a change for each id, many at a time. Once the cluster stops answering, the remaining
+    ids are not tried."""
     left = iter(ids)
 
     async def work() -> None:
@@ -129,8 +130,9 @@ async def _record_results(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """`left_alone`: jobs that changed their state meanwhile, or are gone. `after`: where the next
-    step continues, "" at the end. `error`: why the jobs in `failed` could not be changed."""
+    """The outcome of one step. `left_alone` counts the jobs that changed or expired meanwhile.
+    `after` is the cursor of the next step, or "" at the end. `error` says why the jobs in `failed`
+    could not be changed."""
 
     changed: int = 0
     left_alone: int = 0

@@ -42,10 +42,8 @@ Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
 
 @dataclass(frozen=True, slots=True)
 class ChangeResult:
-    """What became of one. `unchanged`: it was so already. `skipped`: it was in another state.
-
-    `more`: further fields for programs.
-    """
+    """The outcome of a change to one thing. It is `unchanged` if it was already as requested, and
+    `skipped` if its state does not allow the change. `more` has further fields for JSON."""
 
     id: str
     ending: Ending

@@ -25,8 +25,8 @@ VALUES_OF_ROW: Final[Mapping[str, Callable[[JobRow], Sequence[str]]]] = {
 
 @dataclass(frozen=True, slots=True)
 class JobCounts:
-    """`by`: for each name the number of matches with each value; rare values may be missing.
-    `is_complete`: False if the time was over before all jobs were examined."""
+    """The numbers of matching jobs, by property and value. Rare values may be missing.
+    `is_complete` is false if the time ran out before all jobs were examined."""
 
     by: Mapping[str, Counter[str]]
     is_complete: bool

@@ -1,4 +1,4 @@
-"""Changes of jobs as they happen.
+"""Follows the changes of jobs as they happen.
 
 The store numbers every change of state. Its index of each state is read from the last number seen,
 so each read costs only new changes; while the log stands still, only the clock is queried.
@@ -21,7 +21,8 @@ _CURSOR: Final = re.compile(rf"\d{{1,19}}(?:-\d{{1,19}}){{{len(STATES) - 1}}}")
 
 
 class JobChanges:
-    """`seen`: the number of the last change into each state that is followed.
+    """Reads the jobs that have changed since the last read. `seen` has the number of the last
+    change into each followed state.
 
     A job that changes several times between two reads appears once, in its last state.
     """
@@ -37,18 +38,19 @@ class JobChanges:
 
     @classmethod
     def after(cls, connection: Connection, cursor: str) -> JobChanges:
-        """Continue where another one was. Raises `InvalidInput`."""
+        """Return a reader that continues at the `cursor` of another reader. Raises
+        `InvalidInput`."""
         if not _CURSOR.fullmatch(cursor):
             raise InvalidInput(f"no change has the id {cursor[:100]!r}: begin without one")
         return cls(connection, dict(zip(STATES, map(int, cursor.split("-")), strict=True)))
 
     @property
     def cursor(self) -> str:
-        """Where this one is, if it follows all states."""
+        """The position of this reader, which must follow all states."""
         return "-".join(str(self._seen[state]) for state in STATES)
 
     async def read(self) -> list[JobRow] | None:
-        """What changed since the last read, in order; None if the log stands still."""
+        """Return what changed since the last read, in order; None if the log stands still."""
         index = (await self._connection.query("clock", {})).applied_index
         if index == self._index:
             return None
@@ -63,21 +65,22 @@ class JobChanges:
 
 
 async def _page(connection: Connection, state: str, **given: Any) -> Mapping[str, Any]:
-    """`rows`, and the number of the last one as `next`, which only a full page tells."""
-    asked = {"state": state, "count": PAGE_ROWS, "newest_first": False, **given}
-    page: Mapping[str, Any] = (await connection.query("jobs_by_state", asked)).value
+    """Return a page of the jobs in a state. Only a full page has the number of its last job, as
+    `next`."""
+    args = {"state": state, "count": PAGE_ROWS, "newest_first": False, **given}
+    page: Mapping[str, Any] = (await connection.query("jobs_by_state", args)).value
     return page
 
 
 async def _newest(connection: Connection, state: str) -> int:
-    """The number of the last change into a state; 0 for none."""
+    """Return the number of the last change into a state; 0 for none."""
     page = await _page(connection, state, after=None, count=1, newest_first=True)
     return int(page["next"] or 0)
 
 
 async def _since(connection: Connection, state: str, after: int) -> tuple[list[JobRow], int, bool]:
-    """The jobs that entered a state after that number, the last one's number, and whether there are
-    no more."""
+    """Return the jobs that entered a state after that number, the last one's number, and whether
+    there are no more."""
     found: list[JobRow] = []
     for _ in range(PAGES_MAX):
         page = await _page(connection, state, after=after)
@@ -90,12 +93,13 @@ async def _since(connection: Connection, state: str, after: int) -> tuple[list[J
 
 
 async def _last_number(connection: Connection, state: str, after: int, shown: Collection[str]) -> int:
-    """Of a page that was not full: asks for exactly as many, or fewer when some left."""
+    """Return the number of the last job of a page that was not full, by requesting a page of
+    exactly that size."""
     count = len(shown)
     while count:
         page = await _page(connection, state, after=after, count=count)
         rows = page["rows"]
-        still = next((place for place, row in enumerate(rows) if row["id"] not in shown), len(rows))
+        still = next((index for index, row in enumerate(rows) if row["id"] not in shown), len(rows))
         if page["next"] is not None and still == count:
             return int(page["next"])
         count = still

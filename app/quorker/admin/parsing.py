@@ -16,7 +16,7 @@ NAMES_SHOWN: Final = 10
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:
-    """`Did you mean 'mail'?`, or the names there are when none is close."""
+    """Return `Did you mean 'mail'?`, or a list of the known names if none is similar."""
     names = sorted(known)
     if close := get_close_matches(name, names, 1):
         return f"Did you mean {close[0]!r}?"
@@ -25,7 +25,7 @@ def suggestion(name: str, known: Iterable[str]) -> str:
 
 
 def argument(text: str) -> Any:
-    """The JSON value, or the text itself. Raises `InvalidInput` for too deep nesting."""
+    """Return the JSON value, or the text itself. Raises `InvalidInput` for too deep nesting."""
     try:
         return json.loads(text)
     except ValueError:

@@ -1,10 +1,10 @@
-"""Records about jobs, queues, workers and tasks, made from rows of the store."""
+"""The public records that `app.monitoring` returns, made from the replies of the store."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
@@ -19,13 +19,19 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 
+LAST_INSTANT_MS: Final = 253_402_128_000_000
+"""9999-12-30, the last day that a datetime can express in every time zone."""
+
+
 def instant(wall_ms: int | None, zone: tzinfo = UTC) -> datetime | None:
-    """An aware datetime; None for none."""
-    return datetime.fromtimestamp(wall_ms / 1000, zone) if wall_ms else None
+    """Return a wall time as a datetime, or None for 0 and None. The store accepts times beyond the
+    end of the calendar, which become its last day."""
+    return datetime.fromtimestamp(min(max(0, wall_ms), LAST_INSTANT_MS) / 1000, zone) if wall_ms else None
 
 
 def facts(kind: type[T], row: Mapping[str, Any], zone: tzinfo = UTC, **given: Any) -> T:
-    """A record with the fields in `given`; the others come from the row, by name.
+    """Return a record with the fields in `given`, and with its other fields taken from the reply by
+    name.
 
     In a row, instants are milliseconds with a name that ends in `_wt`, and tuples are lists.
     """
@@ -124,14 +130,16 @@ def job_summary(row: Mapping[str, Any]) -> JobSummary:
 
 @record
 class JobDetails:
-    """Everything about a job. `history`: newest first. `worker`: the process that runs it, or "".
+    """Everything that is stored about a job. `history` has the newest state first, and `worker` is
+    the worker that runs the job, or "".
 
-    `parent`: what it waits or waited for: a job, or "batch#" and the id of a batch. `parent_state`:
-    its state now, "" if it is gone. `continuations`: the jobs that wait for this one, at most
-    1,000. `expires`: when the job is forgotten, None for never. `limit_key`: the key that limits
-    it. `parameters`: set through the storage API. `result`: plain data, None if it has not
-    succeeded. `timeout`: seconds for an attempt, None for any time. `retry`: with names instead of
-    exception types, and without the function of its task.
+    `parent` is the id of the job that this job waits or waited for, or "batch#" and the id of a
+    batch. `parent_state` is "" if the parent has expired. `continuations` lists up to 1,000 jobs
+    that wait for this job.
+
+    `expires` is when the store removes the job, or None for never. `parameters` are set through the
+    storage API. `result` consists of primitive values, and is None unless the job has succeeded.
+    `timeout` is in seconds. `retry` has names instead of exception types, and no delay function.
     """
 
     summary: JobSummary
@@ -154,7 +162,7 @@ class JobDetails:
 
 
 def job_details(found: Mapping[str, Any]) -> JobDetails:
-    """The record from a reply to `job_details`."""
+    """Return the record from a reply to `job_details`."""
     lease, parent = found["lease"], found["parent"]
     return facts(
         JobDetails,
@@ -173,7 +181,7 @@ def job_details(found: Mapping[str, Any]) -> JobDetails:
 
 
 def result_value(packed: bytes | None) -> Any:
-    """The result of a job; the bytes themselves if another program wrote them."""
+    """Return the result of a job; the bytes themselves if another program wrote them."""
     try:
         return decode_result(packed or b"")
     except BadPayload:
@@ -199,7 +207,7 @@ def _retry(policy: Mapping[str, Any] | None, headers: Mapping[str, str]) -> Retr
 
 @record
 class FetchedJob:
-    """A job that a worker has had since `since`."""
+    """A running job, with the worker that has been running it since `since`."""
 
     job: JobSummary
     worker: str
@@ -241,7 +249,7 @@ class Progress:
 
     @property
     def fraction(self) -> float | None:
-        """From 0 to 1; None if the total is unknown."""
+        """The completed share from 0 to 1, or None if the total is unknown."""
         return min(1.0, max(0.0, self.done / self.total)) if self.total else None
 
 
@@ -269,13 +277,13 @@ class JobLog:
 
 
 def job_progress(found: Mapping[str, Any]) -> Progress | None:
-    """The record from a reply to `job_journal`."""
-    told = found["progress"]
-    return None if told is None else facts(Progress, told)
+    """Return the record from a reply to `job_journal`."""
+    progress = found["progress"]
+    return None if progress is None else facts(Progress, progress)
 
 
 def job_log(found: Mapping[str, Any]) -> JobLog:
-    """The record from a reply to `job_journal`."""
+    """Return the record from a reply to `job_journal`."""
     return facts(JobLog, found, lines=tuple([facts(LogLine, line) for line in found["lines"]]))
 
 
@@ -284,8 +292,8 @@ def job_log(found: Mapping[str, Any]) -> JobLog:
 
 @record
 class QueueFacts:
-    """`waiting`: enqueued jobs. `running`: jobs that workers have. `first`: the next jobs.
-    `waiting_since`: since when the job that has waited longest could have started."""
+    """A queue with its numbers of `waiting` and `running` jobs. `first` has its next jobs, and
+    `waiting_since` is when its oldest job became ready to start."""
 
     name: str
     waiting: int
@@ -306,14 +314,14 @@ def queue_info(row: Mapping[str, Any]) -> QueueFacts:
         running=row["fetched"],
         paused_since=instant(row["paused_wt"]),
         first=tuple([job_summary(job) for _, job in row["first"] if job is not None]),
-        waiting_since=instant(row.get("waiting_since_wt")),  # members of 0.1.0 do not tell it
+        waiting_since=instant(row.get("waiting_since_wt")),  # members of 0.1.0 do not send it
     )
 
 
 @record
 class LockFacts:
-    """A lock that the process `holder` has. `expires`: None if it ends with the connection of the
-    holder. `waiting`: how many wait for it."""
+    """A lock that the process `holder` holds, and for which `waiting` others wait. `expires` is
+    None if the lock ends with the holder's connection."""
 
     name: str
     holder: str
@@ -335,7 +343,7 @@ def lock_info(row: Mapping[str, Any]) -> LockFacts:
 
 @record
 class LimitFacts:
-    """A key that limits jobs. `next_start`: when its rate allows another start, None for now."""
+    """A key that limits jobs. `next_start` is when its rate allows another job, or None for now."""
 
     key: str
     running: int

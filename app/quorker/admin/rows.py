@@ -16,6 +16,7 @@ from typing import Any, Literal, Self, cast, get_args, get_type_hints
 from quorker.admin.records import result_value
 from quorker.recurring import coming_slots, managing_app, zone_of
 from quorker.values.hidden import hidden_in, shown_values
+from quorker.values.payload import DEPTH_MAX, measure_depth
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -196,8 +197,13 @@ class JobDetailRow(JobRow):
     progress: ProgressRow | None = None
     log: Sequence[LogLineRow] = ()
 
+    def shown_result(self) -> Any:
+        """Return the decoded result, or its bytes if it is unreadable or too deep to print."""
+        value = result_value(self.result)
+        return self.result if measure_depth(value, "result") > DEPTH_MAX + 2 else value
+
     def document(self) -> Mapping[str, Any]:
-        return {**super().document(), "result": result_value(self.result)}
+        return {**super().document(), "result": self.shown_result()}
 
 
 # Batches and recurring jobs ---------------------------------------------------------------------

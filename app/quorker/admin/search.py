@@ -1,8 +1,8 @@
 """Searches jobs by several properties, including their arguments.
 
-One query checks a bounded number of jobs and returns where the next one continues; a plan repeats
-it until its page is full. The store compares arguments as bytes; here they are decoded and compared
-as values.
+One query examines a bounded number of jobs and returns a cursor, so no search can stall a member.
+The query is repeated until the page is full. The store knows neither exclusions nor lists of
+values, and sees arguments only as bytes, so this module filters the jobs that the store returns.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ _ABSENT: Final = object()
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """An argument must have this value. `root`: the name of a parameter, or "args". `steps`: the
-    path into its value."""
+    """Requires that an argument has a value. `root` is the name of a parameter or "args", and
+    `steps` is the path into the argument."""
 
     root: str
     steps: tuple[PathStep, ...]
     value: object
 
     def needle(self) -> bytes:
-        """Bytes that the arguments surely contain if the condition is met, or b"".
+        """Return bytes that the arguments surely contain if the condition is met, or b"".
 
         Only text and whole numbers have a single encoding.
         """
@@ -87,7 +87,7 @@ def _is_a(kind: type | tuple[type, ...], value: object) -> bool:
 
 
 def _is_equal(found: Any, value: Any) -> bool:
-    """1, 1.0 and true are different values, at any depth, because the store compares bytes."""
+    """Compare two values as the store's bytes would: 1, 1.0 and true differ, at any depth."""
     if _is_a(dict, value) and _is_a(dict, found):
         return found.keys() == value.keys() and all(_is_equal(found[key], value[key]) for key in found)
     if _is_a((list, tuple), value) and _is_a(list, found):  # a tuple that is given arrives as a list
@@ -100,7 +100,7 @@ def _number_kind(value: object) -> type | None:
 
 
 def condition(path: str, value: object) -> Condition:
-    """Parses a path like `user_id`, `order.lines[0].sku` or `args[0]`. Raises `InvalidInput`."""
+    """Parse a path like `user_id`, `order.lines[0].sku` or `args[0]`. Raises `InvalidInput`."""
     found = _PATH.fullmatch(path)
     steps = [name or int(number) for name, number in _STEP.findall(found[2])] if found else []
     if found is None or len(steps) > DEPTH_MAX:
@@ -164,7 +164,7 @@ class JobSearch:
         return replace(self, changed_until=until)
 
     def query_args(self) -> dict[str, Any]:
-        """The arguments of the query."""
+        """Return the arguments of the query."""
         needles = [needle for each in self.where if (needle := each.needle())]
         return {
             "states": self.states,
@@ -181,7 +181,8 @@ class JobSearch:
 
 
 def time_limit(seconds: float) -> Callable[[], bool]:
-    """For searches and counts, which ask it whether their time is over."""
+    """Return a function that becomes true after this time, for the `is_over` of searches and
+    counts."""
     until = trio.current_time() + seconds
     return lambda: trio.current_time() > until
 
@@ -213,10 +214,10 @@ def search_page(
 
 
 def reached_wt(search: JobSearch, after: str) -> Operation[int]:
-    """How far back a search has looked when its next page begins there: a wall time in ms, 0 for
+    """Return the wall time that a search has reached at the cursor `after`, or 0 if it is
     unknown."""
-    asked = {**search.query_args(), "count": 1, "examine": 1, "after": _read_cursor(after)}
-    reached: int = (yield QueryRequest("search_jobs", asked)).get("reached_wt", 0)  # 0.1.0 has none
+    args = {**search.query_args(), "count": 1, "examine": 1, "after": _read_cursor(after)}
+    reached: int = (yield QueryRequest("search_jobs", args)).get("reached_wt", 0)  # 0.1.0 has none
     return reached
 
 

@@ -176,18 +176,18 @@ def _wall_ms(at: datetime, zone: tzinfo) -> int:
 
 
 def with_term(text: str, name: str, value: str) -> str:
-    """The search with another value for this name; "" removes it."""
+    """Return the search with another value for this name; "" removes it."""
     kept = [_written(*term) for term in terms_of(text) if term[0] != name]
     return " ".join([*kept, *([_written(name, value)] if value else [])])
 
 
 def value_of(text: str, name: str) -> str:
-    """The value that a search has for this name, or ""."""
+    """Return the value that a search has for this name, or ""."""
     return next((value for found, value in terms_of(text) if found == name), "")
 
 
 def terms_of(text: str) -> Iterator[tuple[str, str]]:
-    """Names and values. A word alone is a part of the name of a task."""
+    """Yield the name and value of each term. A bare word stands for a part of a task's name."""
     if len(text) > SEARCH_CHARS_MAX:
         raise InvalidInput(f"the search has {len(text)} characters: at most {SEARCH_CHARS_MAX} are allowed")
     at, has_word = 0, False
@@ -230,7 +230,7 @@ def _check_word(word: str, is_last: bool) -> None:
 
 
 def search_in_errors(text: str) -> str:
-    """The search for this text in errors; "" if the text names what to search for."""
+    """Return the search for this text in errors; "" if the text names what to search for."""
     text = text.strip(' "')
     return "" if not text or NAMED.search(text) else _written("error", text)
 

@@ -7,10 +7,9 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass
-from datetime import UTC, datetime
 from typing import Any, Final, cast
 
-from quorker.admin.records import instant, result_value
+from quorker.admin.records import instant
 from quorker.admin.rows import (
     CallRow,
     JobDetailRow,
@@ -32,13 +31,14 @@ _UNITS: Final = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s
 
 
 def json_text(value: object, indent: int | None = None, is_ascii: bool = False) -> str:
-    """JSON for people: what cannot be seen is escaped."""
+    """Return JSON in which invisible characters are escaped."""
     text = json.dumps(jsonable(value), ensure_ascii=is_ascii, indent=indent)
     return _UNSEEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def jsonable(value: Any) -> Any:
-    """The value in JSON's types: bytes become `{"bytes": hex}`, infinities their names."""
+    """Convert a value to JSON's types. Bytes become `{"bytes": hex}`, and infinities become
+    text."""
     if isinstance(value, Row):
         return jsonable(value.document())
     if is_dataclass(value):
@@ -56,31 +56,30 @@ def jsonable(value: Any) -> Any:
 
 
 def count_text(count: int, noun: str) -> str:
-    """`1 job`, `3 jobs`."""
+    """Return a number with its noun: `1 job`, `3 jobs`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def duration_text(ms: int) -> str:
-    """The largest whole unit: 350 ms, 12 s, 4 min, 3 h, 2 d."""
+    """Format a duration in its largest whole unit: 350 ms, 12 s, 4 min, 3 h, 2 d."""
     size, unit = next((each for each in _UNITS if ms >= each[0]), _UNITS[-1])
     return f"{ms // size} {unit}"
 
 
 def exact_duration_text(ms: int) -> str:
-    """In the largest unit that divides it: 90 s."""
+    """Format a duration in the largest unit that divides it: 90 s."""
     size, unit = next(each for each in _UNITS if ms % each[0] == 0)
     return f"{ms // size} {unit}"
 
 
 def instant_text(wall_ms: int | None, zone: str = "") -> str:
-    """An instant in UTC, to the second, with `zone` behind it; "" for none."""
-    if not wall_ms:
-        return ""
-    return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S") + zone
+    """Format a wall time in UTC and append `zone`. Returns "" for no time."""
+    at = instant(wall_ms)
+    return f"{at:%Y-%m-%d %H:%M:%S}{zone}" if at else ""
 
 
 def age_text(since_wt: int | None) -> str:
-    """How long ago that was; "" for never."""
+    """Return how long ago that was; "" for never."""
     return duration_text(max(0, wall_ms() - since_wt)) if since_wt else ""
 
 
@@ -106,13 +105,13 @@ def call_text(row: CallRow) -> str:
 
 
 def detail_fields(job: JobDetailRow) -> dict[str, str]:
-    """What is known of a job besides its history and log, as text."""
+    """Return what is known of a job besides its history and log, as text."""
     lease, parent, reason = job.lease, job.parent, job.reason
     return {
         "job": job.id,
         "call": call_text(job),
         "state": (job.state or "none") + (reason and f" ({reason})"),
-        "result": "" if job.result is None else repr(result_value(job.result)),
+        "result": "" if job.result is None else repr(job.shown_result()),
         "queue": f"{job.queue}, priority {job.priority}",
         "attempts": f"{job.failures} failed, {job.deliveries} started",
         "retries": retries_text(job.retry),
@@ -133,7 +132,7 @@ def detail_fields(job: JobDetailRow) -> dict[str, str]:
 
 
 def retries_text(policy: RetryRow | None) -> str:
-    """How often a job is retried, and when; "" for one without a rule of its own."""
+    """Return how often a job is retried, and when; "" for one without a rule of its own."""
     if policy is None:
         return ""
     then = "; then it is deleted" if policy.on_exceed == "delete" else ""
@@ -147,7 +146,7 @@ def retries_text(policy: RetryRow | None) -> str:
 
 
 def _progress_text(progress: ProgressRow | None) -> str:
-    """`30 of 120 (25%): images`."""
+    """Format the progress of a job: `30 of 120 (25%): images`."""
     if progress is None:
         return ""
     done, total, message = progress.done, progress.total, progress.message
@@ -156,15 +155,15 @@ def _progress_text(progress: ProgressRow | None) -> str:
 
 
 def _recurring_text(headers: Mapping[str, str]) -> str:
-    """The recurring job that enqueued it, and for which slot."""
+    """Return the recurring job that enqueued it, and for which slot."""
     recurring_id, slot = headers.get(RECURRING_HEADER, ""), headers.get(SLOT_HEADER, "")
-    when = f"slot {instant_text(int(slot))} UTC" if slot.isdecimal() else "triggered"
+    when = f"slot {instant_text(int(slot))} UTC" if re.fullmatch("[0-9]{1,18}", slot) else "triggered"
     return recurring_id and f"{recurring_id}, {when}"
 
 
 # Workers, locks and recurring jobs --------------------------------------------------------------
 def queue_shares(row: WorkerRow) -> str:
-    """The queues of a server, each with its slots or weight if it has one."""
+    """Return the queues of a worker, each with its slots or weight if it has one."""
     shares = {**row.weights, **row.slots_by_queue}
     return ", ".join(f"{name}={shares[name]}" if name in shares else name for name in row.queues)
 
@@ -181,7 +180,7 @@ def dates_text(row: RecurringRow) -> str:
 
 
 def in_words(row: RecurringRow) -> str:
-    """What a cron expression means; "" for an interval."""
+    """Return what a cron expression means; "" for an interval."""
     try:
         return explain(row.cron)
     except BadSchedule:

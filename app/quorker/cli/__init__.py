@@ -1,6 +1,10 @@
-"""The command line. Errors are one line and an exit code.
+"""The command line, which parses arguments, calls `quorker.admin` and prints the result.
 
-This module also works without the `cli` extra, and names it then.
+`program` lists the commands, and turns errors into one line and an exit code. `options` and
+`values` parse, `output` prints, and `resources` has what all groups of commands share. Results go
+to stdout and notes to stderr, so that JSON output stays valid.
+
+This module works without the `cli` extra, so that it can say how to install the extra.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The commands `batch`: batches of jobs."""
+"""`quorker batch` lists, shows and cancels batches of jobs."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ async def jobs(
 
 @batch_program.command
 async def cancel(batch: str, *, client: ChangeOptions = ChangeOptions()) -> None:
-    """Delete the jobs of a batch that have not finished. Running ones are stopped."""
+    """Delete the jobs of a batch that have not finished. Running jobs are stopped."""
     async with client.connect() as connection:
         found = await run(connection, reads.batch(batch))
         is_listed = client.dry_run or not client.yes

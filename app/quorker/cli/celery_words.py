@@ -16,7 +16,7 @@ _ADVICE: Final = {
     ("--max-memory-per-child",): "write --max-memory-per-process, in MiB",
     ("-B", "--beat", "beat"): "leave it out, as the members fire recurring jobs themselves",
     ("flower", "events"): "write `quorker dashboard`",
-    ("inspect",): "write `quorker status`, `quorker server ls` or `quorker job ls`",
+    ("inspect",): "write `quorker status`, `quorker workers ls` or `quorker job ls`",
     ("purge",): "write `quorker queue purge`",
     ("call",): "write `quorker job enqueue`",
 }
@@ -24,7 +24,7 @@ _INSTEAD: Final = {word: advice for words, advice in _ADVICE.items() for word in
 
 
 def advice_for(wrong: CycloptsError) -> str | None:
-    """None unless the mistake is a word of Celery, in the place where Celery takes it."""
+    """Return what to write instead of a command or option of Celery, or None for other mistakes."""
     if isinstance(wrong, UnknownCommandError) and not wrong.command_chain and wrong.unused_tokens:
         word = wrong.unused_tokens[0]
     elif isinstance(wrong, UnknownOptionError) and tuple(wrong.command_chain or ()) == ("worker",):

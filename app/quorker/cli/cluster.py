@@ -84,10 +84,10 @@ async def purge(
     state: StateOption = (),
     client: ChangeOptions = ChangeOptions(),
 ) -> None:
-    """Delete the jobs that wait in QUEUE. Running ones and jobs that come meanwhile stay.
+    """Delete the jobs that wait in QUEUE, but not running jobs or jobs that arrive meanwhile.
 
-    --state scheduled deletes those that wait for their time, --state awaiting those that wait for
-    another job.
+    --state scheduled deletes delayed jobs instead, and --state awaiting the jobs that wait for
+    another job. `quorker job restore` undoes a purge.
     """
     if task == "":  # probably a shell variable that is not set
         raise InvalidInput(
@@ -229,7 +229,7 @@ async def show_task(
 def _task_fields(found: TaskStatsRow) -> Fields:
     return {
         "task": found.task,
-        "jobs": f"{found.total}, figures from the newest {found.sampled}",
+        "jobs": f"{found.total}, statistics of the newest {found.sampled}",
         "states": ", ".join(f"{count} {name}" for name, count in found.states.items()),
         "waited": _percentiles(found.latency_ms),
         "ran": _percentiles(found.duration_ms),
@@ -277,7 +277,9 @@ async def set_store(
     keep_at_least: Annotated[
         DurationOption, option("Keep finished jobs this long even if the store is full. Default: 0s.")
     ] = None,
-    max_jobs: Annotated[int | None, option("Number of jobs. Finished ones make room for new ones.")] = None,
+    max_jobs: Annotated[
+        int | None, option("Maximum number of jobs. Finished jobs are evicted first.")
+    ] = None,
     max_mib: Annotated[int | None, option("Memory for jobs on each member, in MiB.")] = None,
     max_lost: Annotated[int | None, option("Quarantine a job after it has lost this many workers.")] = None,
     wait_for_task: Annotated[

@@ -28,7 +28,8 @@ async def wait_until_empty(connection: Connection, queues: Sequence[str]) -> Non
 
 
 async def _is_empty(connection: Connection, queues: Sequence[str]) -> bool:
-    """The worker is checked twice, because a job may move from a queue to the worker meanwhile."""
+    """Return whether nothing is left to do. The worker is checked twice, because a job may move
+    from a queue to the worker meanwhile."""
     if not await _is_idle(connection):
         return False
     rows = await run_operation(all_rows(dict, "queues", first=0), ConnectionHost(connection))
@@ -37,7 +38,8 @@ async def _is_empty(connection: Connection, queues: Sequence[str]) -> bool:
 
 
 async def _is_idle(connection: Connection) -> bool:
-    """Ask the store, which also knows about jobs that are on their way to this worker."""
+    """Return whether this worker has no job. The store also knows the jobs that are on their way
+    here."""
     if not connection.session_id:
         return False
     found = await connection.query("session", {"session": connection.session_id}, consistency="linearizable")

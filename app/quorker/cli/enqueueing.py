@@ -1,4 +1,4 @@
-"""`quorker job enqueue`: a job by the name of its task, with or without the task's code."""
+"""`quorker job enqueue` enqueues a job by the name of its task, with or without the task's code."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SERVED_PAUSES: Final = (0.1, 0.2, 0.3, 0.4, 0.0)
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnqueueOptions:
-    """How the job is enqueued."""
+    """The options of the new job."""
 
     kw: Annotated[tuple[str, ...], option("Keyword argument, name=value. Repeatable.")] = ()
     queue: Annotated[str | None, option("Queue of the job.")] = None
@@ -65,8 +65,9 @@ async def enqueue(
 ) -> None:
     """Enqueue a job of TASK and print its id.
 
-    Arguments are JSON (42, true, '[1, 2]') or else text. With --app, they are read as the
-    annotations of the task say, and the job gets the task's own options.
+    The job gets the options that its task declares, if a worker with that task has ever started.
+    Arguments are JSON (42, true, '[1, 2]') or else text. With --app, they are parsed according to
+    the task's annotations.
     """
     if job.wait is not None:
         waiting_time(job.wait, "--wait")
@@ -134,7 +135,7 @@ def _tell_defaults(task: str, job: EnqueueOptions) -> None:
 
 
 async def _due(connection: Connection, job_id: str, queue: str) -> int:
-    """When it is due, 0 for now. With a unique key that is taken, it is an older job."""
+    """Return when the stored job is due, or 0 for now. Prints a note if its queue has no worker."""
     found = await run(connection, reads.find_job(job_id, "local"))
     for pause in SERVED_PAUSES:  # a new node announces its queues a moment later
         if await run(connection, is_served(queue)):
@@ -146,7 +147,7 @@ async def _due(connection: Connection, job_id: str, queue: str) -> int:
 
 
 def _due_here(new: NewJob) -> int:
-    """The same by the clock of this machine."""
+    """Return when a new job is due by the clock of this machine, or 0 for now."""
     if new.at_wt is not None:
         return new.at_wt
     return wall_ms() + new.delay_ms if new.delay_ms else 0

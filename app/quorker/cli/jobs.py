@@ -1,7 +1,4 @@
-"""The commands `job`. Enqueueing is in a module of its own.
-
-A job that a filter found is changed only while it is in the state in which it was found.
-"""
+"""`quorker job` lists, shows and changes jobs. `job enqueue` is in `enqueueing`."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ from quorker.admin.reads import run
 from quorker.admin.rows import JobDetailRow, JobRow, LogLineRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
-from quorker.admin.text import detail_fields, instant_text, row_call
+from quorker.admin.text import detail_fields, duration_text, instant_text, row_call
 from quorker.cli.enqueueing import enqueue
 from quorker.cli.options import ChangeOptions, ClientOptions, client_program
 from quorker.cli.output import Format, print_fields, print_json, print_line, print_note, print_result
@@ -54,7 +51,7 @@ JOBS: Final = Resource[JobRow](
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Filters:
-    """Which jobs. All that are given must hold."""
+    """The options that select jobs. A job must match all of them."""
 
     state: StateOption = ()
     task: Annotated[str | None, option("Name of the task, or a pattern: 'send_*'.")] = None
@@ -72,7 +69,7 @@ class Filters:
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchFilters(Filters):
-    """Which jobs, also by arguments, errors and age."""
+    """Adds the options that select jobs by arguments, errors and age."""
 
     state: StateOption = ()  # again: inherited annotations are evaluated with the names of this module
     tag: Annotated[str | None, option("One of the job's tags.")] = None
@@ -154,21 +151,32 @@ async def list_jobs(
 
 def _print_details(found: JobDetailRow) -> None:
     print_fields(detail_fields(found))
-    print("history (newest first, # is the index in the log)")
+    print("history (newest first)")
     for entry in found.history:
-        data = [f"{name}={value}" for name, value in entry.data.items() if name != "trace"]
+        data = filter(None, (_state_detail(name, value) for name, value in entry.data.items()))
         words = "  ".join([entry.reason, *data]).strip()
-        when = f"{instant_text(entry.at_wt)}  #{entry.log_index}"
+        when = instant_text(entry.at_wt)
         print_line(f"  {when}  {entry.name}  {words}".rstrip())
     trace = next((entry.data["trace"] for entry in found.history if entry.data.get("trace")), "")
     if trace:
         print("last error")
-        for line in trace.rstrip().split("\n"):
+        for line in str(trace).rstrip().split("\n"):
             print_line(f"  {line}")
     if found.log:
         print(f"log (all of it: `quorker job log {found.id}`)")
     for line in found.log[-LOG_LINES_SHOWN:]:
         print_line(f"  {_line_text(line)}")
+
+
+def _state_detail(name: str, value: object) -> str:
+    """Return a value of a history entry for people, or "" for the store's own bookkeeping."""
+    label, _, unit = name.rpartition("_")
+    if name in ("trace", "token", "session") or unit == "lt":
+        return ""
+    if unit in ("wt", "ms") and isinstance(value, int):
+        text = instant_text(value, " UTC") if unit == "wt" else duration_text(value)
+        return text and f"{label.replace('_', ' ')}: {text}"
+    return f"{name.replace('_', ' ')}: {value}"
 
 
 def _line_text(line: LogLineRow) -> str:
@@ -268,7 +276,8 @@ async def _show_named(verb: JobVerb, names: Sequence[str], states: States, clien
 
 
 def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit: int | None) -> None:
-    """What a change means depends on the state, so jobs are matched only in named states."""
+    """Raise `InvalidInput` unless the filters name a state, on which the meaning of a change
+    depends."""
     if which == SearchFilters():
         raise InvalidInput(f"give job ids, or filters as in `quorker job {verb.name} --state failed`")
     if not states:

@@ -66,7 +66,7 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
         await DevServer(app, members, Path.cwd(), partial(print, flush=True), show).run()
 
 
-async def show_dashboard(listen: str, members: Sequence[str], say: Callable[[str], None]) -> None:
+async def show_dashboard(listen: str, members: Sequence[str], report: Callable[[str], None]) -> None:
     """Serve the dashboard of these members, on a free port if this one is taken."""
     from quorker.members.loopback_addresses import is_free
 
@@ -75,14 +75,15 @@ async def show_dashboard(listen: str, members: Sequence[str], say: Callable[[str
     try:
         serve = pages_at(listen, None, "--listen", "--token-file")
         async with client.connect(writes=True) as connection:
-            await serve(client, connection, trio.Event(), lambda at: say(f"dev: the dashboard is at {at}"))
+            await serve(client, connection, trio.Event(), lambda at: report(f"dev: the dashboard is at {at}"))
     except* QuorkerError as errors:
-        say(f"dev: there is no dashboard: {sole_member(errors)}")
+        report(f"dev: there is no dashboard: {sole_member(errors)}")
 
 
 @contextmanager
 def _directory(options: DevOptions) -> Generator[Path]:
-    """One for each number of members: `--nodes 3` after `--nodes 1` is another cluster."""
+    """Yield the data directory. Each number of members has its own, because it is another
+    cluster."""
     if options.fresh:
         with tempfile.TemporaryDirectory(prefix="quorker-dev-") as temporary:
             yield Path(temporary)

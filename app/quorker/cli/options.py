@@ -35,7 +35,7 @@ VARIABLE_PREFIX: Final = "QUORKER_"
 
 
 def shared(name: str, text: str, *names: str) -> Parameter:
-    """An option that QUORKER_<name> can also set. `names` are as in `option`."""
+    """Return an option that QUORKER_<name> can also set. `names` are as in `option`."""
     return Parameter(name=names or None, help=text, env_var=VARIABLE_PREFIX + name)
 
 
@@ -80,7 +80,7 @@ StopAtEofOption: TypeAlias = Annotated[bool, option("Stop when standard input en
 @Parameter(name="*", group=CONNECTION)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientOptions:
-    """Which cluster, and how answers are printed."""
+    """The options that select the cluster and the output format."""
 
     address: Annotated[
         tuple[str, ...], shared("ADDRESS", "A member, host:port. Repeat it to name others to fall back on.")
@@ -114,7 +114,7 @@ class ClientOptions:
     def connect(
         self, *addresses: str, writes: bool = False, wait: bool = True
     ) -> AbstractAsyncContextManager[Client]:
-        """A client of the members at `addresses`, by default --address.
+        """Return a client of the members at `addresses`, by default --address.
 
         Raises `NotApplied` when no member answers in time, unless `wait` is off.
         """
@@ -135,7 +135,8 @@ class ClientOptions:
 @Parameter(name="*", group=CONNECTION)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DoctorOptions(ClientOptions):
-    """Also a directory on this machine. With only that, no member is asked."""
+    """Adds a data directory on this machine. If only the directory is given, no member is
+    contacted."""
 
     address: Annotated[
         tuple[str, ...],
@@ -150,7 +151,7 @@ class DoctorOptions(ClientOptions):
 @Parameter(name="*", group=CONNECTION)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeOptions(ClientOptions):
-    """Also what to do before many things are changed."""
+    """Adds the options that preview and confirm a bulk change."""
 
     dry_run: Annotated[bool, option("Show what would change, without changing it.", group=PARAMETERS)] = False
     yes: Annotated[bool, option("Change all matches without asking.", "--yes", "-y", group=PARAMETERS)] = (
@@ -159,7 +160,7 @@ class ChangeOptions(ClientOptions):
 
 
 def client_program(name: str, text: str | None = None) -> Program:
-    """A command, or a group of them, that takes the options of the client."""
+    """Return a command, or a group of them, that takes the options of the client."""
     return Program(
         name=name,
         help=text,

@@ -1,4 +1,4 @@
-"""What commands print: aligned tables for people, JSON for programs."""
+"""Prints results as aligned tables for people, or as JSON for programs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def print_rows(output: Format, rows: Sequence[T], columns: Columns[T]) -> None:
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-    """Columns as wide as their widest cell, numbers aligned to the right."""
+    """Print a table whose columns fit their widest cell. Numbers are aligned to the right."""
     cells = [[printable(str(cell)) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(heads, *cells, strict=True)]
     to_right = [all(isinstance(cell, int) for cell in column) for column in zip(*rows, strict=True)]
@@ -43,7 +43,7 @@ def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
 
 
 def print_fields(fields: Mapping[str, object]) -> None:
-    """A name and its value a line, without those that are empty."""
+    """Print one name and value on each line, and skip empty values."""
     shown = {name: value for name, value in fields.items() if value != ""}
     width = max(map(len, shown))
     for name, value in shown.items():
@@ -51,7 +51,7 @@ def print_fields(fields: Mapping[str, object]) -> None:
 
 
 def print_one(output: Format, document: T, fields: Callable[[T], Fields]) -> None:
-    """One thing: its `fields` for people, the document for programs."""
+    """Print the `fields` of a document for people, or the whole document as JSON."""
     if output == "table":
         print_fields(fields(document))
     else:
@@ -59,7 +59,7 @@ def print_one(output: Format, document: T, fields: Callable[[T], Fields]) -> Non
 
 
 def print_result(output: Format, document: object, *lines: str) -> None:
-    """The lines for people, the document for programs."""
+    """Print the lines for people, or the document as JSON."""
     if output == "table":
         for line in lines:
             print_line(line)
@@ -68,18 +68,18 @@ def print_result(output: Format, document: object, *lines: str) -> None:
 
 
 def print_line(text: str) -> None:
-    """One line, whatever jobs and users put into the text."""
+    """Print text as one line, with its control characters escaped."""
     print(printable(text))
 
 
 def print_note(text: str) -> None:
-    """A remark on stderr, after what was printed so far."""
+    """Print a note on stderr, after flushing stdout."""
     sys.stdout.flush()
     print(f"quorker: {printable(abridged(text))}", file=sys.stderr, flush=True)
 
 
 def print_json(value: object, output: Format = "json") -> None:
-    """One JSON document, on one line for jsonl."""
+    """Print a JSON document, on one line if the format is jsonl."""
     is_ascii = not (sys.stdout.encoding or "utf-8").lower().startswith("utf")
     print(json_text(value, 2 if output == "json" else None, is_ascii))
 

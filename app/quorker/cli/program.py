@@ -1,4 +1,4 @@
-"""The commands, and how errors become a line on stderr and an exit code."""
+"""Registers the commands, and turns errors into a line on stderr and an exit code."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ EXIT_PIPE: Final = 141  # as a shell shows a program that SIGPIPE ended
 
 
 def default_text(value: object) -> str | None:
-    """A default as the help shows it; None, which shows nothing, for off and for empty."""
+    """Return a default as the help shows it, or None to hide a default that is off or empty."""
     if value in (None, (), "") or value is False:
         return None
     if isinstance(value, tuple):
@@ -129,12 +129,12 @@ def _arrange_help() -> None:
 
 
 def exit_code_of(act: Callable[[], Any]) -> int:
-    """The exit code that `act` returns. Errors for people become a line on stderr."""
+    """Return the exit code that `act` returns. Errors for people become a line on stderr."""
     try:
         code = act()
         sys.stdout.flush()
     except CycloptsError as wrong:
-        return _say(advice_for(wrong) or " ".join(str(wrong).split()), EXIT_USAGE)
+        return _fail(advice_for(wrong) or " ".join(str(wrong).split()), EXIT_USAGE)
     except BaseException as raised:
         failed = failure_code(raised)
         if failed is None:
@@ -144,30 +144,31 @@ def exit_code_of(act: Callable[[], Any]) -> int:
 
 
 def failure_code(raised: BaseException) -> int | None:
-    """The exit code of an error, which is printed if it is for people; None for a bug."""
+    """Return the exit code of an error, which is printed if it is for people; None for a bug."""
     error = sole_member(raised)  # nurseries wrap errors, also Ctrl-C
     match error:
         case KeyboardInterrupt():
             return EXIT_INTERRUPTED
         case QuorkerError():
-            return _say(str(error), error.exit_code)
+            return _fail(str(error), error.exit_code)
         case trio.TooSlowError():
-            return _say("no answer in time", EXIT_TIMEOUT)
+            return _fail("no answer in time", EXIT_TIMEOUT)
         case BrokenPipeError() | SystemExit(__context__=BrokenPipeError()):  # the latter: in a help page
             return _end_of_pipe()
         case OSError():
-            return _say(str(error), EXIT_REFUSED)
+            return _fail(str(error), EXIT_REFUSED)
         case _:
             return None
 
 
 def _end_of_pipe() -> int:
-    """After `| head`. Discards buffered output, which Python would complain about."""
+    """Discard buffered output after the reader has gone, as with `| head`, and return the exit
+    code."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return EXIT_PIPE
 
 
-def _say(message: str, exit_code: int) -> int:
+def _fail(message: str, exit_code: int) -> int:
     try:
         print_note(message)
     except BrokenPipeError:

@@ -1,4 +1,4 @@
-"""The commands `cron`: recurring jobs."""
+"""`quorker cron` lists and changes recurring jobs."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ _COUNT: Final = bounds.whole("count", 1, 10_000)
 
 
 def _when(row: RecurringRow) -> str:
-    """`0 3 * * * Europe/Berlin`, or `every 90 s`, followed by its dates."""
+    """Format a schedule and its dates: `0 3 * * * Europe/Berlin`, or `every 90 s`."""
     when = f"{row.cron} {row.zone}" if row.cron else f"every {exact_duration_text(row.every_ms)}"
     return " ".join(filter(None, (when, dates_text(row))))
 
@@ -199,7 +199,7 @@ async def _slots_of_stored(recurring_id: str, count: int, client: ClientOptions)
 
 
 def _slot_text(slot: datetime) -> str:
-    """To the second, or finer when it is not a whole one."""
+    """Format a slot to the second, or to the millisecond if it has a fraction."""
     return slot.isoformat(" ", "milliseconds" if slot.microsecond else "seconds")
 
 
@@ -208,7 +208,7 @@ def _slot_text(slot: datetime) -> str:
 
 @cron_program.command
 async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
-    """Enqueue a job of each now, even if it is paused. Prints the job ids.
+    """Run recurring jobs now, even if they are paused, and print the ids of the new jobs.
 
     The next slots do not change.
     """
@@ -227,7 +227,7 @@ async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
 
 
 async def _triggered(connection: Connection, actor: str, name: str) -> str | None:
-    """The id of the job; None when there is no such recurring job."""
+    """Return the id of the job; None when there is no such recurring job."""
     try:
         job_id: str = await run(connection, changes.trigger_recurring(actor, name))
     except RecurringNotFound:
@@ -276,10 +276,10 @@ async def _report_waiting_jobs(client: ClientOptions, tasks: set[str]) -> None:
         return
     async with client.connect() as connection:
         counts = {task: await _count_waiting(connection, task) for task in sorted(tasks)}
-    say = print if client.output == "table" else print_note  # keeps JSON output valid
+    report = print if client.output == "table" else print_note  # keeps JSON output valid
     for task, count in counts.items():
         if count:
-            say(
+            report(
                 f"task {task} is not in the code, but has {count_text(count, 'waiting job')}. To delete "
                 f"{'it' if count == 1 else 'them'}: quorker job delete --task {shlex.quote(task)} --state enqueued --state scheduled"
             )

@@ -1,7 +1,4 @@
-"""What commands can do with every kind of thing: list, show, pause, and change many.
-
-A kind is declared once, as a `Resource`; its commands are made here.
-"""
+"""The steps that all groups of commands share: paging, confirming, changing and reporting."""
 
 from __future__ import annotations
 
@@ -53,10 +50,10 @@ class Resource(Generic[T]):
 
 
 async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float = 0.0) -> T | None:
-    """What `read` finds after a change. None, with a note, when nothing answers.
+    """Return what `read` finds after a change, or print a note and return None if it fails.
 
-    That is not an error: a script would repeat the change. `seconds`: what `read` may take beyond
-    the time for an answer.
+    A failure is not raised, because a script would then repeat the change. `seconds` extends the
+    time that `read` may take.
     """
     try:
         with trio.move_on_after(READ_BACK_SECONDS + seconds):
@@ -131,8 +128,8 @@ def is_confirmed(
     of: str = "",
     count: int | None = None,
 ) -> bool:
-    """Whether to change these rows. A dry run prints them. Without --yes a terminal is asked.
-    `count`: how many there are, if `rows` are only the first.
+    """Return whether to change these rows. A dry run prints them, and without --yes the user is
+    prompted. `count` is the total if `rows` are only the first.
 
     Raises `InvalidInput` where there is no terminal, and `QuorkerError` when the answer is no.
     """
@@ -185,9 +182,10 @@ async def change_and_report(
     *,
     are_named: bool = True,
 ) -> None:
-    """Changes all and prints the results; of unnamed ones only those that did not change.
+    """Make changes and print their outcomes. For things that a filter found, a table shows only the
+    exceptions.
 
-    Raises `QuorkerError` when one failed. A named one that was skipped has failed, too.
+    Raises `QuorkerError` if a change failed, or if a thing that the user named was skipped.
     """
     results: dict[str, ChangeResult] = {}
     unprinted = list(reversed(ids)) if client.output == "jsonl" else []
@@ -242,7 +240,7 @@ async def choose(
     verb: str,
     names: Sequence[str],
 ) -> tuple[list[str], frozenset[str]] | None:
-    """What to change, and all known names. None after a dry run."""
+    """Return what to change, and all known names. None after a dry run."""
     exact = [name for name in names if not any(sign in name for sign in "*?[")]
     if exact or not names:
         exact = resource.kind.checked(exact)

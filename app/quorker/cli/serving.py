@@ -32,8 +32,8 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
-    """`run` adds what it opens to the list. Ends the process when tasks ignore their cancellation:
-    trio would wait forever."""
+    """Call `run`, which adds the connections that it opens to the list. If tasks ignore their
+    cancellation, end the process, because trio would wait forever."""
     enter_internal_loop()
     opened: list[OpenConnection] = []
     failure: BaseException | None = None
@@ -49,7 +49,7 @@ async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
 
 
 def _exit_code(error: BaseException) -> int:
-    """Of an error that nothing else reports."""
+    """Report an error that nothing else reports, and return its exit code."""
     code = failure_code(error)
     if code is None:  # a bug
         traceback.print_exception(error)
@@ -59,8 +59,8 @@ def _exit_code(error: BaseException) -> int:
 
 @asynccontextmanager
 async def until_stopped(who: str, *, at_eof: bool) -> AsyncGenerator[trio.Event]:
-    """An event that the first signal sets, and with `at_eof` also the end of standard input. The
-    second signal ends the process."""
+    """Return an event that the first signal sets, and with `at_eof` also the end of standard input.
+    The second signal ends the process."""
     async with trio.open_nursery() as watch:
         stop = trio.Event()
         watch.start_soon(_stop_on_signal, who, stop)
@@ -95,7 +95,7 @@ async def _stop_at_eof(stop: trio.Event) -> None:
 
 
 def tell_ready() -> None:
-    """Tell systemd that this process has started, for units with `Type=notify`."""
+    """Notify systemd that this process has started, for units with `Type=notify`."""
     path = os.environ.get("NOTIFY_SOCKET")
     if not path:
         return
@@ -108,15 +108,15 @@ def tell_ready() -> None:
 
 
 def tell_waiting(connection: OpenConnection, seconds: float) -> None:
-    """Say what the process waits for after the first signal."""
+    """Report what the process waits for after the first signal."""
     if jobs := len(connection.running_tasks):
         wait = f"waiting up to {seconds:g} s"
         print(f"{count_text(jobs, 'running job')}: {wait}; a second Ctrl-C stops now", flush=True)
 
 
 async def keep_connecting(client: Client, cluster: str | None) -> None:
-    """Until a member answers. Says soon if nothing listens: perhaps no member was started. Raises
-    what no waiting mends: a wrong secret, certificate or cluster name."""
+    """Retry until a member answers, and warn early if nothing listens. Raises the errors that
+    waiting cannot fix: a wrong secret, certificate or cluster name."""
     no_listener_seconds = DESERTED_SECONDS
     while True:
         try:
@@ -127,8 +127,8 @@ async def keep_connecting(client: Client, cluster: str | None) -> None:
 
 
 def load_working_app(target: str, workers: str | None) -> App:
-    """The App at MODULE:app. Warns if it has no tasks to run: the module that defines them was
-    probably not imported."""
+    """Return the App at MODULE:app. Warns if it has no tasks to run: the module that defines them
+    was probably not imported."""
     with app_may_configure_logging():
         app = load_app(target)
     if not app.tasks and workers != "0":
@@ -140,7 +140,7 @@ def load_working_app(target: str, workers: str | None) -> App:
 
 
 def work_text(workers: Workers | None, queues: QueueChoice | Sequence[str]) -> str:
-    """`8 workers on mail, default`."""
+    """Describe what a worker runs: `8 workers on mail, default`."""
     if isinstance(workers, Mapping):
         return "workers: " + ", ".join(f"{count} on {name}" for name, count in workers.items())
     slots = WorkerSettings.default_slots() if workers is None else workers

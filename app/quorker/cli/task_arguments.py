@@ -37,15 +37,15 @@ def read_call(
     signature = inspect.Signature() if function is None else inspect.signature(function)
     by_kind = {each.kind: each for each in signature.parameters.values()}
     rest, others = by_kind.get(inspect.Parameter.VAR_POSITIONAL), by_kind.get(inspect.Parameter.VAR_KEYWORD)
-    places = dict(enumerate(positional(signature)))
+    by_index = dict(enumerate(positional(signature)))
 
     def read(word: str, parameter: inspect.Parameter | None, name: str) -> Any:
         wanted = Any if function is None or parameter is None else _annotation_of(parameter, function)
         return _read_word(word, wanted, name)
 
     args = [
-        read(word, places.get(place, rest), places[place].name if place in places else f"args[{place}]")
-        for place, word in enumerate(words)
+        read(word, by_index.get(index, rest), by_index[index].name if index in by_index else f"args[{index}]")
+        for index, word in enumerate(words)
     ]
     return args, {
         name: read(word, signature.parameters.get(name, others), name) for name, word in named.items()
@@ -143,7 +143,7 @@ def _fits(value: Any, wanted: Any) -> bool:
 
 
 def _fits_option(value: Any, wanted: Any) -> bool:
-    """Return whether plain data is of this type. A type that is not understood takes everything."""
+    """Return whether a primitive value has this type. An unknown type accepts every value."""
     kind: Any = get_origin(wanted) or wanted
     parts, given = get_args(wanted), value.__class__
     if kind is Literal:

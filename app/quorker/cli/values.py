@@ -1,4 +1,4 @@
-"""Reads values as people type them: durations, times, arguments, members, workers and queues."""
+"""Parses the values of options: durations, times, members, workers and queues."""
 
 from __future__ import annotations
 
@@ -28,12 +28,13 @@ DURATION_DIGITS_MAX: Final = 100
 
 
 def option(text: str, *names: str, **more: Any) -> Parameter:
-    """An option with its help. `names`: how it is written, if not like its parameter."""
+    """Return an option with its help text. `names` are its flags, if they differ from its
+    parameter."""
     return Parameter(name=names or None, help=text, **more)
 
 
 class Duration(float):
-    """Seconds. The help shows the name of this class."""
+    """A number of seconds. The help shows the name of this class."""
 
 
 def _any_duration(kind: object, tokens: Sequence[Token]) -> Duration:
@@ -44,7 +45,7 @@ def _any_duration(kind: object, tokens: Sequence[Token]) -> Duration:
 
 
 def duration(kind: object, tokens: Sequence[Token]) -> Duration:
-    """Reads 90, 90s, 250ms, 10m, 1h30m or 1d. Raises `InvalidInput`."""
+    """Parse 90, 90s, 250ms, 10m, 1h30m or 1d. Raises `InvalidInput`."""
     seconds = _any_duration(kind, tokens)
     if seconds >= 10**DURATION_DIGITS_MAX:  # milliseconds must fit into a float
         raise InvalidInput(
@@ -65,8 +66,7 @@ AS_DURATION: Final = Parameter(converter=_any_duration)
 
 
 def instant(kind: object, tokens: Sequence[Token]) -> datetime:
-    """Reads 2027-01-01T12:00:00+00:00. Raises `InvalidInput`, also when the time zone is
-    missing."""
+    """Parse 2027-01-01T12:00:00+00:00. Raises `InvalidInput`, also if the time zone is missing."""
     text = tokens[0].value
     try:
         found = datetime.fromisoformat(text)
@@ -80,7 +80,8 @@ def instant(kind: object, tokens: Sequence[Token]) -> datetime:
 
 
 def waiting_time(given: float, option: str, lowest: float = 0.0) -> float:
-    """Seconds that a command may wait. Raises `InvalidInput`."""
+    """Return the seconds that a command may wait. Raises `InvalidInput` if they are out of
+    range."""
     if not lowest <= given <= WAIT_SECONDS_MAX:  # also false for nan
         raise InvalidInput(f"{option} is {given}: give {lowest:g} to {WAIT_SECONDS_MAX:.0f} seconds")
     return given
@@ -118,7 +119,7 @@ LogFormatOption: TypeAlias = Annotated[
 
 
 def read_members(given: Sequence[str]) -> dict[int, str]:
-    """Reads 1=host:port, repeated or separated by commas. Raises `InvalidInput`."""
+    """Parse 1=host:port, repeated or separated by commas. Raises `InvalidInput`."""
     members: dict[int, str] = {}
     for entry in ",".join(given).split(",") if given else ():
         number, equals, address = entry.strip().partition("=")
@@ -131,7 +132,7 @@ def read_members(given: Sequence[str]) -> dict[int, str]:
 
 
 def read_workers(given: str | None) -> Workers | None:
-    """Reads 8, or mail=4,default=16. Raises `InvalidInput`."""
+    """Parse 8, or mail=4,default=16. Raises `InvalidInput`."""
     if given is None:
         return None
     if given.strip().removeprefix("-").isdecimal():
@@ -140,7 +141,7 @@ def read_workers(given: str | None) -> Workers | None:
 
 
 def read_queues(given: Sequence[str]) -> QueueChoice | None:
-    """Reads mail,default or mail=3,default=1, also repeated. Raises `InvalidInput`."""
+    """Parse mail,default or mail=3,default=1, also repeated. Raises `InvalidInput`."""
     if not given:
         return None
     parts = ",".join(given).split(",")

@@ -142,7 +142,7 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         opened.append(connection)
         work = work_text(workers, queues or app.task_queues)
         ready = f"the worker is up: cluster {cluster} at {', '.join(addresses)}, {work} (Ctrl-C stops)"
-        nursery.start_soon(_tell_when_connected, cast("Client", connection.connection), cluster, ready)
+        nursery.start_soon(_print_when_connected, cast("Client", connection.connection), cluster, ready)
         if options.exit_when_empty:
             nursery.start_soon(_stop_when_empty, connection, plan.queues or app.task_queues, stop)
         tell_ready()  # not when it is connected: members may start later
@@ -157,6 +157,6 @@ async def _stop_when_empty(opened: OpenConnection, queues: Sequence[str], stop: 
     stop.set()
 
 
-async def _tell_when_connected(client: Client, cluster: str, ready: str) -> None:
+async def _print_when_connected(client: Client, cluster: str, ready: str) -> None:
     await keep_connecting(client, cluster)
     print(ready, flush=True)

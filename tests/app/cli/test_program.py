@@ -246,7 +246,8 @@ def test_failed_job_shows_its_error(quorker: Quorker) -> None:
     assert found
     assert ran.err == f"quorker: job {found[0]} failed: ValueError: no user -3\n"
     shown = ok(quorker("job", "show", found[0]))
-    assert "error_type=ValueError" in shown
+    assert "error type: ValueError" in shown
+    assert not re.search("token|_wt|_lt", shown)
     assert shown.rstrip().endswith("ValueError: no user -3")
     assert found[0] in ok(quorker("job", "ls", "--state", "failed", "--task", "sen*"))
 

@@ -207,7 +207,7 @@ def test_triggered_jobs_are_printed_when_the_cluster_stops_answering(
     submit = Client.submit
 
     async def answer_one(client: Client, command: Any, **more: Any) -> Any:
-        if command.recurring_id != "tidy":
+        if getattr(command, "recurring_id", "tidy") != "tidy":
             raise NotApplied("nobody leads")
         return await submit(client, command, **more)
 

@@ -17,7 +17,7 @@ HELP = "Run, replay and search simulated clusters."
 
 
 def register(program: Program) -> None:
-    """Add the group; without the extra, a command that names it."""
+    """Add the `sim` commands, or a command that names the missing extra."""
     if importlib.util.find_spec("simpy") is None:
         program.command(missing, name="sim")
     else:

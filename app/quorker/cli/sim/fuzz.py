@@ -41,7 +41,7 @@ JOBS_MAX: Final = 256
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FuzzOptions:
-    """What is run, and for how long."""
+    """The options that select the seeds, profiles and duration of a campaign."""
 
     seeds: Annotated[
         int | None, option(f"Seeds of each profile. Default: {SEEDS}, unless --time is given.")
@@ -58,7 +58,7 @@ class FuzzOptions:
     ] = False
 
     def plan(self) -> Plan:
-        """Raises `InvalidInput`."""
+        """Return the plan of the campaign. Raises `InvalidInput`."""
         profiles = tuple(dict.fromkeys(self.profile.split(",")))
         for name in profiles:
             if name not in PROFILES:
@@ -74,12 +74,12 @@ class FuzzOptions:
         return Plan(profiles, seeds, checked_seed(self.start, "--start"), self.time, jobs, self.keep_going)
 
     def begin(self) -> Totals:
-        """What was done before. Raises `InvalidInput` when results cannot be written."""
+        """Return the totals of earlier runs. Raises `InvalidInput` if results cannot be written."""
         totals = Totals() if self.state is None else load_state(self.state)
-        with writing(f"--failures {self.failures}", "name another place"):
+        with writing(f"--failures {self.failures}", "name another path"):
             try_folder(self.failures)
         if self.state is not None:
-            with writing(f"--state {self.state}", "name another place"):
+            with writing(f"--state {self.state}", "name another path"):
                 save_state(self.state, totals)
         return totals
 
@@ -144,15 +144,16 @@ class ResultKeeper:
 
 
 class ProgressLine:
-    """Progress on stderr: one line that is redrawn on a terminal, else a new one every 10 s."""
+    """Shows progress on stderr. A terminal gets one line that is redrawn, and a file gets a new
+    line every 10 s."""
 
     def __init__(
-        self, is_terminal: bool, plan: Plan, done_before: int, say: Callable[[str], Any] | None = None
+        self, is_terminal: bool, plan: Plan, done_before: int, write: Callable[[str], Any] | None = None
     ) -> None:
         self._is_terminal = is_terminal
         self._wanted = None if plan.seeds is None else plan.seeds * len(plan.profiles)
         self._before = done_before
-        self._say = say or sys.stderr.write
+        self._write = write or sys.stderr.write
         self._begun = self._shown = time.monotonic()
         self._drawn = False
 
@@ -164,11 +165,11 @@ class ProgressLine:
         rate = (totals.runs - self._before) / max(now - self._begun, 1e-9)
         of_all = "" if self._wanted is None else f" of {self._wanted}"
         text = f"{totals.runs}{of_all} runs, {rate:.0f} runs/s, {len(totals.failures)} violations"
-        self._say(f"\r{text}\x1b[K" if self._is_terminal else f"{text}\n")
+        self._write(f"\r{text}\x1b[K" if self._is_terminal else f"{text}\n")
 
     def end(self) -> None:
         if self._is_terminal and self._drawn:
-            self._say("\r\x1b[K")
+            self._write("\r\x1b[K")
 
 
 def _document(plan: Plan, totals: Totals, missing: dict[str, str]) -> dict[str, Any]:

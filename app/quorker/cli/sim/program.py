@@ -1,4 +1,4 @@
-"""The verbs of `quorker sim`."""
+"""Registers the commands of `quorker sim`."""
 
 from __future__ import annotations
 

@@ -177,11 +177,11 @@ def mutants(
 
 
 def _replay(names: list[str], seed: int, output: Format) -> int:
-    """The events are printed on stderr when stdout is for a program."""
+    """Replay one seed with a planted bug. The events go to stderr if stdout is JSON."""
     if len(names) != 1:
         raise InvalidInput(f"--replay {seed} needs exactly one bug: name it with --only")
-    place = sys.stdout if output == "table" else sys.stderr
-    report = replay(names[0], seed, partial(print, file=place))
+    stream = sys.stdout if output == "table" else sys.stderr
+    report = replay(names[0], seed, partial(print, file=stream))
     if output == "table":
         print(f"{report.violation or 'no guarantee is broken'}; digest {report.digest}")
     else:
@@ -191,19 +191,19 @@ def _replay(names: list[str], seed: int, output: Format) -> int:
 
 
 def _replayed(rows: list[Row], jobs: int) -> list[str]:
-    places = everywhere()
-    differences = matrix.replayed(rows, places, jobs)
+    environments = everywhere()
+    differences = matrix.replayed(rows, environments, jobs)
     shown = sum(row.seed is not None for row in rows)
     for line in (
         *differences,
-        f"{shown} runs in each of {len(places)} places, {len(differences)} differences",
+        f"{shown} runs in each of {len(environments)} places, {len(differences)} differences",
     ):
         print(line, file=sys.stderr)
     return differences
 
 
 def _measured(names: list[str], runs: int, jobs: int, shrinks: bool, output: Format) -> list[Row]:
-    """Prints each row as soon as it is known."""
+    """Measure how soon each planted bug is found, and print each row as soon as it is known."""
     rows: list[Row] = []
     if output == "table":
         print(matrix.HEADER)
@@ -229,11 +229,11 @@ def check_determinism(
     Exit code 1 means that one differs; the first event that does is named.
     """
     cases = _cases(source, which, seeds)
-    places = everywhere()
-    differences = check(cases, places)
-    names = [place.name for place in places]
+    environments = everywhere()
+    differences = check(cases, environments)
+    names = [each.name for each in environments]
     found = [asdict(each) for each in differences]
-    counts = f"{len(cases)} runs in each of {len(places)} places, {len(differences)} differences"
+    counts = f"{len(cases)} runs in each of {len(environments)} places, {len(differences)} differences"
     document = {"cases": len(cases), "places": names, "differences": found}
     lines = [line for each in (*names, *differences, counts) for line in str(each).split("\n")]
     print_result(output, document, *lines)

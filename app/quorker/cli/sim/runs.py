@@ -1,6 +1,6 @@
-"""`quorker sim replay|explain|html|shrink|replay-recording`: commands about one run.
+"""The commands about one run: `replay`, `explain`, `html`, `shrink` and `replay-recording`.
 
-All verbs share from here which run is meant, the planted bug, and how runs are reported.
+The other `sim` commands also use this module to select a run, plant a bug and print reports.
 """
 
 from __future__ import annotations
@@ -58,13 +58,14 @@ Source: TypeAlias = Annotated[str | None, option("A replay token (rs1:..., in si
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WhichRun:
-    """A run by its seed."""
+    """The options that select a run by its seed."""
 
     seed: Annotated[int | None, option("Seed of a campaign, or of the scenario.")] = None
     profile: Annotated[str, option("Profile of the campaign.")] = SHORT.name
 
     def case(self, source: str | None) -> Case:
-        """`source`: a replay token, a scenario, or None for --seed. Raises `InvalidInput`."""
+        """Return the case of `source`, which is a replay token, a scenario, or None for --seed.
+        Raises `InvalidInput`."""
         if self.profile not in PROFILES:
             raise InvalidInput(f"--profile {self.profile!r} does not exist. Known: {', '.join(PROFILES)}")
         seed = None if self.seed is None else checked_seed(self.seed, "--seed")
@@ -84,7 +85,8 @@ class WhichRun:
 
 
 def read_token(token: str) -> Case:
-    """The case in a replay token; warns when other sources made it. Raises `InvalidInput`."""
+    """Return the case in a replay token; warns when other sources made it. Raises
+    `InvalidInput`."""
     case, warning = case_of(token)
     if warning:
         print_note(warning)
@@ -97,15 +99,15 @@ def story_of(case: Case) -> tuple[Story, Report]:
 
 
 def with_bug(name: str) -> AbstractContextManager[None]:
-    """Plants the bug of that name inside the block; none for "". Raises `InvalidInput`."""
+    """Return a context in which this bug is planted, or no bug for "". Raises `InvalidInput`."""
     return planted(mutant_named(name, "--mutant")) if name else nullcontext()
 
 
 # Files ------------------------------------------------------------------------------------------
 
 
-def check_place(path: Path) -> None:
-    """Raises `InvalidInput` when `write_page` could not write there."""
+def check_writable(path: Path) -> None:
+    """Raise `InvalidInput` if no file can be written at this path."""
     is_new = not path.exists() and not path.is_symlink()
     with writing(str(path), "choose another with --to"):
         path.open("a").close()
@@ -114,18 +116,18 @@ def check_place(path: Path) -> None:
 
 
 def write_page(path: Path, page: str) -> None:
-    """Raises `InvalidInput` when nothing can be written."""
+    """Write a page to a file. Raises `InvalidInput` if that fails."""
     with writing(str(path), "choose another with --to"):
         path.write_text(page, encoding="utf-8")
 
 
 @contextmanager
-def writing(place: str, remedy: str) -> Generator[None]:
+def writing(target: str, remedy: str) -> Generator[None]:
     """Turns an `OSError` inside the block into `InvalidInput`."""
     try:
         yield
     except OSError as error:
-        raise InvalidInput(f"cannot write {place}: {error.strerror}: {remedy}") from None
+        raise InvalidInput(f"cannot write {target}: {error.strerror}: {remedy}") from None
 
 
 # Reports ----------------------------------------------------------------------------------------
@@ -133,7 +135,7 @@ def writing(place: str, remedy: str) -> Generator[None]:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """A run and what is wrong with it, "" for nothing. `mutant`: the bug that was planted."""
+    """A run with its problem, or "" if it has none. `mutant` names the planted bug."""
 
     report: Report
     wrong: str
@@ -141,9 +143,9 @@ class Judged:
 
 
 def run_traced(case: Case, *, trace: bool, output: Format) -> Report:
-    """Runs one case. Its events are printed on stderr when stdout is for a program."""
-    place = sys.stdout if output == "table" else sys.stderr
-    return run_case(case, partial(print, file=place) if trace else None)
+    """Run one case. Its events go to stderr if stdout is JSON."""
+    stream = sys.stdout if output == "table" else sys.stderr
+    return run_case(case, partial(print, file=stream) if trace else None)
 
 
 def document_of(judged: Judged) -> dict[str, Any]:
@@ -164,14 +166,14 @@ def document_of(judged: Judged) -> dict[str, Any]:
 
 
 def print_documents(runs: Sequence[Judged], about: dict[str, Any], output: Format) -> None:
-    """One document with all runs; or one for each run, and at last one `about` all of them."""
+    """Print the runs as one JSON document, or as one line each followed by the summary `about`."""
     rows = [document_of(each) for each in runs]
     for document in [{**about, "runs": rows}] if output == "json" else [*rows, about]:
         print_json(document, output)
 
 
 def print_runs(runs: Sequence[Judged]) -> None:
-    """A table of all runs, then everything that is wrong with them."""
+    """Print a table of the runs, followed by their problems."""
     rows = [
         (
             judged.report.case.seed,
@@ -190,7 +192,7 @@ def print_runs(runs: Sequence[Judged]) -> None:
 
 
 def _print_wrong(judged: Judged) -> None:
-    """What broke, with its traceback if it was raised, and the command that repeats it."""
+    """Print a problem, its traceback if it has one, and the command that repeats it."""
     print(f"\nseed {judged.report.case.seed} {judged.wrong}")
     violation = judged.report.violation
     if violation is not None and violation.__cause__ is not None:
@@ -200,7 +202,7 @@ def _print_wrong(judged: Judged) -> None:
 
 
 def print_sometimes(runs: Sequence[Judged]) -> None:
-    """In how many runs each situation worth testing came up."""
+    """Print in how many runs each situation worth testing came up."""
     seen = Counter(what for judged in runs for what in judged.report.sometimes)
     if seen:
         print()
@@ -269,7 +271,7 @@ def html(
     output: Output = "table",
 ) -> int:
     """Draw a run as a space-time diagram. Exit code 1 means that it breaks a guarantee."""
-    check_place(to)
+    check_writable(to)
     with with_bug(mutant):
         story, report = story_of(which.case(source))
     write_page(to, page_of(story, which.name(source), _subtitle(report, mutant)))
@@ -308,7 +310,7 @@ def shrink(
     Ctrl-C stops the search and writes the smallest run so far.
     """
     case = which.case(source)
-    check_place(to)
+    check_writable(to)
     is_interrupted = False
     try:
         with with_bug(mutant):
@@ -330,7 +332,8 @@ def _print_step(step: Step) -> None:
 
 
 def _scenario(found: Shrunk, name: str, mutant: str) -> Scenario:
-    """One that fails; with a planted bug, one that passes and fails with the bug."""
+    """Return a scenario for a shrunk run. With a planted bug, the scenario fails only with that
+    bug."""
     violation = found.report.violation
     assert violation is not None, "what is shrunk fails"
     outcome = ExpectedOutcome.PASS if mutant else ExpectedOutcome.VIOLATION
@@ -367,26 +370,26 @@ def replay_recording(
     if not files:
         raise InvalidInput("name at least one recording: `quorker node --record FILE` writes them")
     if to is not None:
-        check_place(to)
+        check_writable(to)
     recordings = [read_recording(_content(path), str(path)) for path in files]
     parts = [tell(recording) for recording in recordings]
     if to is not None:
         names = ", ".join(path.name for path in files)
         write_page(to, page_of(merged(parts), "recorded members", names))
-    rows = [_row(recording, told) for recording, told in zip(recordings, parts, strict=True)]
-    events = sum(len(told.story.events) for told in parts)
+    rows = [_row(recording, replayed) for recording, replayed in zip(recordings, parts, strict=True)]
+    events = sum(len(replayed.story.events) for replayed in parts)
     if output != "table":
         named = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
         print_json({"recordings": named, "events": events, "file": "" if to is None else str(to)}, output)
     else:
         print_table([column.replace("_", " ").upper() for column in COLUMNS], rows)
         print(f"{to}: {events} events" if to else "", end="\n" if to else "")
-    return EXIT_REFUSED if any(told.difference for told in parts) else EXIT_OK
+    return EXIT_REFUSED if any(replayed.difference for replayed in parts) else EXIT_OK
 
 
-def _row(recording: Recording, told: Told) -> tuple[object, ...]:
-    outcome = f"differs at {told.difference}" if told.difference else "the same"
-    return recording.name, told.node_id, len(recording.inputs), ending_of(recording), outcome
+def _row(recording: Recording, replayed: Told) -> tuple[object, ...]:
+    outcome = f"differs at {replayed.difference}" if replayed.difference else "the same"
+    return recording.name, replayed.node_id, len(recording.inputs), ending_of(recording), outcome
 
 
 def _content(path: Path) -> bytes:

@@ -14,9 +14,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Final, Literal, TypeAlias
 
+from quorker.admin import reads
+from quorker.admin.reads import run
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
 from quorker_transport.connection import Connection
@@ -76,23 +77,19 @@ async def read_totals(connection: Connection, window: Window) -> Series:
 
     The store keeps 24 hours and 31 days.
     """
-    unit, form = ("hour", "%Y-%m-%d-%H") if window.step_ms == HOUR_MS else ("day", "%Y-%m-%d")
-    units = max(1, window.step_ms // DAY_MS)
-
-    async def read(what: str) -> dict[str, int]:
-        arguments = {"what": what, "unit": unit, "count": window.steps * units}
-        return dict((await connection.query("history", arguments)).value)
-
-    succeeded, failed = await read("succeeded"), await read("failed")
-    labels = sorted(succeeded)
+    unit, units = ("hour", 1) if window.step_ms == HOUR_MS else ("day", window.step_ms // DAY_MS)
+    succeeded = dict(await run(connection, reads.history("succeeded", unit, window.steps * units)))
+    failed = dict(await run(connection, reads.history("failed", unit, window.steps * units)))
+    starts = sorted(succeeded)
+    steps = [starts[first : first + units] for first in range(0, len(starts), units)]
     return Series(
         [
             Interval(
-                int(datetime.strptime(labels[first], form).replace(tzinfo=UTC).timestamp() * 1000),
-                sum(succeeded[label] for label in labels[first : first + units]),
-                sum(failed.get(label, 0) for label in labels[first : first + units]),
+                round(step[0].timestamp() * 1000),
+                sum(succeeded[start] for start in step),
+                sum(failed.get(start, 0) for start in step),
             )
-            for first in range(0, len(labels), units)
+            for step in steps
         ]
     )
 

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from quorker.admin import reads
 from quorker.admin.parsing import suggestion
+from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
+from quorker.errors import Busy, NotApplied, Unknown
 from quorker.options import JobSettings, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.values.checks import checked_option
-from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
-from quorker_core.errors import InvalidInput
+from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values, encode_call
+from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import NewJob
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 
+IDEMPOTENCY_MS: Final = 24 * 3600 * 1000
 RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
 
 
@@ -57,7 +61,11 @@ def prepare_jobs(requests: Sequence[JobRequest], remedy: str | None) -> Operatio
         announced = [worker.tasks for worker in (yield from reads.workers())]
         for name in names:
             is_among(name, announced, remedy)
-    return [new_job(each) for each in requests]
+    jobs: list[NewJob] = []
+    for index, request in enumerate(requests):
+        with naming_job(index) if len(requests) > 1 else nullcontext():
+            jobs.append(new_job(request))
+    return jobs
 
 
 def is_known(task: str) -> Operation[bool]:
@@ -74,3 +82,37 @@ def is_among(task: str, announced: Sequence[Sequence[str]], remedy: str = "Use -
     hint = suggestion(task, known)
     end = "" if hint.endswith("?") else "."
     raise InvalidInput(f"no worker has task {task!r}. {hint}{end} {remedy} to enqueue it anyway")
+
+
+@contextmanager
+def naming_job(index: int) -> Generator[None]:
+    """Add the position of a job in its list to an `InvalidInput` that the block raises."""
+    try:
+        yield
+    except InvalidInput as error:
+        raise InvalidInput(f"jobs[{index}]: {str(error).removeprefix('--')}") from None
+
+
+def submit_prepared(jobs: Sequence[NewJob], is_idempotent: bool) -> Operation[Sequence[str]]:
+    """Enqueue all jobs or none, and return their ids.
+
+    With `is_idempotent`, the unique keys of the jobs last for a day. A key that belongs to a
+    different call then raises `Rejected`, because the caller would wait for the wrong job.
+    """
+    if is_idempotent:
+        jobs = [job._replace(unique_ms=IDEMPOTENCY_MS) for job in jobs]
+    for job in jobs if is_idempotent and len(jobs) > 1 else ():  # before the other jobs are stored
+        if holder := (yield QueryRequest("unique_key_holder", {"key": job.unique_key})):
+            yield from _check_same_call(holder, job)
+    ids: Sequence[str] = yield Submit(EnqueueJobs(tuple(jobs)))
+    with suppress(NotApplied, Busy, Unknown):  # such an error would suggest that no job is stored
+        for job_id, job in zip(ids, jobs, strict=True) if is_idempotent else ():
+            yield from _check_same_call(job_id, job)
+    return ids
+
+
+def _check_same_call(job_id: str, job: NewJob) -> Operation[None]:
+    found = yield from reads.find_job(job_id, "local")
+    call = {"args": job.args, "args_size": len(job.args)}
+    if found is not None and (found.task, call_values(found.reply)) != (job.task, call_values(call)):
+        raise Rejected("key_taken", f"{job.unique_key!r} is the key of job {job_id}, which is another call")

@@ -79,7 +79,7 @@ def position(after: str) -> int:
     return int(after or 0)
 
 
-def _page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
+def page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
     """Return the page that begins at rank `start`. An item beyond `limit` proves that more
     follow."""
     return Page(tuple(items[:limit]), str(start + limit) if limit and len(items) > limit else "")
@@ -96,7 +96,7 @@ def _by_rank(
         found += rows
         if len(rows) < count:
             break
-    return _page_from(start, found, limit)
+    return page_from(start, found, limit)
 
 
 def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Operation[Page[JobRow]]:
@@ -167,6 +167,17 @@ def scheduled_jobs(limit: int | None = None, after: str = "") -> Operation[Page[
     return _job_entries("scheduled_jobs", limit, after)
 
 
+def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+    """Return the jobs that wait for another attempt after a failure, the next one first."""
+    position(after)
+    try:
+        return (yield from _by_rank("retry_jobs", limit, after)).map(JobRow.of)
+    except (InvalidInput, Rejected):
+        raise Rejected(
+            "too_old", "members before 0.3.0 cannot list retries: search for state:scheduled"
+        ) from None
+
+
 def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
     """Return the jobs that wait for a parent, the oldest first."""
     page = yield from _by_rank("jobs_by_state", limit, after, state=AWAITING, newest_first=False)
@@ -198,7 +209,7 @@ def workers(
     if announced := (yield QueryRequest("servers", {})):
         now_lt = (yield QueryRequest("clock", {}))["lt"]
         found += [_worker_of_storage_api(row, now_lt) for row in announced]
-    return _page_from(start, [row for row in found if row.slots or with_clients][start:], limit)
+    return page_from(start, [row for row in found if row.slots or with_clients][start:], limit)
 
 
 def _worker_of_session(row: Mapping[str, Any]) -> WorkerRow:
@@ -270,7 +281,7 @@ def jobs_of_batch(
         page: Mapping[str, Any] = yield QueryRequest("jobs_by_batch", {**args, "after": cursor})
         found += [JobRow.of(row) for row in page["rows"] if not states or row["state"] in states]
         cursor = page["next"]
-    return _page_from(start, found[start:], limit)
+    return page_from(start, found[start:], limit)
 
 
 def batch_graph(batch_id: str, count: int) -> Operation[list[BatchJobRow]]:
@@ -285,7 +296,7 @@ def recurring_jobs(
 ) -> Operation[Page[RecurringRow]]:
     """Return the recurring jobs by id."""
     start = position(after)
-    return _page_from(start, (yield from list_recurring(consistency))[start:], limit).map(RecurringRow.of)
+    return page_from(start, (yield from list_recurring(consistency))[start:], limit).map(RecurringRow.of)
 
 
 def recurring_job(recurring_id: str) -> Operation[RecurringRow]:
@@ -356,6 +367,18 @@ def statistics() -> Operation[Mapping[str, int]]:
     """Return the numbers of jobs by state, and those of queues, workers and limit keys."""
     counts: Mapping[str, int] = yield QueryRequest("statistics", {})
     return {**counts, "workers": counts["servers"]}
+
+
+def state_counts() -> Operation[Mapping[str, int]]:
+    """Return the number of stored jobs in each state that has any."""
+    counts: Mapping[str, int] = yield QueryRequest("state_counts", {})
+    return counts
+
+
+def store_sizes() -> Operation[Mapping[str, int]]:
+    """Return how many jobs, locks, batches and so on the store holds, and the limit of each."""
+    sizes: Mapping[str, int] = yield QueryRequest("health", {})
+    return sizes
 
 
 def history(what: str, unit: str, count: int) -> Operation[list[tuple[datetime, int]]]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
-from quorker.values.payload import call_values, decode_result
+from quorker.values.payload import DEPTH_MAX, call_values, decode_result, measure_depth
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 
@@ -183,7 +183,8 @@ def job_details(found: Mapping[str, Any]) -> JobDetails:
 def result_value(packed: bytes | None) -> Any:
     """Return the result of a job; the bytes themselves if another program wrote them."""
     try:
-        return decode_result(packed or b"")
+        value = decode_result(packed or b"")
+        return value if measure_depth(value, "result") <= DEPTH_MAX + 2 else packed
     except BadPayload:
         return packed
 

@@ -1,4 +1,14 @@
-"""The dashboard: web pages that show and change jobs, queues and members."""
+"""The dashboard and the HTTP API, which show and change jobs, queues and members.
+
+`site` builds one Starlette app from `pages` and `api`. Both only parse requests and display what
+`quorker.admin` returns. Every request first passes `guard`, which decides who may read and act.
+
+The app always runs in the event loop of its connection to the cluster. `serving` gives it a web
+server of its own, `mounted` puts it into an ASGI app, and `sync_views` into Flask and Django. That
+event loop may be a member's, which must keep sending heartbeats. So lists are paged, heavy work
+runs in threads (`sources`), long requests have quotas (`routing`), and a page that many browsers
+keep open is rendered once (`shared_answers`).
+"""
 
 from __future__ import annotations
 
@@ -16,13 +26,14 @@ if TYPE_CHECKING:  # commands and web apps import the package before they know t
 
 
 def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
-    """The dashboard as an ASGI app: `web.mount("/quorker", asgi(app))`. It uses the connection that
-    `app` has open.
+    """Return the dashboard as an ASGI app: `web.mount("/quorker", asgi(app))`. It uses the
+    connection that `app` has open.
 
-    `allow`: a function, plain or async, that gets the request of Starlette and returns a role or
-    None: "read", "act" (which may also change jobs and queues) or "administer" (and the members). A
-    pair, such as `("act", "ada")`, names the user for the audit. Without `allow`, only browsers on
-    this machine may use the dashboard. Raises `ConfigurationError` without the extra `dashboard`.
+    `allow` is a sync or async function that gets Starlette's request and returns a role or None.
+    The roles are "read", "act" (which may also change jobs and queues) and "administer" (which may
+    also change the members). A pair, such as `("act", "ada")`, names the user for the audit.
+    Without `allow`, only browsers on this machine may use the dashboard. Raises
+    `ConfigurationError` without the extra `dashboard`.
     """
     with needing_extra():
         from quorker.dashboard.mounted import MountedDashboard
@@ -32,7 +43,7 @@ def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
 
 @contextmanager
 def needing_extra() -> Generator[None]:
-    """Around imports: says how to install what is missing."""
+    """Turn a failed import in the block into an error that says what to install."""
     try:
         yield
     except ModuleNotFoundError as error:

@@ -13,7 +13,6 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
 from quorker.admin.parsing import without_duplicates
-from quorker.dashboard.paging import whole_number
 from quorker_core.errors import InvalidInput
 
 BODY_WAIT_SECONDS: Final = 30.0
@@ -41,9 +40,9 @@ async def read_body(request: Request, bytes_max: int, what: str) -> bytes:
     gets fewer bytes than `Content-Length` announces, or waits for bytes that never arrive.
     """
     body = bytearray()
-    async with aclosing(request.stream()) as pieces:
-        while (piece := await _next_piece(pieces, what)) is not None:
-            body += piece
+    async with aclosing(request.stream()) as chunks:
+        while (chunk := await _next_chunk(chunks, what)) is not None:
+            body += chunk
             if len(body) > bytes_max:
                 raise HTTPException(413, f"The {what} has more than {bytes_max} bytes.")
     announced = whole_number(request.headers.get("content-length", "")) or 0
@@ -53,9 +52,9 @@ async def read_body(request: Request, bytes_max: int, what: str) -> bytes:
     return bytes(body)
 
 
-async def _next_piece(pieces: AsyncIterator[bytes], what: str) -> bytes | None:
+async def _next_chunk(chunks: AsyncIterator[bytes], what: str) -> bytes | None:
     with trio.move_on_after(BODY_WAIT_SECONDS):
-        return await anext(pieces, None)
+        return await anext(chunks, None)
     why = f"No data of the {what} arrived for {BODY_WAIT_SECONDS:g} seconds."
     raise HTTPException(408, f"{why} {CONSUMED_BODY_REMEDY}")
 
@@ -73,16 +72,31 @@ async def read_form(request: Request, bytes_max: int = FORM_BYTES_MAX) -> Form:
 
 
 async def read_files(request: Request, bytes_max: int) -> Mapping[str, bytes]:
-    """The files of a form by name, without the empty one of a form that names none. Raises
-    `HTTPException`."""
-    found = BOUNDARY.search(request.headers.get("content-type", ""))
+    """Return the uploaded files of a form by file name. Raises `HTTPException`."""
+    found = BOUNDARY.match(request.headers.get("content-type", ""))
     if found is None:
         raise HTTPException(400, "This is no form with files.")
     body = await read_body(request, bytes_max, "file")
     files: dict[str, bytes] = {}
-    for part in body.split(b"--" + found[1].encode())[1:-1]:
+    parts = body.split(b"--" + found[1].encode(), FIELDS_MAX + 2)[1:-1]
+    if len(parts) > FIELDS_MAX:
+        raise HTTPException(413, f"The form has more than {FIELDS_MAX} files.")
+    for part in parts:
         head, _, content = part.partition(b"\r\n\r\n")
-        name = FILE_NAME.search(head)
+        name = FILE_NAME.search(head[:FORM_BYTES_MAX])
         if name is not None and name[1]:
             files[name[1].decode(errors="replace")] = content.removesuffix(b"\r\n")
     return files
+
+
+def whole_number(text: str, digits_max: int = 18) -> int | None:
+    """Parse a number in an address or a form, and return None for any other text."""
+    return int(text) if text.isascii() and text.isdecimal() and len(text) <= digits_max else None
+
+
+def read_node(text: str) -> int:
+    """Parse the id of a member. Raises `InvalidInput`."""
+    node = whole_number(text, 9)
+    if node is None:
+        raise InvalidInput(f"{text!r} is no id of a member: give a number such as 4")
+    return node

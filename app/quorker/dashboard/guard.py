@@ -1,4 +1,4 @@
-"""Who may use the dashboard: checks each request before any page sees it.
+"""Decides who may use the dashboard, before any view sees the request.
 
 Without a token or an `allow` function, only requests that were made on this machine are served.
 """
@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from quorker.dashboard.api_errors import error_answer
+from quorker.dashboard.api.responses import error_response
 from quorker.dashboard.proxies import root_of, route_path, why_not_local
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text
@@ -30,12 +30,12 @@ TOKEN_REMEDY: Final = (
     "`quorker dashboard --token-file FILE` or `quorker node --dashboard-token-file FILE`."
 )
 ROLE: Final = "quorker.role"
-"""In the scope of a request that the app around a mounted dashboard allows: one of `ROLES`."""
+"""Under this key, the ASGI scope has the role that `allow` returned."""
 ROLES: Final = ("read", "act", "administer")
 USER: Final = "quorker.user"
-"""In the scope of a request whose user that app knows."""
+"""Under this key, the ASGI scope has the name of the user, if the web app knows it."""
 MEMBERS_PATHS: Final = ("/cluster/", "/api/v1/cluster")
-"""Changes below them need the role "administer"."""
+"""Changes below these paths need the role "administer"."""
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
@@ -49,7 +49,7 @@ HEADERS: Final = {
 
 
 def read_token(path: Path) -> str:
-    """The token in a file. Raises `ConfigurationError` for one that could be guessed."""
+    """Return the token in a file. Raises `ConfigurationError` if the token is too short."""
     try:
         token = decode_text(path.read_bytes()).strip()
     except (OSError, ValueError) as error:
@@ -77,7 +77,8 @@ class Access:
         return hmac.compare_digest(given.strip().encode(), self.token.encode())
 
     def new_login(self) -> str:
-        """The value of the cookie: when the login ends, and a signature that needs the token."""
+        """Return the value of the cookie: when the login ends, and a signature that needs the
+        token."""
         until = str(int(time.time()) + LOGIN_SECONDS)
         return f"{until}.{self._signature(until)}"
 
@@ -133,11 +134,11 @@ class Guard:
         if self._access.is_token(bearer_token(request)):
             return None
         why = "This is not the token: send it as `Authorization: Bearer TOKEN`."
-        return error_answer(401, "unauthorized", why, **{"WWW-Authenticate": "Bearer"})
+        return error_response(401, "unauthorized", why, **{"WWW-Authenticate": "Bearer"})
 
 
 def bearer_token(request: Request) -> str:
-    """The token that a program sends, or ""."""
+    """Return the token that a program sends, or ""."""
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     return token if scheme.lower() == "bearer" else ""
 
@@ -157,7 +158,7 @@ def refuse_unless_local(request: Request, remedy: str) -> Response | None:
 
 
 def is_same_site(request: Request) -> bool:
-    """Whether the page with the button came from here. All browsers say so in one of two
+    """Return whether the request came from a page of this site. All browsers say so in one of two
     headers."""
     if site := request.headers.get("sec-fetch-site"):
         return site == "same-origin"
@@ -166,23 +167,22 @@ def is_same_site(request: Request) -> bool:
 
 
 def is_browser(request: Request) -> bool:
-    """Whether the request says which page it came from, as those of browsers that change something
-    do."""
+    """Return whether the request names its origin, as browsers do when they send a form."""
     return "sec-fetch-site" in request.headers or "origin" in request.headers
 
 
 def may_act(request: Request) -> bool:
-    """Whether this user may change something."""
+    """Return whether this user may change something."""
     return request.scope.get(ROLE) != "read"
 
 
 def may_administer(request: Request) -> bool:
-    """Whether this user may also change the members. A login with the token may do all."""
+    """Return whether this user may change the members. Whoever has the token may do so."""
     return ROLE not in request.scope or request.scope[ROLE] == "administer"
 
 
 def user_of(request: Request) -> str:
-    """Who sent it, as far as that is known."""
+    """Return the name of the user, or the client's address if the name is unknown."""
     if user := request.scope.get(USER):
         return str(user)
     what = "browser" if is_browser(request) else "program"
@@ -190,4 +190,4 @@ def user_of(request: Request) -> str:
 
 
 def refused(why: str, is_api: bool = False) -> Response:
-    return error_answer(403, "forbidden", why) if is_api else PlainTextResponse(why + "\n", 403)
+    return error_response(403, "forbidden", why) if is_api else PlainTextResponse(why + "\n", 403)

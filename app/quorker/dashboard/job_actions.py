@@ -12,8 +12,8 @@ from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, ENDED, SCHEDUL
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """`states`: where it is shown, and the only ones in which it changes a job. `warning`: what it
-    destroys, which is confirmed first."""
+    """A button that changes jobs. It is shown for jobs in `states`, and changes no other jobs. A
+    button with a `warning` asks for confirmation first."""
 
     text: str
     verb: JobVerb
@@ -41,18 +41,15 @@ ACTIONS: Final[Mapping[str, Action]] = {
         "You can requeue deleted jobs until the cluster forgets them.",
     ),
 }
-UNCHANGED: Final = "Nothing was changed: the job had left the state that the page showed."
+RESULTS: Final = {
+    **{name: action.done for name, action in ACTIONS.items()},
+    "edit": "The job has its new arguments.",
+    "edit-requeue": "The job has its new arguments, and was requeued.",
+    "unchanged": "Nothing was changed: the job had left the state that the page showed.",
+}
+"""What the page of a job says after a change, by the parameter `done`."""
 
 
-def actions_for(*states: str) -> Mapping[str, Action]:
-    """The buttons of jobs in these states, by name."""
+def actions_for(*states: str | None) -> Mapping[str, Action]:
+    """Return the buttons of jobs in these states, by name."""
     return {name: action for name, action in ACTIONS.items() if set(states) & set(action.states)}
-
-
-def result_text(done: str) -> str:
-    """What to say after an action. `done`: its name, "edit" or "unchanged"; others say nothing."""
-    if done == "unchanged":
-        return UNCHANGED
-    if done == "edit":
-        return "The job has its new arguments."
-    return ACTIONS[done].done if done in ACTIONS else ""

@@ -1,4 +1,4 @@
-"""The dashboard inside a web app, whose users it knows.
+"""Runs the dashboard inside an ASGI web app, which decides who may use it.
 
 Its pages run in the event loop of the app's connection, which is another one where the web server
 runs on asyncio. Requests and answers then cross between the two.
@@ -38,7 +38,7 @@ ALLOW_REMEDY: Final = (
 
 
 class MountedDashboard:
-    """See `quorker.dashboard.asgi`."""
+    """The ASGI app that `quorker.dashboard.asgi` returns."""
 
     def __init__(self, app: App, allow: Allow | None) -> None:
         self._sites = Sites(app)
@@ -65,7 +65,7 @@ class MountedDashboard:
         return admit(scope, allowed, _user_in(scope))
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> Response | None:
-        """Returns what to answer if there is no connection."""
+        """Serve the request, or return an error response if the app is not connected."""
         try:
             gateway, site = self._sites.current()
             if gateway.is_loop_of_caller():
@@ -80,14 +80,15 @@ class MountedDashboard:
 
 
 class Sites:
-    """The pages of an app, made anew for each connection that it opens."""
+    """Builds the dashboard of an app again whenever the app opens a new connection."""
 
     def __init__(self, app: App) -> None:
         self._app = app
         self._site: tuple[LoopGateway, ASGIApp] | None = None
 
     def current(self) -> tuple[LoopGateway, ASGIApp]:
-        """The pages, and the way to the event loop in which they run. Raises `NotConnected`."""
+        """Return the gateway to the connection's event loop, and the dashboard that runs there.
+        Raises `NotConnected`."""
         gateway = self._app.gateway()
         if not isinstance(gateway, LoopGateway):
             raise NotConnected("the dashboard needs a node or client that this process has opened")
@@ -107,8 +108,8 @@ async def _call(portal: BlockingPortal, function: Callable[..., Awaitable[Any]],
 
 
 def admit(scope: Scope, allowed: Allowed, user: str) -> Response | None:
-    """Note the role and the user in `scope`, or return the refusal. `allowed`: what `allow`
-    returned. Raises `InvalidInput` for a role that does not exist."""
+    """Store the role and the user that `allow` returned in `scope`, or return the refusal. Raises
+    `InvalidInput` for a role that does not exist."""
     if allowed is None:
         return refused("You may not use the dashboard.")
     role, user = allowed if isinstance(allowed, tuple) and len(allowed) == 2 else (allowed, user)
@@ -127,7 +128,7 @@ def refuse_strangers(scope: Scope) -> Response | None:
 
 
 def _user_in(scope: Scope) -> str:
-    """The name of the user that Starlette's `AuthenticationMiddleware` knows, or ""."""
+    """Return the name of the user that Starlette's `AuthenticationMiddleware` knows, or ""."""
     user = scope.get("user")
     return user.display_name if isinstance(user, BaseUser) and user.is_authenticated else ""
 

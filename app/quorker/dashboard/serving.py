@@ -27,7 +27,7 @@ IDLE_SECONDS: Final = 5.0  # also for the headers of a request to arrive
 def check_listen(
     endpoint: Endpoint, access: Access, option: str = "--listen", token_option: str = "--token-file"
 ) -> None:
-    """Raises `ConfigurationError` where other machines could use the dashboard without a token."""
+    """Raise `ConfigurationError` if other machines could use the dashboard without a token."""
     if not endpoint.is_loopback and not access.token:
         raise ConfigurationError(
             f"{option} {endpoint} lets other machines change your jobs: "
@@ -44,8 +44,8 @@ async def serve(
     on_started: Callable[[str], None],
     prefix: str = "",
 ) -> None:
-    """Until `stop` is set. `on_started` gets the address of the pages. Raises
-    `ConfigurationError`."""
+    """Serve the dashboard below the path `prefix` until `stop` is set. `on_started` gets its URL.
+    Raises `ConfigurationError` if the address cannot be used."""
     check_listen(endpoint, access)
     bound, listeners = await open_tcp(endpoint)
     config = Config()

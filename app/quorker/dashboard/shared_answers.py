@@ -13,8 +13,8 @@ from quorker.dashboard.guard import ROLE
 from quorker.dashboard.proxies import route_path
 
 LIVE: Final = "x-live"
-"""The header with which `live.js` asks again. The answer has it, too, with the seconds until the
-next time. Other requests always get a new answer, so that people see at once what their buttons
+"""`live.js` sends this header when it refreshes a page. In the response, the header has the seconds
+until the next refresh. Requests without it are never cached, so users see at once what a button
 did."""
 PAUSE_SECONDS: Final = 2.0  # of a page between two updates, if few are open
 UPDATES_PER_SECOND: Final = 20  # of all open pages together, so that they cannot slow down the jobs
@@ -24,15 +24,15 @@ Key: TypeAlias = tuple[object, ...]
 
 @dataclass(frozen=True, slots=True)
 class _Answer:
-    """`messages` are there once it `is_done`, and none if it failed."""
+    """A shared response. Once `is_done` is set, it has its ASGI messages, or none if it failed."""
 
-    asked_at: float
+    requested_at: float
     is_done: trio.Event = field(default_factory=trio.Event)
     messages: list[Message] = field(default_factory=list[Message])
 
 
 class SharedAnswers:
-    """Behind the guard: only those who may see a page get it."""
+    """ASGI middleware that shares refreshed pages. It must run after the guard."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -54,14 +54,14 @@ class SharedAnswers:
         return None
 
     def _next_pause(self) -> float:
-        """Until the page that asks now shall ask again. All pages ask one after the other."""
+        """Return the seconds until this page should refresh again. All open pages take turns."""
         now = trio.current_time()
         self._next_update_at = max(now + PAUSE_SECONDS, self._next_update_at + 1 / UPDATES_PER_SECOND)
         return self._next_update_at - now
 
     def _forget_older_than(self, seconds: float) -> None:
         now = trio.current_time()
-        for old in [each for each, known in self._answers.items() if now - known.asked_at >= seconds]:
+        for old in [each for each, known in self._answers.items() if now - known.requested_at >= seconds]:
             del self._answers[old]
 
     async def _render(self, key: Key, scope: Scope, receive: Receive) -> _Answer:
@@ -86,7 +86,7 @@ def _with_pause(message: Message, seconds: float) -> Message:
 
 
 def _key_of(scope: Scope) -> Key | None:
-    """What a page depends on; None if its answer cannot be shared."""
+    """Return everything that a page depends on, or None if the response cannot be shared."""
     if scope["type"] != "http" or scope["method"] != "GET":
         return None
     request, root = Request(scope), scope.get("root_path", "")

@@ -1,7 +1,7 @@
-"""The dashboard inside Flask and Django, whose views are plain functions.
+"""Runs the dashboard inside Flask and Django, whose views are sync functions.
 
-The pages run in the event loop of the app's connection. The thread of the view fetches their answer
-from there, a chunk at a time.
+The pages run in the event loop of the app's connection. The thread of the view fetches the response
+from there, one chunk at a time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from quorker.dashboard.mounted import Allowed, Sites, admit, refuse_strangers, u
 from quorker.errors import NotConnected
 
 SyncAllow: TypeAlias = Callable[[Any], Allowed]
-"""Gets the request of the framework."""
+"""An `allow` function, which gets the request object of the framework."""
 
 METHODS: Final = ("GET", "POST", "DELETE")
 CHUNK_BYTES: Final = 1 << 16
@@ -29,8 +29,8 @@ CHUNK_BYTES: Final = 1 << 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncRequest:
-    """`path`: the whole one, and `below`: its end, which names the page. `read` returns at most so
-    many bytes of the body, and none at its end. `user`: for the audit, as far as it is known."""
+    """A request of any sync framework. `below` is the end of `path` that names the page. `read`
+    returns the next bytes of the body. `user` is the name for the audit, if it is known."""
 
     method: str
     protocol: str
@@ -44,7 +44,7 @@ class SyncRequest:
     user: str = ""
 
     def scope(self) -> dict[str, Any]:
-        """The request as ASGI describes it."""
+        """Return the request as ASGI describes it."""
         headers = [(name.lower().encode("latin-1"), text.encode("latin-1")) for name, text in self.headers]
         return {
             "type": "http",
@@ -96,14 +96,14 @@ class AsyncBody:
 
 
 class SyncDashboard:
-    """Answers requests of plain threads, several at a time."""
+    """Answers requests from the threads of a web server, several at a time."""
 
     def __init__(self, app: App, allow: SyncAllow | None) -> None:
         self._sites = Sites(app)
         self._allow = allow
 
     def answer(self, request: Any, incoming: SyncRequest) -> tuple[int, dict[str, str], Body | bytes]:
-        """Status, headers and body. `request`: for `allow`."""
+        """Return the status, headers and body of the response. `request` is passed to `allow`."""
         scope = incoming.scope()
         refusal = (
             refuse_strangers(scope)
@@ -123,7 +123,7 @@ class SyncDashboard:
 def _start(
     gateway: LoopGateway, site: Callable[[Receive, Send], Awaitable[None]], read: Callable[[int], bytes]
 ) -> tuple[int, dict[str, str], Body]:
-    """Returns when the answer begins."""
+    """Start a request in the event loop, and return as soon as the response has its headers."""
     sending, receiving = trio.open_memory_channel[Message](0)
     errors: list[Exception] = []
 

@@ -6,7 +6,7 @@ import pytest
 
 from quorker import JobFailed
 from quorker.admin import bulk
-from quorker.dashboard import job_pages
+from quorker.dashboard.pages import jobs as job_pages
 from quorker_jepsen_like.processes import process_cluster
 
 pytestmark = pytest.mark.slow
@@ -38,10 +38,10 @@ async def test_state_changes_in_place_unless_paused(shop, open_dashboard, open_c
         await page.visit(f"{browser.base_url}/jobs/{job.id}")
         await page.run("document.getElementById('pause').click()")
         await job.acancel()
-        assert (await page.run("document.getElementById('liveness').innerText")).startswith("Paused at")
-        assert "Enqueued" in await page.run("document.querySelector('.told').innerText")
+        assert (await page.run("document.getElementById('liveness').innerText")).startswith("Stopped at")
+        assert "Enqueued" in await page.run("document.querySelector('.summary').innerText")
         await page.run("document.getElementById('pause').click()")
-        await page.wait_for("document.querySelector('.told').innerText.startsWith('Deleted')")
+        await page.wait_for("document.querySelector('.summary').innerText.startsWith('Deleted')")
         assert page.errors == []
 
 

@@ -97,7 +97,7 @@ def test_only_administrators_change_the_members(mount, see):
             removed = browser.delete("/jobs-of-shop/api/v1/cluster/members/1", headers=headers)
             assert (removed.status_code, text in removed.json()["error"]["message"]) == (status, True)
         audit = see(browser.get("/jobs-of-shop/audit", headers=headers).text).text
-        assert audit.count("ada") == audit.count("Remove member 1") == 2
+        assert audit.count("adaRemove member 1 (refused)") == 2
 
 
 @pytest.mark.parametrize(

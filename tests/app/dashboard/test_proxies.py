@@ -78,7 +78,7 @@ async def test_proxy_that_adds_no_header_is_recognized_by_its_http_version(open_
         url = browser.base_url
         async with await trio.open_tcp_stream(url.host, url.port) as stream:
             await stream.send_all(b"GET / HTTP/1.0\r\nHost: %s\r\nConnection: close\r\n\r\n" % url.netloc)
-            answer = b"".join([piece async for piece in stream])
+            answer = b"".join([chunk async for chunk in stream])
         assert answer.split()[1] == b"403"
         assert b"it uses HTTP/1.0" in answer
 

@@ -19,7 +19,7 @@ async def test_dashboard_continues_when_its_member_stops(tmp_path, open_dashboar
         asked, other = followers
         async with open_dashboard_of(*(node.address for node in (asked, other, leader))) as browser:
             before = see((await browser.get("/cluster")).text).text
-            assert "Survives one more loss 3 of 3 members up" in before
+            assert "Members 3 of 3 members up. Survives one more loss." in before
             await cluster.stop(asked.node_id)
             assert f"/jobs/{job_id}" in see((await browser.get("/jobs")).text).links()
             after = see((await browser.get("/cluster")).text).text

@@ -1,6 +1,8 @@
 // Completes what is typed into the search box: first the name of a term, then its value, with the
 // number of jobs that have it among the matches of the other terms.
 
+import { withZone } from "./live.js";
+
 const NAMES = {
   state: "failed, scheduled, …",
   task: "name, or a pattern: send_*",
@@ -12,6 +14,7 @@ const NAMES = {
   before: "enqueued before",
   changed: "changed after",
   longer: "in its state for at least: 10m",
+  tz: "zone of the times: Europe/Berlin",
 };
 const COUNTED = ["state", "task", "queue", "tag", "error"];
 const VALUES = 10;
@@ -24,10 +27,10 @@ let typed = 0;
 
 Object.assign(list, { id: "complete", className: "complete", role: "listbox", hidden: true });
 list.setAttribute("aria-label", "Completions");
-const said = document.createElement("span");
-said.className = "spoken";
-said.setAttribute("role", "status");
-box.after(list, said);
+const announcement = document.createElement("span");
+announcement.className = "spoken";
+announcement.setAttribute("role", "status");
+box.after(list, announcement);
 for (const [name, value] of Object.entries({
   role: "combobox",
   "aria-autocomplete": "list",
@@ -45,7 +48,7 @@ function term() {
 
 async function values({ name, part, before, after }) {
   const address = new URL("api/v1/counts", box.form.action);
-  address.search = new URLSearchParams({ by: name, part, q: `${before} ${after}`.trim() });
+  address.search = new URLSearchParams({ by: name, part, q: withZone(`${before} ${after}`.trim()) });
   const answer = await fetch(address);
   if (!answer.ok) return [];
   const found = await answer.json();
@@ -71,7 +74,7 @@ function close() {
 
 function show(offers) {
   close();
-  said.textContent = offers.length ? `${offers.length} completions` : "";
+  announcement.textContent = offers.length ? `${offers.length} completions` : "";
   list.replaceChildren(...offers.map(({ text, shown, about }, place) => {
     const item = document.createElement("li");
     Object.assign(item, { id: `complete-${place}`, role: "option", textContent: shown });

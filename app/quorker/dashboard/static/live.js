@@ -8,20 +8,41 @@ const pauseButton = document.getElementById("pause");
 const waiting = () => document.getElementById("waiting");
 let paused = false;
 let takesNewRows = false;
-let heard = new Date();
+let updatedAt = new Date();
 
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 const minute = new Intl.DateTimeFormat(undefined, { timeStyle: "short", hourCycle: "h23" });
 const day = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 
-/** Times in the zone of the reader; the title keeps UTC. */
+const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+const inZone = (at) => (at.toDateString() === new Date().toDateString() ? clock : day).format(at);
+const withLocalTimes = (text) => text.replace(/(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d) UTC/g, (_, date, time) => inZone(new Date(`${date}T${time}Z`)));
+
+/** Converts the times that the server wrote in UTC to the zone of the reader. */
 export function localise(root) {
-  for (const time of root.querySelectorAll("time")) {
-    const at = new Date(time.dateTime);
-    if ("short" in time.dataset) time.textContent = minute.format(at);
-    else time.textContent = (at.toDateString() === new Date().toDateString() ? clock : day).format(at);
+  for (const time of root.querySelectorAll("[datetime]")) {
+    const at = new Date(time.getAttribute("datetime"));
+    if (!Number.isNaN(at.getTime())) time.textContent = "short" in time.dataset ? minute.format(at) : inZone(at);
+  }
+  for (const element of root.querySelectorAll("[data-times]")) {
+    if (element.title) element.title = withLocalTimes(element.title);
+    else element.textContent = withLocalTimes(element.textContent);
   }
 }
+
+/** Adds a zone to a search that has a date or a time of day. The zone is part of the search, so
+ * exports, bulk actions and links that are passed on all mean the same jobs. */
+export function withZone(search, name = zone) {
+  const terms = search.replace(/(error|tag|args\S*):"[^"]*"/g, "");
+  const needsZone = /(^|\s)(after|before|since|changed):"?\d+[-:]/.test(terms) && !/(^|\s)tz:/.test(terms);
+  return needsZone && zone !== "UTC" ? `${search.trim()} tz:${name}` : search;
+}
+
+const searchBox = document.querySelector(".search input");
+searchBox.value = withZone(searchBox.value, "UTC"); // which is how the server has read this address
+searchBox.form.addEventListener("submit", () => {
+  searchBox.value = withZone(searchBox.value);
+});
 
 function morph(old, fresh) {
   if (old.isEqualNode(fresh)) return;
@@ -72,14 +93,14 @@ function hold(old, fresh) {
   fresh.dataset.new = count;
 }
 
-function tellNewRows() {
+function announceNewRows() {
   const count = Number(document.querySelector("[data-hold]")?.dataset.new ?? 0);
   if (!waiting()) return;
   waiting().hidden = !count;
   waiting().firstElementChild.textContent = `Show ${count} new ${count === 1 ? "job" : "jobs"}`;
 }
 
-function tell(text, kind) {
+function showStatus(text, kind) {
   if (liveness.textContent !== text) liveness.textContent = text;
   live.className = `live ${kind}`;
 }
@@ -97,12 +118,12 @@ async function refresh() {
       const next = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
       if (next) morph(part, next);
     }
-    tellNewRows();
+    announceNewRows();
     takesNewRows = false;
-    heard = new Date();
-    tell("Live", "");
+    updatedAt = new Date();
+    showStatus("Live", "");
   } catch {
-    tell(`Reconnecting, data from ${clock.format(heard)}`, "lost");
+    showStatus(`Reconnecting, data from ${clock.format(updatedAt)}`, "lost");
   }
 }
 
@@ -115,9 +136,8 @@ async function follow() {
 
 pauseButton.addEventListener("click", () => {
   paused = !paused;
-  pauseButton.textContent = paused ? "Resume" : "Pause";
-  pauseButton.setAttribute("aria-pressed", String(paused));
-  tell(paused ? `Paused at ${clock.format(heard)}` : "Live", paused ? "off" : "");
+  pauseButton.textContent = paused ? "Resume updates" : "Stop updates";
+  showStatus(paused ? `Stopped at ${clock.format(updatedAt)}` : "Live", paused ? "off" : "");
   if (!paused) refresh();
 });
 
@@ -142,7 +162,7 @@ document.addEventListener("keydown", (event) => {
 
 localise(document);
 document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" }); // on phones
-document.getElementById("zone").textContent = `Times in ${Intl.DateTimeFormat().resolvedOptions().timeZone}`;
+document.getElementById("zone").textContent = `Times in ${zone}`;
 if (document.querySelector(".done")) { // another load does not say it again
   const shown = new URL(location.href);
   shown.searchParams.delete("done");

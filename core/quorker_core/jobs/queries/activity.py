@@ -1,4 +1,4 @@
-"""Counts the stored jobs that finished recently, by time, task and queue. Charts are made of it."""
+"""Reads recent activity: counts of finished jobs for charts, and the jobs that wait for a retry."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import StateName, Token
-from quorker_core.jobs.queries.form import Fields, query
+from quorker_core.jobs.queries.form import Count, Fields, Start, page_end, query
+from quorker_core.jobs.queries.jobs import summary
 from quorker_core.jobs.tables.tables import Tables
 
 EXAMINED_MAX: Final = 2_000
@@ -48,4 +49,10 @@ def activity(
     return {"counts": rows, "newest": newest, "next": following, "reached_wt": reached_wt}
 
 
-QUERIES: Final = {"activity": query(activity)}
+def retry_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
+    """Return the scheduled jobs that have failed before, the soonest first."""
+    rows = tables.index.retries.page(start, page_end(start, count))
+    return [summary(tables.jobs[job_id]) for _, _, job_id in rows]
+
+
+QUERIES: Final = {each.__name__: query(each) for each in (activity, retry_jobs)}

@@ -1,0 +1,338 @@
+"""The table of all operations of the HTTP API, and the app and description made from it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from importlib.metadata import version
+from typing import Final
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from quorker.admin import kinds, reads
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE
+from quorker.admin.kinds import Kind
+from quorker.admin.parsing import without_duplicates
+from quorker.admin.search_language import NAMES
+from quorker.dashboard.api import jobs, resources, streams
+from quorker.dashboard.api.responses import error_response, json_response, to_json
+from quorker.dashboard.api.schemas import (
+    DURATION,
+    LIMIT_MAX,
+    MATCHING,
+    NEW_JOB,
+    SCHEMAS,
+    TEXT,
+    WAIT_SECONDS_MAX,
+    WHOLE,
+    Schema,
+    reference,
+)
+from quorker.dashboard.guard import ROLE
+from quorker.dashboard.job_actions import ACTIONS
+from quorker.dashboard.proxies import root_of
+from quorker.dashboard.routing import ERRORS, SiteRequest, route
+from quorker.dashboard.sources import Sources
+from quorker.errors import Busy
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
+from quorker_core.jobs.queries.search import COUNTED_BY
+from quorker_core.member.changes import Action
+
+CACHE_BUSTER: Final = "_"  # jQuery and other clients add this parameter
+STALE_HEADER: Final = "Quorker-Stale"
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """A parameter in the query, in the path or in a header."""
+
+    name: str
+    text: str
+    schema: Schema = field(default_factory=TEXT.copy)
+    where: str = "query"
+    is_required: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """An operation such as `GET /jobs`. `result` names a schema, or the media type of a stream.
+    `body` is the name of the schema of the request, with an example."""
+
+    request: str
+    name: str
+    handler: Callable[[SiteRequest], Awaitable[object]]
+    result: str
+    summary: str
+    parameters: Sequence[Parameter] = ()
+    body: tuple[str, object] | None = None
+    status: int = 200
+
+    @property
+    def query_names(self) -> list[str]:
+        return [each.name for each in self.parameters if each.where == "query"]
+
+
+KEY: Final = Parameter(
+    "Idempotency-Key",
+    "For 24 hours, the same call with the same key returns the first job.",
+    {**TEXT, "minLength": 1, "maxLength": 512},
+    "header",
+)
+SEARCH: Final = Parameter("q", "As in the search box: `state:failed task:send_*`.")
+PAGE: Final = (
+    Parameter("limit", "Rows on a page.", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX}),
+    Parameter("after", "`next` of the previous page."),
+)
+COUNTS: Final = (
+    SEARCH,
+    Parameter("by", "What to count by.", {"enum": list(COUNTED_BY)}, is_required=True),
+    Parameter("part", "Only values that contain this text."),
+)
+WAIT: Final = Parameter(
+    "wait",
+    "Time to wait for the job: seconds, or text such as 500ms.",
+    {**DURATION, "maximum": WAIT_SECONDS_MAX},
+)
+EVENTS: Final = (
+    Parameter("Last-Event-ID", "Continue after this event.", where="header"),
+    Parameter("after", "The same as `Last-Event-ID`."),
+    Parameter("task", "A name, or a pattern: `send_*`."),
+    Parameter("queue", "Name of the queue."),
+)
+REASON: Final = Parameter("reason", "Shown to other operators.")
+ADDRESS: Final = Parameter("address", "`HOST:PORT`, as other members reach it.")
+EXAMPLE_JOB: Final = {"task": "welcome", "args": [42]}
+
+
+def _matching(name: str) -> Endpoint:
+    action = ACTIONS[name]
+    summary = f"{action.text} all jobs that match a search, for about a second."
+    body = "MatchingChange", {"q": f"state:{action.states[0].lower()}", "at_most": 1000}
+    handler = partial(jobs.change_matching, action)
+    return Endpoint(f"POST /jobs/{name}", f"{name}Matching", handler, "ChangedMany", summary, body=body)
+
+
+# fmt: off
+def _pausing(path: str, name: str, kind: Kind) -> tuple[Endpoint, ...]:
+    return (
+        Endpoint(f"POST {path}/pause", f"pause{name}", partial(resources.pause, kind), "Changed",
+                 f"Pause a {kind.noun}. Running jobs finish.", [REASON]),
+        Endpoint(f"POST {path}/resume", f"resume{name}", partial(resources.resume, kind), "Changed",
+                 f"Resume a {kind.noun}."),
+    )
+
+
+ENDPOINTS: Final = (
+    Endpoint("GET /jobs", "searchJobs", jobs.search, "Jobs", "Search jobs.", [SEARCH, *PAGE]),
+    Endpoint("POST /jobs", "enqueue", jobs.enqueue, "Enqueued",
+             "Enqueue a job.", [KEY], ("NewJob", EXAMPLE_JOB), status=201),
+    Endpoint("POST /jobs/bulk", "enqueueMany", jobs.enqueue_many, "EnqueuedMany",
+             "Enqueue several jobs, all or none.", [KEY], ("NewJobs", {"jobs": [EXAMPLE_JOB]}), status=201),
+    *map(_matching, ACTIONS),
+    Endpoint("GET /jobs.csv", "exportTable", streams.export_csv, "text/csv",
+             "Export matching jobs for a spreadsheet.", [SEARCH]),
+    Endpoint("GET /jobs.jsonl", "exportLines", streams.export_lines, "application/jsonl",
+             "Export matching jobs as JSON lines.", [SEARCH]),
+    Endpoint("GET /events", "followJobs", streams.events, "text/event-stream",
+             "Follow all changes of jobs, as server-sent events.", EVENTS),
+    Endpoint("GET /jobs/{job_id}", "readJob", jobs.read, "JobDetails", "Read everything about a job."),
+    Endpoint("DELETE /jobs/{job_id}", "deleteJob", partial(jobs.change, DELETE), "Changed",
+             "Delete a job in any state."),
+    Endpoint("GET /jobs/{job_id}/result", "readResult", jobs.result, "Result",
+             "Wait for the result of a job.", [WAIT]),
+    Endpoint("POST /jobs/{job_id}/requeue", "requeueJob", partial(jobs.change, REQUEUE), "Changed",
+             "Run a job again, with all its attempts."),
+    Endpoint("POST /jobs/{job_id}/edit", "editJob", jobs.edit, "Changed",
+             "Replace the arguments of a job.", body=("NewArguments", {"args": [42], "kwargs": {}})),
+    Endpoint("POST /jobs/{job_id}/cancel", "cancelJob", partial(jobs.change, CANCEL), "Changed",
+             "Delete a job unless it has finished."),
+    Endpoint("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
+    Endpoint("GET /retries", "readRetries", resources.retries, "Jobs",
+             "Read the jobs that wait for another attempt.", PAGE),
+
+    Endpoint("GET /tasks", "readTasks", resources.tasks, "Tasks", "Read the tasks of stored jobs.", PAGE),
+    Endpoint("GET /tasks/{task}", "readTask", resources.task, "Task", "Read the statistics of a task."),
+    Endpoint("GET /queues", "readQueues", resources.queues, "Queues", "Read the queues.", PAGE),
+    *_pausing("/queues/{queue}", "Queue", kinds.QUEUE),
+    Endpoint("GET /recurring", "readRecurring", resources.recurring, "Recurring",
+             "Read the recurring jobs.", PAGE),
+    *_pausing("/recurring/{recurring_id}", "Recurring", kinds.RECURRING),
+    Endpoint("POST /recurring/{recurring_id}/trigger", "triggerRecurring", resources.trigger, "Enqueued",
+             "Enqueue a job of a recurring job now.", status=201),
+    Endpoint("DELETE /recurring/{recurring_id}", "removeRecurring", resources.remove_recurring, "Changed",
+             "Remove a recurring job, but not the jobs that it has enqueued."),
+    Endpoint("GET /batches", "readBatches", resources.batches, "Batches", "Read the batches.", PAGE),
+    Endpoint("GET /batches/{batch_id}", "readBatch", resources.batch, "Batch", "Read a batch's progress."),
+    Endpoint("GET /workers", "readWorkers", resources.workers, "Workers", "Read the workers.", PAGE),
+    *_pausing("/workers/{worker:path}", "Worker", kinds.WORKER),
+    Endpoint("GET /limits", "readLimits", resources.limits, "Limits", "Read the limit keys in use.", PAGE),
+    Endpoint("GET /locks", "readLocks", resources.locks, "Locks", "Read the locks that are held.", PAGE),
+    Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.", PAGE),
+
+    Endpoint("GET /health", "readHealth", resources.health, "Health", "Read what needs attention."),
+    Endpoint("GET /cluster", "readCluster", resources.cluster, "Cluster", "Read members and job counts."),
+    Endpoint("POST /cluster/members/{member_id}", "addMember",
+             partial(resources.change_members, Action.ADD), "MemberChanged", "Add a member.", [ADDRESS]),
+    Endpoint("DELETE /cluster/members/{member_id}", "removeMember",
+             partial(resources.change_members, Action.REMOVE), "MemberChanged", "Remove a member for good."),
+    Endpoint("POST /cluster/members/{member_id}/lead", "transferLeadership",
+             partial(resources.change_members, Action.LEAD), "MemberChanged", "Make a member the leader."),
+)
+# fmt: on
+API_NAMES: Final = frozenset(
+    {
+        *NAMES,
+        *NEW_JOB["properties"],
+        *MATCHING["properties"],
+        *(name for each in ENDPOINTS for name in each.query_names),
+    }
+)
+"""The names that mean something somewhere in the API."""
+
+
+def _by_path() -> dict[str, dict[str, Endpoint]]:
+    """Return the endpoints by path and lower-case method."""
+    paths: dict[str, dict[str, Endpoint]] = {}
+    for endpoint in ENDPOINTS:
+        method, path = endpoint.request.split()
+        paths.setdefault(path, {})[method.lower()] = endpoint
+    return paths
+
+
+# The app ----------------------------------------------------------------------------------------
+
+
+def make_api(sources: Sources) -> Starlette:
+    """Return the app to mount at `/api/v1`."""
+    routes = [
+        route(path, **{method: partial(_respond, endpoint) for method, endpoint in methods.items()})
+        for path, methods in _by_path().items()
+    ]
+    api = Starlette(
+        routes=[route("/openapi.json", get=_describe), *routes],
+        exception_handlers=dict.fromkeys((QuorkerError, HTTPException, Exception), _respond_to_error),
+    )
+    api.state.sources = sources
+    return api
+
+
+async def _respond(endpoint: Endpoint, request: SiteRequest) -> Response:
+    _check_parameters(endpoint, request)
+    result = await endpoint.handler(request)
+    response = (
+        result
+        if isinstance(result, Response)
+        else await request.sources.compute(partial(json_response, result, endpoint.status))
+    )
+    if request.method == "GET" and (why := reads.staleness(await request.sources.status.get(None))):
+        response.headers[STALE_HEADER] = why
+    return response
+
+
+def _check_parameters(endpoint: Endpoint, request: SiteRequest) -> None:
+    """Raise `InvalidInput` if a query parameter is unknown or is given twice.
+
+    A caller who writes `/jobs?state=failed` believes that the response has only failed jobs, and
+    may go on to change all of them. But the `allow` function of a web app may read parameters of
+    its own, such as an API key. Behind `allow`, only the names in `API_NAMES` are refused.
+    """
+    known = endpoint.query_names
+    without_duplicates([(name, value) for name, value in request.query_params.multi_items() if name in known])
+    for name in request.query_params:
+        is_for_the_app = ROLE in request.scope and name not in API_NAMES and not name.startswith("args")
+        if name not in (*known, CACHE_BUSTER) and not is_for_the_app:
+            raise InvalidInput(f"this request has no parameter {name[:100]!r}: {_advice(endpoint)}")
+
+
+def _advice(endpoint: Endpoint) -> str:
+    if endpoint.body:
+        _, example = endpoint.body
+        return f"write all values in the body, as in {to_json(example)}"
+    search = (
+        "; write the search in the parameter q, as in ?q=state:failed"
+        if SEARCH in endpoint.parameters
+        else ""
+    )
+    return f"it takes {', '.join(endpoint.query_names) or 'none'}{search}"
+
+
+async def _respond_to_error(request: Request, error: Exception) -> Response:
+    if isinstance(error, HTTPException):
+        code = HTTPStatus(error.status_code).phrase.lower().replace(" ", "_")
+        return error_response(error.status_code, code, error.detail, **(error.headers or {}))
+    if isinstance(error, Rejected):
+        return error_response(409, error.reason, error.detail or error.reason)
+    for kind, status, code in ERRORS:
+        if isinstance(error, kind):
+            headers = {"Retry-After": "1"} if kind is Busy else {}
+            return error_response(status, code, str(error).removeprefix("--"), **headers)
+    return error_response(500, "internal", "This is a fault of quorker: the log of the dashboard has more.")
+
+
+# The description --------------------------------------------------------------------------------
+
+
+async def _describe(request: SiteRequest) -> Response:
+    return json_response(description(root_of(request)))
+
+
+def description(address: str) -> Schema:
+    """Return the OpenAPI description of the API that is mounted at this path."""
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "quorker", "version": version("quorker")},
+        "servers": [{"url": address}],
+        "security": [{}, {"token": []}],
+        "paths": {
+            path.replace(":path", ""): {method: _operation(endpoint) for method, endpoint in methods.items()}
+            for path, methods in _by_path().items()
+        },
+        "components": {
+            "schemas": SCHEMAS,
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        },
+    }
+
+
+def _operation(endpoint: Endpoint) -> Schema:
+    in_path = [
+        Parameter(
+            name, f"The {name.replace('_', ' ')}.", WHOLE if name == "member_id" else TEXT, "path", True
+        )
+        for name in re.findall(r"{(\w+)", endpoint.request)
+    ]
+    operation: Schema = {
+        "operationId": endpoint.name,
+        "summary": endpoint.summary,
+        "parameters": [
+            {
+                "name": each.name,
+                "in": each.where,
+                "description": each.text,
+                "schema": each.schema,
+                "required": each.is_required,
+            }
+            for each in (*in_path, *endpoint.parameters)
+        ],
+        "responses": {
+            str(endpoint.status): {"description": "Done.", "content": _content(endpoint.result)},
+            "default": {"description": "An error.", "content": _content("Error")},
+        },
+    }
+    if endpoint.body:
+        schema, example = endpoint.body
+        operation["requestBody"] = {"required": True, "content": _content(schema, example=example)}
+    return operation
+
+
+def _content(name: str, **more: object) -> Schema:
+    """Return the description of a body, given the name of its schema or its media type."""
+    if name in SCHEMAS:
+        return {"application/json": {"schema": reference(name), **more}}
+    return {name: {"schema": TEXT}}

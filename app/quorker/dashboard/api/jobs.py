@@ -1,0 +1,198 @@
+"""The handlers that enqueue, find and change jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
+from datetime import datetime
+from functools import partial
+from typing import Any, Final
+
+from starlette.responses import Response
+
+from quorker.admin import bulk, changes, kinds, reads
+from quorker.admin.changes import JobVerb
+from quorker.admin.counts import count_jobs
+from quorker.admin.editing import edit_job
+from quorker.admin.enqueueing import JobRequest, naming_job, prepare_jobs, submit_prepared
+from quorker.admin.records import unknown_page
+from quorker.admin.search import JobSearch, search_page, time_limit
+from quorker.admin.search_language import current_moment, current_search, read_moment, read_search
+from quorker.client.operations import ConnectionHost
+from quorker.dashboard.api.parsing import field_value, fields_of, read_limit, read_object
+from quorker.dashboard.api.responses import document, json_response
+from quorker.dashboard.api.schemas import (
+    JOB_CALL,
+    JOB_OPTIONS,
+    MATCHING,
+    NEW_ARGUMENTS,
+    NEW_JOB,
+    NEW_JOBS,
+    WAIT_SECONDS_MAX,
+)
+from quorker.dashboard.job_actions import Action
+from quorker.dashboard.proxies import root_of
+from quorker.dashboard.routing import Quota, SiteRequest
+from quorker.errors import JobCancelled, JobFailed, JobPending
+from quorker.jobs import JobHandle
+from quorker.values.checks import parse_duration
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
+from quorker_core.jobs.queries.search import COUNTED_BY
+
+JOBS_PER_PAGE: Final = 50
+SEARCH_SECONDS: Final = 0.5
+COUNT_SECONDS: Final = 0.3
+VALUES_MAX: Final = 20
+BULK_BYTES_MAX: Final = 2 << 20
+ENDINGS: Final = {JobPending: "pending", JobFailed: "failed", JobCancelled: "deleted"}
+WAITING_CALLERS: Final = Quota("callers that wait for a result", 800)
+"""Each caller uses one of the 1,024 requests that a member allows a connection to have open."""
+
+
+# Enqueueing -------------------------------------------------------------------------------------
+
+
+async def enqueue(request: SiteRequest) -> Response:
+    fields = await read_object(request, NEW_JOB, "a job")
+    (job_id,) = await _enqueue(
+        request, fields, [_job_request(fields, request.headers.get("idempotency-key"))]
+    )
+    return json_response({"id": job_id}, 201, Location=f"{root_of(request)}/jobs/{job_id}")
+
+
+async def enqueue_many(request: SiteRequest) -> object:
+    fields = await read_object(request, NEW_JOBS, "a list of jobs", BULK_BYTES_MAX)
+    items, key = field_value(fields, "jobs", list, "a list"), request.headers.get("idempotency-key")
+    if not 1 <= len(items) <= JOBS_PER_COMMAND_MAX:
+        raise InvalidInput(f"jobs has {len(items)} items: send 1 to {JOBS_PER_COMMAND_MAX} in one request")
+    jobs: list[JobRequest] = []
+    for index, item in enumerate(items):
+        with naming_job(index):
+            job = fields_of(item, JOB_CALL, "a job", "the item")
+            jobs.append(_job_request(job, key and f"{key}:{index}"))
+    return {"ids": await _enqueue(request, fields, jobs)}
+
+
+async def _enqueue(
+    request: SiteRequest, fields: Mapping[str, Any], jobs: Sequence[JobRequest]
+) -> Sequence[str]:
+    remedy = None if field_value(fields, "unchecked", bool, "true or false") else 'Send "unchecked": true'
+    prepared = await request.sources.run_in_thread(prepare_jobs(jobs, remedy))
+    return await request.run(submit_prepared(prepared, is_idempotent="idempotency-key" in request.headers))
+
+
+def _job_request(fields: Mapping[str, Any], key: str | None) -> JobRequest:
+    options = {name: value for name, value in fields.items() if name in JOB_OPTIONS}
+    if "at" in options:
+        options["at"] = _instant(options["at"])
+    return JobRequest(
+        task=fields.get("task", ""),
+        args=field_value(fields, "args", list, "a list"),
+        kwargs=field_value(fields, "kwargs", dict, "an object"),
+        options={**options, "unique": key},
+    )
+
+
+def _instant(value: Any) -> datetime:
+    try:
+        found = datetime.fromisoformat(value)
+    except (TypeError, ValueError):
+        found = None
+    if found is None or found.utcoffset() is None:
+        raise InvalidInput(f"at is {value!r}: write a time with its zone, 2027-01-01T12:00:00+00:00")
+    return found
+
+
+# Reading ----------------------------------------------------------------------------------------
+
+
+async def search(request: SiteRequest) -> object:
+    wanted = await current_search(request.connection, request.parameter("q"))
+    limit, after = read_limit(request) or JOBS_PER_PAGE, request.parameter("after")
+    rows, following = await request.run(search_page(wanted, limit, after, is_over=time_limit(SEARCH_SECONDS)))
+    return {"jobs": [*map(document, rows)], "next": following}
+
+
+async def count(request: SiteRequest) -> object:
+    name, part = request.parameter("by"), request.parameter("part").casefold()
+    if name not in COUNTED_BY:
+        raise InvalidInput(f"by is {name!r}: write {', '.join(COUNTED_BY)}")
+    wanted = await current_search(request.connection, request.parameter("q"))
+    found = await request.run(count_jobs(wanted, time_limit(COUNT_SECONDS), name))
+    counts = [
+        {"value": value, "jobs": jobs}
+        for value, jobs in found.by[name].most_common()
+        if part in value.casefold()
+    ]
+    return {"matches": found.total, "is_complete": found.is_complete, "counts": counts[:VALUES_MAX]}
+
+
+async def read(request: SiteRequest) -> object:
+    job = await request.run(reads.job(request.path_params["job_id"]))
+    return await request.sources.compute(partial(document, job))
+
+
+async def result(request: SiteRequest) -> object:
+    (job_id,) = kinds.JOB.checked([request.path_params["job_id"]])
+    text = request.parameter("wait") or "0"
+    seconds = parse_duration(text)
+    if seconds is None or not 0 <= seconds <= WAIT_SECONDS_MAX:  # also false for nan
+        raise InvalidInput(f"wait is {text!r}: give 0 to {WAIT_SECONDS_MAX} seconds, as in 20 or 500ms")
+    handle: JobHandle[Any] = JobHandle(job_id, ConnectionHost(request.connection))
+    try:
+        with WAITING_CALLERS.held_by(request) if seconds else nullcontext():
+            return {
+                "id": job_id,
+                "outcome": "succeeded",
+                "result": await handle.aresult(seconds),
+                "message": "",
+            }
+    except (JobPending, JobFailed, JobCancelled) as why:
+        return {"id": job_id, "outcome": ENDINGS[type(why)], "result": None, "message": str(why)}
+
+
+# Changing ---------------------------------------------------------------------------------------
+
+
+async def edit(request: SiteRequest) -> object:
+    fields, job_id = await read_object(request, NEW_ARGUMENTS, "a call"), request.path_params["job_id"]
+    args = field_value(fields, "args", list, "a list") if "args" in fields else None
+    kwargs = field_value(fields, "kwargs", dict, "an object") if "kwargs" in fields else None
+    await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
+    return {"id": job_id, "changed": True}
+
+
+async def change(verb: JobVerb, request: SiteRequest) -> object:
+    job_id = request.path_params["job_id"]
+    done = await request.run(changes.change_job(request.actor, verb, job_id))
+    if done.ending == "skipped":
+        raise Rejected("wrong_state", f"job {job_id} was not {verb.done}: {done.why}")
+    return {"id": job_id, "changed": done.ending == "changed"}
+
+
+async def change_matching(action: Action, request: SiteRequest) -> object:
+    """Run one step of a bulk change. The cursor also carries the moment of the first step."""
+    fields = await read_object(request, MATCHING, "a change")
+    if "q" not in fields:
+        raise InvalidInput('q is missing: send the search in every call, or "q": "" to match all jobs')
+    text, after = field_value(fields, "q", str, "a search"), field_value(fields, "after", str, "text")
+    at_text, colon, cursor = after.partition(":")
+    at = read_moment(at_text) if after else await current_moment(request.connection, "linearizable")
+    if at is None or (after and not colon):
+        raise unknown_page(after)
+    wanted = bulk.changeable(read_search(text, at.now_wt), action.verb, action.states, at)
+    if not after:
+        await _check_at_most(request, fields, wanted)
+    step = await bulk.change_step(request.connection, request.actor, action.verb, wanted, cursor)
+    following = f"{at}:{step.after}" if step.after or step.error else ""
+    return {"changed": step.changed, "left_alone": step.left_alone, "error": step.error, "next": following}
+
+
+async def _check_at_most(request: SiteRequest, fields: Mapping[str, Any], wanted: JobSearch) -> None:
+    if "at_most" not in fields:
+        raise InvalidInput("at_most is missing: write how many jobs you expect at most")
+    at_most = field_value(fields, "at_most", int, "how many jobs you expect at most")
+    total = (await request.run(count_jobs(wanted, is_over=lambda: False))).total
+    if total > at_most:
+        raise Rejected("too_many", f"{total} jobs match, and at_most is {at_most}: nothing was changed")

@@ -1,0 +1,62 @@
+"""Reads the JSON bodies and the query parameters of requests. All errors are `InvalidInput`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final, cast
+
+from quorker.admin.parsing import exact_json, suggestion
+from quorker.admin.text import shortened
+from quorker.dashboard.api.schemas import LIMIT_MAX, Schema
+from quorker.dashboard.forms import read_body, whole_number
+from quorker.dashboard.routing import SiteRequest
+from quorker.values.payload import PAYLOAD_BYTES_MAX
+from quorker_core.errors import InvalidInput
+
+BODY_BYTES_MAX: Final = 4 * PAYLOAD_BYTES_MAX  # arguments are longer in JSON than in the store
+
+
+async def read_object(
+    request: SiteRequest, schema: Schema, what: str, bytes_max: int = BODY_BYTES_MAX
+) -> Mapping[str, Any]:
+    """Return the fields of the JSON object in the body, as `fields_of` does."""
+    body = await read_body(request, bytes_max, "body")
+    try:
+        found = await request.sources.compute(partial(exact_json, body))
+    except InvalidInput:
+        raise
+    except ValueError as error:
+        raise InvalidInput(f"the body is not JSON: {error}") from None
+    except RecursionError:
+        raise InvalidInput("the body is nested too deeply") from None
+    return fields_of(found, schema, what)
+
+
+def fields_of(value: Any, schema: Schema, what: str, where: str = "the body") -> Mapping[str, Any]:
+    """Return the fields of a JSON object that are not null. A field must be in the schema."""
+    known = list(schema["properties"])
+    if not isinstance(value, dict):
+        raise InvalidInput(f'{where} is no JSON object: write {{"{known[0]}": ...}}')
+    fields = cast("dict[str, Any]", value)
+    for name in fields:
+        if name not in known:
+            raise InvalidInput(f"{what} has no field {name[:100]!r}. {suggestion(name[:100], known)}")
+    return {name: each for name, each in fields.items() if each is not None}
+
+
+def field_value(fields: Mapping[str, Any], name: str, kind: type[Any], advice: str) -> Any:
+    """Return a field of this type, or the empty value of the type if the field is missing."""
+    value = fields.get(name, kind())
+    if type(value) is not kind:
+        raise InvalidInput(f"{name} is {shortened(repr(value), 100)}: write {advice}")
+    return value
+
+
+def read_limit(request: SiteRequest) -> int | None:
+    """Return the number of rows in the parameter `limit`, or None if it is missing."""
+    text = request.parameter("limit")
+    limit = whole_number(text.removesuffix(".0"))
+    if text and not 1 <= (limit or 0) <= LIMIT_MAX:
+        raise InvalidInput(f"limit is {text!r}: give 1 to {LIMIT_MAX}")
+    return limit

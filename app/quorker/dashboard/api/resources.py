@@ -1,0 +1,145 @@
+"""The handlers for queues, tasks, workers, recurring jobs, batches, locks, limits and members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Final, TypeVar
+
+from quorker.admin import audit, changes, reads
+from quorker.admin.kinds import Kind
+from quorker.admin.member_reports import read_workers
+from quorker.admin.members import change_member, leaders_view, member_rows
+from quorker.admin.records import Page
+from quorker.admin.text import queue_shares
+from quorker.dashboard.api.parsing import read_limit
+from quorker.dashboard.api.responses import document
+from quorker.dashboard.forms import read_node
+from quorker.dashboard.pages.quorum import survives
+from quorker.dashboard.pages.timetable import schedule_words
+from quorker.dashboard.routing import SiteRequest
+from quorker_core.member.changes import Action, MemberChange
+
+T = TypeVar("T")
+
+ROWS: Final = 100
+
+
+async def _listed(request: SiteRequest, name: str, rows: Page[T], fields: Callable[[T], object]) -> object:
+    return {name: await request.sources.compute(lambda: [*map(fields, rows)]), "next": rows.after}
+
+
+def _paging(request: SiteRequest) -> tuple[int, str]:
+    """Return the size and the cursor of the requested page."""
+    return read_limit(request) or ROWS, request.parameter("after")
+
+
+def _optional_paging(request: SiteRequest) -> tuple[int | None, str]:
+    """Return the size and the cursor for a list that is whole unless the caller sets a limit."""
+    return read_limit(request), request.parameter("after")
+
+
+async def queues(request: SiteRequest) -> object:
+    rows = await request.run(reads.queues(*_optional_paging(request)))
+    return await _listed(
+        request, "queues", rows, lambda row: {**document(row), "waiting": row.length, "running": row.fetched}
+    )
+
+
+async def workers(request: SiteRequest) -> object:
+    start = reads.position(request.parameter("after"))
+    found = await read_workers(request.connection, await request.sources.reports.get(None))
+    rows = reads.page_from(start, found[start:], read_limit(request))
+    return await _listed(request, "workers", rows, lambda row: {**document(row), "shares": queue_shares(row)})
+
+
+async def recurring(request: SiteRequest) -> object:
+    rows = await request.run(reads.recurring_jobs(*_optional_paging(request)))
+    return await _listed(
+        request, "recurring", rows, lambda row: {**document(row), "when": schedule_words(row)}
+    )
+
+
+async def limits(request: SiteRequest) -> object:
+    rows = await request.run(reads.limits(*_optional_paging(request)))
+    return await _listed(request, "limits", rows, document)
+
+
+async def locks(request: SiteRequest) -> object:
+    rows = await request.run(reads.locks(*_optional_paging(request)))
+    return await _listed(request, "locks", rows, document)
+
+
+async def retries(request: SiteRequest) -> object:
+    rows = await request.run(reads.retry_jobs(*_paging(request)))
+    return await _listed(request, "jobs", rows, document)
+
+
+async def tasks(request: SiteRequest) -> object:
+    rows = await request.run(reads.tasks(*_paging(request)))
+    return await _listed(request, "tasks", rows, document)
+
+
+async def batches(request: SiteRequest) -> object:
+    rows = await request.run(reads.batches(*_paging(request)))
+    return await _listed(request, "batches", rows, document)
+
+
+async def audit_trail(request: SiteRequest) -> object:
+    rows = await request.run(audit.entries(*_paging(request)))
+    return await _listed(request, "entries", rows, asdict)
+
+
+async def task(request: SiteRequest) -> object:
+    return document(await request.run(reads.task_stats(request.path_params["task"])))
+
+
+async def batch(request: SiteRequest) -> object:
+    return document(await request.run(reads.batch(request.path_params["batch_id"], "local")))
+
+
+async def pause(kind: Kind, request: SiteRequest) -> object:
+    (name,) = request.path_params.values()
+    changed = await request.run(changes.pause(request.actor, kind, name, request.parameter("reason")))
+    return {"id": name, "changed": bool(changed)}
+
+
+async def resume(kind: Kind, request: SiteRequest) -> object:
+    (name,) = request.path_params.values()
+    return {"id": name, "changed": bool(await request.run(changes.resume(request.actor, kind, name)))}
+
+
+async def trigger(request: SiteRequest) -> object:
+    return {
+        "id": await request.run(changes.trigger_recurring(request.actor, request.path_params["recurring_id"]))
+    }
+
+
+async def remove_recurring(request: SiteRequest) -> object:
+    result = await request.run(changes.remove_recurring(request.actor, request.path_params["recurring_id"]))
+    return {"id": result.id, "changed": True}
+
+
+async def health(request: SiteRequest) -> object:
+    findings = await request.sources.findings.get(None)
+    return {"ok": not findings, "findings": [asdict(each) for each in findings]}
+
+
+async def cluster(request: SiteRequest) -> object:
+    status = await request.connection.status()
+    seen = await leaders_view(request.sources.clients, status)
+    return {
+        "leader": seen.leader or None,
+        "term": seen.term,
+        "survives": survives(status),
+        "members": member_rows(seen),
+        "jobs": await request.run(reads.statistics()),
+    }
+
+
+async def change_members(action: Action, request: SiteRequest) -> object:
+    node = read_node(request.path_params["member_id"])
+    await change_member(
+        request.connection, request.actor, MemberChange(action, node, request.parameter("address"))
+    )
+    return {"id": node, "changed": True}

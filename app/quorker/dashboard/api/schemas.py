@@ -1,0 +1,217 @@
+"""The JSON schemas of the bodies of requests and responses."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
+from quorker_core.jobs.tables.lifecycle import STATES
+
+Schema: TypeAlias = dict[str, Any]
+
+LIMIT_MAX: Final = 500
+WAIT_SECONDS_MAX: Final = 30
+TEXT: Final[Schema] = {"type": "string"}
+WHOLE: Final[Schema] = {"type": "integer", "minimum": 0}
+FLAG: Final[Schema] = {"type": "boolean"}
+DURATION: Final[Schema] = {"type": ["number", "string"], "minimum": 0}
+
+
+def _object(**properties: Schema) -> Schema:
+    """All of these are always there."""
+    return {"type": "object", "properties": properties, "required": list(properties)}
+
+
+def _list(of: Schema) -> Schema:
+    return {"type": "array", "items": of}
+
+
+def _or_null(schema: Schema) -> Schema:
+    return {"anyOf": [schema, {"type": "null"}]}
+
+
+def reference(name: str) -> Schema:
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
+def _request(required: Sequence[str], **properties: Schema) -> Schema:
+    """Return the schema of a request body, which has no other fields than these."""
+    return {
+        "type": "object",
+        "required": list(required),
+        "additionalProperties": False,
+        "properties": properties,
+    }
+
+
+def _page(**rows: Schema) -> Schema:
+    return _object(**rows, next={**TEXT, "description": "`after` of the next page, empty at the end."})
+
+
+TIME: Final[Schema] = _or_null({**TEXT, "format": "date-time"})
+NUMBERS: Final[Schema] = {"type": "object", "additionalProperties": WHOLE}
+UNCHECKED: Final[Schema] = {**FLAG, "description": "Enqueue even if no worker has the task yet."}
+JOB_OPTIONS: Final[Schema] = {
+    "queue": TEXT,
+    "priority": {"type": "integer", "minimum": -100, "maximum": 100},
+    "delay": {**DURATION, "description": "Time until it may run: seconds, or text such as 10m."},
+    "at": {**TEXT, "format": "date-time", "description": "When it may run, instead of a delay."},
+    "timeout": {**DURATION, "description": "Time for each attempt: seconds, or text such as 10m."},
+    "retries": {**WHOLE, "description": "Retries after the first attempt."},
+    "after": {**TEXT, "description": "Id of a job that has to succeed first."},
+    "tags": _list(TEXT),
+    "hide": {
+        **_list(TEXT),
+        "description": "Arguments to show as `<hidden>`: names, or 0 for the first of `args`.",
+    },
+    "headers": {"type": "object", "additionalProperties": TEXT},
+}
+NEW_ARGUMENTS: Final[Schema] = {
+    **_request((), args=_list({}), kwargs={"type": "object"}),
+    "description": "Replaces all arguments. A field may be left out only if it is empty in the job.",
+}
+JOB_CALL: Final = _request(["task"], task=TEXT, **NEW_ARGUMENTS["properties"], **JOB_OPTIONS)
+NEW_JOB: Final = _request(["task"], **JOB_CALL["properties"], unchecked=UNCHECKED)
+NEW_JOBS: Final = _request(
+    ["jobs"], jobs={**_list(JOB_CALL), "minItems": 1, "maxItems": JOBS_PER_COMMAND_MAX}, unchecked=UNCHECKED
+)
+MATCHING: Final[Schema] = {
+    "type": "object",
+    "required": ["q"],
+    "additionalProperties": False,
+    "properties": {
+        "q": {**TEXT, "description": "As in the search box: `state:failed task:send_*`."},
+        "at_most": {**WHOLE, "description": "Change nothing if more jobs match. Needed in the first call."},
+        "after": {**TEXT, "description": "`next` of the call before."},
+    },
+}
+JOB: Final = _object(
+    id=TEXT,
+    task=TEXT,
+    queue=TEXT,
+    state=_or_null({"enum": list(STATES)}),
+    args=_or_null(_list({})),
+    kwargs=_or_null({"type": "object"}),
+    priority={"type": "integer"},
+    created_wt=WHOLE,
+    created_at=TIME,
+    state_at=TIME,
+    due_at=TIME,
+    failures=WHOLE,
+    tags=_list(TEXT),
+)
+SCHEMAS: Final[Schema] = {
+    "Error": _object(error=_object(code=TEXT, message=TEXT)),
+    "NewJob": NEW_JOB,
+    "NewJobs": NEW_JOBS,
+    "NewArguments": NEW_ARGUMENTS,
+    "EnqueuedMany": _object(ids=_list(TEXT)),
+    "Enqueued": _object(id=TEXT),
+    "Job": JOB,
+    "JobDetails": {
+        "allOf": [reference("Job"), _object(result={}, history=_list(_object(name=TEXT, at_wt=WHOLE)))]
+    },
+    "Jobs": _page(jobs=_list(reference("Job"))),
+    "Result": _object(
+        id=TEXT,
+        outcome={"enum": ["succeeded", "failed", "deleted", "pending"]},
+        result={"description": "What the task returned."},
+        message={**TEXT, "description": "Why there is no result."},
+    ),
+    "Changed": _object(id=TEXT, changed=FLAG),
+    "Counts": _object(
+        matches=WHOLE,
+        is_complete={**FLAG, "description": "False if only the newest jobs were counted in the time."},
+        counts=_list(_object(value=TEXT, jobs=WHOLE)),
+    ),
+    "MatchingChange": MATCHING,
+    "ChangedMany": _object(
+        changed=WHOLE,
+        left_alone={**WHOLE, "description": "They changed their state meanwhile."},
+        error={**TEXT, "description": "Why it stopped early, or empty."},
+        next={**TEXT, "description": "`after` of the next call, empty at the end."},
+    ),
+    "MemberChanged": _object(id=WHOLE, changed=FLAG),
+    "Queues": _page(
+        queues=_list(
+            _object(
+                name=TEXT,
+                waiting=WHOLE,
+                running=WHOLE,
+                workers=WHOLE,
+                length=WHOLE,
+                fetched=WHOLE,
+                paused=FLAG,
+                servers=WHOLE,
+                slots=WHOLE,
+            )
+        )
+    ),
+    "Recurring": _page(
+        recurring=_list(
+            _object(
+                id=TEXT,
+                task=TEXT,
+                when=TEXT,
+                cron=TEXT,
+                zone=TEXT,
+                next_wt=_or_null(WHOLE),
+                paused=FLAG,
+                start_wt=_or_null(WHOLE),
+                end_wt=_or_null(WHOLE),
+                ended=FLAG,
+            )
+        )
+    ),
+    "Batch": _object(
+        id=TEXT,
+        name=TEXT,
+        state={"enum": ["Pending", "Succeeded", "Failed"]},
+        **dict.fromkeys(("total", "pending", "succeeded", "failed", "deleted", "quarantined"), WHOLE),
+        callbacks=_list(_object(id=TEXT, on=TEXT, state=_or_null(TEXT))),
+    ),
+    "Workers": _page(
+        workers=_list(
+            _object(
+                name=TEXT,
+                queues=_list(TEXT),
+                slots=WHOLE,
+                busy=_or_null(WHOLE),
+                member=_or_null(WHOLE),
+                version=_or_null(TEXT),
+                memory_mib=_or_null(WHOLE),
+            )
+        )
+    ),
+    "Limits": _page(limits=_list(_object(key=TEXT, running=WHOLE, waiting=WHOLE, next_start_in_ms=WHOLE))),
+    "Locks": _page(
+        locks=_list(_object(resource=TEXT, worker=TEXT, token=WHOLE, granted_wt=WHOLE, waiting=WHOLE))
+    ),
+    "Batches": _page(batches=_list(_object(id=TEXT, name=TEXT, state=TEXT, total=WHOLE, pending=WHOLE))),
+    "Tasks": _page(tasks=_list(_object(task=TEXT, jobs=WHOLE))),
+    "Task": _object(
+        task=TEXT,
+        total=WHOLE,
+        sampled=WHOLE,
+        states=NUMBERS,
+        latency_ms=_or_null(NUMBERS),
+        duration_ms=_or_null(NUMBERS),
+    ),
+    "Audit": _page(entries=_list(_object(at_wt=WHOLE, user=TEXT, what=TEXT))),
+    "Health": _object(
+        ok={**FLAG, "description": "True if there are no findings."},
+        findings=_list(
+            _object(
+                code=TEXT, severity={"enum": ["error", "warning"]}, subject=TEXT, summary=TEXT, remedy=TEXT
+            )
+        ),
+    ),
+    "Cluster": _object(
+        leader=_or_null(WHOLE),
+        term=WHOLE,
+        survives=TEXT,
+        members=_list(_object(id=WHOLE, address=TEXT, role=TEXT, connected=FLAG)),
+        jobs=NUMBERS,
+    ),
+}

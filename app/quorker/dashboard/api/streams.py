@@ -1,0 +1,173 @@
+"""The responses that are sent in chunks: server-sent events, and exports of jobs."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from functools import partial
+from typing import Final
+
+import trio
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
+
+from quorker.admin import reads
+from quorker.admin.events import JobChanges
+from quorker.admin.rows import JobRow
+from quorker.admin.search import JobSearch, search_page
+from quorker.admin.search_language import current_search, search_of
+from quorker.admin.text import instant_text, json_text
+from quorker.dashboard.api.responses import document, to_json
+from quorker.dashboard.routing import Quota, SiteRequest
+from quorker.dashboard.sources import Sources
+from quorker.values.printable import printable
+from quorker_core.errors import QuorkerError
+
+INTERVAL_SECONDS: Final = 1.0
+SILENT_SECONDS: Final = 15.0  # after this time, an empty event shows that the connection still works
+EVENT_STREAMS: Final = Quota("event streams", 100)
+EXPORTS: Final = Quota("exports", 16)
+ROWS_AT_A_TIME: Final = 100
+CHUNK_BYTES: Final = 256 * 1024  # of arguments
+COLUMNS: Final = (
+    *("id", "state", "task", "args", "kwargs", "queue", "priority", "tags"),
+    *("created (UTC)", "changed (UTC)", "failures", "error", "message"),
+)
+BYTE_ORDER_MARK: Final = "\ufeff"
+"""Without it, Excel does not read UTF-8."""
+COMPUTED: Final = re.compile(r"[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20]|[\d.,]+(E\d+)?\Z", re.IGNORECASE)
+"""What a spreadsheet takes for a formula or a number, such as the id 000000000E053."""
+INNER_FORMULA: Final = re.compile(r'(?<=;)(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
+"""Where a formula would begin in a spreadsheet that splits cells at semicolons."""
+
+
+class _Stream(StreamingResponse):
+    """A response that counts against a quota while it is sent."""
+
+    def __init__(
+        self, quota: Quota, chunks: AsyncGenerator[str], media: str, headers: Mapping[str, str]
+    ) -> None:
+        super().__init__(chunks, 200, headers, media)
+        self._quota = quota
+        self._chunks = chunks
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with aclosing(self._chunks):
+            if scope["method"] == "HEAD":
+                await self._chunks.aclose()
+            with self._quota.held_by(Request(scope)):
+                await super().__call__(scope, receive, send)
+
+
+# Events -----------------------------------------------------------------------------------------
+
+
+async def events(request: SiteRequest) -> Response:
+    """Send all changes after `Last-Event-ID`, or from now on. Raises `InvalidInput`."""
+    terms = [(name, request.parameter(name)) for name in ("task", "queue") if name in request.query_params]
+    wanted, connection = search_of(terms, now_wt=0), request.connection
+    last = request.headers.get("last-event-id") or request.parameter("after")
+    changes = JobChanges.after(connection, last) if last else await JobChanges.from_now(connection)
+    unbuffered = {"X-Accel-Buffering": "no"}  # otherwise nginx holds events back
+    return _Stream(EVENT_STREAMS, _events(request.sources, changes, wanted), "text/event-stream", unbuffered)
+
+
+async def _events(sources: Sources, changes: JobChanges, wanted: JobSearch) -> AsyncGenerator[str]:
+    """Yield the events of each read. Only the last event of a read has an id, so a client whose
+    connection breaks gets that read again, and misses nothing."""
+    yield f"retry: {INTERVAL_SECONDS * 1000:.0f}\nid: {changes.cursor}\n\n"
+    sent_at = trio.current_time()
+    while True:
+        try:
+            rows = await changes.read()
+        except QuorkerError:  # the connection moves to another member
+            rows = None
+        texts = await sources.compute(partial(_event_texts, rows, wanted)) if rows else []
+        if texts:
+            texts[-1] = f"id: {changes.cursor}\n{texts[-1]}"
+        elif trio.current_time() - sent_at > SILENT_SECONDS:
+            texts = [f"id: {changes.cursor}\n\n"]
+        if texts:
+            sent_at = trio.current_time()
+            yield "".join(texts)
+        await trio.sleep(INTERVAL_SECONDS)
+
+
+def _event_texts(rows: Sequence[JobRow], wanted: JobSearch) -> list[str]:
+    return [f"event: job\ndata: {to_json(document(row))}\n\n" for row in rows if wanted.matches_names(row)]
+
+
+# Exports ----------------------------------------------------------------------------------------
+
+
+async def export_csv(request: SiteRequest) -> Response:
+    head = BYTE_ORDER_MARK + _csv_text([COLUMNS])
+    return await _export(request, "text/csv; charset=utf-8", head, lambda rows: _csv_text(map(_cells, rows)))
+
+
+async def export_lines(request: SiteRequest) -> Response:
+    return await _export(
+        request, "application/jsonl", "", lambda rows: "".join(to_json(document(row)) + "\n" for row in rows)
+    )
+
+
+async def _export(
+    request: SiteRequest, media: str, head: str, encode: Callable[[Sequence[JobRow]], str]
+) -> Response:
+    """Send the jobs that match the search as a file. Raises `InvalidInput`."""
+    search = await current_search(request.connection, request.parameter("q"))
+    # The first page is read before the response begins, because a later error has no status.
+    first_page = await request.run(search_page(search, ROWS_AT_A_TIME))
+
+    async def chunks() -> AsyncGenerator[str]:
+        yield head
+        rows, after = first_page
+        while True:
+            for group in _groups(rows):
+                whole = [await request.run(reads.with_all_arguments(row)) for row in group]
+                yield await request.sources.compute(partial(encode, whole))
+            if not after:
+                return
+            rows, after = await request.run(search_page(search, ROWS_AT_A_TIME, after))
+
+    return _Stream(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
+
+
+def _groups(rows: Sequence[JobRow]) -> list[list[JobRow]]:
+    """Split rows into groups with about `CHUNK_BYTES` of arguments each."""
+    groups: list[list[JobRow]] = []
+    size = CHUNK_BYTES
+    for row in rows:
+        if size >= CHUNK_BYTES:
+            groups.append([])
+            size = 0
+        groups[-1].append(row)
+        size += row.args_size
+    return groups
+
+
+def _csv_text(rows: Iterable[Sequence[object]]) -> str:
+    text = io.StringIO()
+    csv.writer(text).writerows(rows)
+    return text.getvalue()
+
+
+def _cells(job: JobRow) -> list[object]:
+    args, kwargs = job.shown_arguments()
+    cells = (
+        *(job.id, printable(job.state or ""), job.task, json_text(args), json_text(kwargs)),
+        *(job.queue, job.priority, printable(", ".join(job.tags))),
+        *(instant_text(job.created_wt), instant_text(job.state_wt), job.failures),
+        *map(printable, job.error or ("", "")),
+    )
+    return [_as_text(cell) if isinstance(cell, str) else cell for cell in cells]
+
+
+def _as_text(text: str) -> str:
+    """Add the apostrophes that keep a spreadsheet from evaluating the text."""
+    text = INNER_FORMULA.sub("'", text)
+    return f"'{text}" if COMPUTED.match(text) else text

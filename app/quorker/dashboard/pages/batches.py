@@ -1,0 +1,138 @@
+"""The list of batches, and the page that draws one batch as a graph.
+
+In the graph, continuations are to the right of their parents, and callbacks follow all other jobs.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from starlette.responses import Response
+
+from quorker.admin import changes, reads
+from quorker.admin.rows import BatchJobRow, BatchRow
+from quorker.admin.text import count_text, row_call, shortened
+from quorker.dashboard.forms import whole_number
+from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.routing import SiteRequest, route
+
+BATCHES_SHOWN: Final = 50
+JOBS_SHOWN: Final = 100
+LINE: Final = 28
+MARK: Final = 26
+LETTER: Final = 7.3
+GAP: Final = 48
+"""These four sizes are in pixels."""
+TEXT_MAX: Final = 40
+
+
+async def show_all(request: SiteRequest) -> Response:
+    """Show the batches, the newest first."""
+    rows = await request.run(reads.batches(BATCHES_SHOWN, request.parameter("after")))
+    return await page(request, "batches.html", rows=rows)
+
+
+async def show(request: SiteRequest) -> Response:
+    """Show the progress of a batch and its first jobs."""
+    batch, deleted = await _read(request), whole_number(request.parameter("done"))
+    jobs = await request.run(reads.batch_graph(batch.id, JOBS_SHOWN))
+    return await page(
+        request,
+        "batch.html",
+        batch=batch,
+        graph=lay_out(jobs),
+        shown=sum(job.part == "member" for job in jobs),
+        result="" if deleted is None else f"Cancelled: {count_text(deleted, 'job')} deleted.",
+    )
+
+
+async def confirm_cancel(request: SiteRequest) -> Response:
+    """Ask for confirmation before a batch is cancelled."""
+    return await page(request, "cancel_batch.html", batch=await _read(request))
+
+
+async def cancel(request: SiteRequest) -> Response:
+    """Delete the unfinished jobs of a batch, and return to its page."""
+    batch = await _read(request)
+    deleted = await request.run(changes.cancel_batch(request.actor, batch))
+    return redirect(request, f"/batches/{batch.id}", done=deleted)
+
+
+async def _read(request: SiteRequest) -> BatchRow:
+    return await request.run(reads.batch(request.path_params["batch_id"], "local"))
+
+
+ROUTES: Final = (
+    route("/batches", get=show_all),
+    route("/batches/{batch_id}", get=show),
+    route("/batches/{batch_id}/cancel", get=confirm_cancel, post=cancel),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """A job in the graph. The line from its parent, if it has one, begins at `from_x`, `from_y`."""
+
+    job: BatchJobRow
+    text: str
+    x: int
+    y: int
+    from_x: int = 0
+    from_y: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Graph:
+    """The positions of a batch's jobs. If there are callbacks, a line at `end_x` sets them
+    apart."""
+
+    nodes: Sequence[Node]
+    width: int
+    height: int
+    end_x: int
+
+
+def lay_out(jobs: Sequence[BatchJobRow]) -> Graph:
+    """Return the graph of the jobs that `reads.batch_graph` has read."""
+    callbacks = [job for job in jobs if job.part == "callback"]
+    others = [job for job in jobs if job.part != "callback"]
+    column = MARK + round(LETTER * max((len(_text(job)) for job in jobs), default=0)) + GAP
+    nodes = list(_placed(others, column))
+    width = max((node.x for node in nodes), default=-column) + column
+    end_x = width if callbacks else 0
+    nodes += [
+        Node(job, _text(job), end_x + 20, line * LINE, end_x, line * LINE)
+        for line, job in enumerate(callbacks)
+    ]
+    height = max((node.y for node in nodes), default=0) + LINE
+    return Graph(nodes, end_x + 20 + column if callbacks else width, height, end_x)
+
+
+def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[Node]:
+    """Yield a node for each job. A first child shares its parent's line, and others get a new
+    line."""
+    known = {job.id for job in jobs}
+    children: defaultdict[str, list[BatchJobRow]] = defaultdict(list)
+    for job in jobs:
+        children[job.parent_id if job.parent_id in known else ""].append(job)
+    line = -1
+    left: list[tuple[BatchJobRow, int, Node | None, bool]]  # the next one is the last
+    left = [(job, 0, None, False) for job in reversed(children[""])]
+    while left:
+        job, column, parent, is_first = left.pop()
+        line += not is_first
+        node = Node(job, _text(job), column * width, line * LINE, *(_end_of(parent) if parent else ()))
+        yield node
+        following = enumerate(children[job.id])
+        left += reversed([(child, column + 1, node, not index) for index, child in following])
+
+
+def _end_of(parent: Node) -> tuple[int, int]:
+    return parent.x + MARK + round(LETTER * len(parent.text)), parent.y
+
+
+def _text(job: BatchJobRow) -> str:
+    return shortened(row_call(job), TEXT_MAX)

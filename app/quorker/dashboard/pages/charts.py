@@ -1,0 +1,95 @@
+"""Bar charts of finished jobs. Successes and failures are stacked on one scale."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+
+from quorker.admin.activity import ALL_JOBS, DAY_MS, HOUR_MS, Interval, Series, Subject, Window, read_totals
+from quorker.dashboard.routing import SiteRequest
+from quorker_core.errors import InvalidInput
+
+HEIGHT: Final = 120  # pixels
+BAR_HEIGHT_MIN: Final = 1.5  # so that one failure is visible beside many successes
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """The time that a chart covers. `bar` names one step, and every `tick`-th step has a label."""
+
+    title: str
+    bar: str
+    window: Window
+    tick: int
+
+    @property
+    def is_daily(self) -> bool:
+        return self.window.step_ms >= DAY_MS
+
+
+LIVE: Final = Period("Last 5 minutes", "5 seconds", Window(5_000, 60), tick=12)
+BY_MINUTE: Final = Period("Last hour", "one minute", Window(60_000, 60), tick=15)
+BY_HOUR: Final = Period("Last 24 hours", "one hour", Window(HOUR_MS, 24), tick=6)
+TOTALS: Final = {
+    "hour": BY_HOUR,
+    "day": Period("Last 28 days", "one day", Window(DAY_MS, 28), tick=7),
+    "week": Period("Last 4 weeks", "one week", Window(7 * DAY_MS, 4), tick=1),
+}
+"""The periods that the overview offers."""
+RECENT: Final = {"minute": BY_MINUTE, "hour": BY_HOUR}
+"""The periods that the page of a task or a queue offers."""
+
+
+@dataclass(frozen=True)
+class Chart:
+    """A series with its scale."""
+
+    period: Period
+    series: Series
+
+    @cached_property
+    def top(self) -> int:
+        """The end of the vertical axis: a round number whose half is a whole number."""
+        most = max((each.succeeded + each.failed for each in self.series.intervals), default=0)
+        power: int = 10 ** (len(str(most)) - 1)
+        return next(factor * power for factor in (2, 4, 6, 8, 10) if factor * power >= most)
+
+    def height(self, jobs: int) -> float:
+        """Return the height of a bar in pixels."""
+        return max(BAR_HEIGHT_MIN, round(HEIGHT * jobs / self.top, 1)) if jobs else 0
+
+    def has_tick(self, interval: Interval) -> bool:
+        return interval.start_wt // self.period.window.step_ms % self.period.tick == 0
+
+
+@dataclass(frozen=True, slots=True)
+class Charts:
+    """The live chart, and the history for the period `by`, which is one of `periods`. A chart is
+    None if the member is too old to provide it."""
+
+    live: Chart | None
+    history: Chart | None
+    by: str
+    periods: Sequence[str]
+
+
+async def read_chart(request: SiteRequest, period: Period, subject: Subject) -> Chart | None:
+    """Return the chart of the stored jobs of a subject, or None if the member is too old."""
+    activity = await request.sources.activity.get(period.window)
+    return None if activity is None else Chart(period, activity.series(subject))
+
+
+async def read_charts(request: SiteRequest, subject: Subject) -> Charts:
+    """Return the two charts at the top of a page. Raises `InvalidInput` for an unknown period."""
+    periods = TOTALS if subject == ALL_JOBS else RECENT
+    by = request.parameter("by", next(iter(periods)))
+    if by not in periods:
+        raise InvalidInput(f"by is {by!r}: write {', '.join(periods)}")
+    history: Chart | None
+    if subject == ALL_JOBS:
+        history = Chart(periods[by], await read_totals(request.connection, periods[by].window))
+    else:
+        history = await read_chart(request, periods[by], subject)
+    return Charts(await read_chart(request, LIVE, subject), history, by, list(periods))

@@ -1,0 +1,207 @@
+"""The pages that change jobs: one job, its arguments, or many jobs.
+
+A change of many jobs begins with a page that counts them, and then runs in steps of about a second.
+Each form carries all that the next step needs, so the dashboard keeps no state between steps.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+
+from quorker.admin import bulk, changes, kinds, reads
+from quorker.admin.changes import REQUEUE
+from quorker.admin.counts import count_jobs
+from quorker.admin.editing import StoredArguments, edit_job, not_editable, why_not
+from quorker.admin.parsing import exact_json
+from quorker.admin.search import time_limit
+from quorker.admin.search_language import current_moment, read_moment, read_search
+from quorker.admin.text import json_text
+from quorker.dashboard.forms import read_form, whole_number
+from quorker.dashboard.job_actions import ACTIONS, Action
+from quorker.dashboard.pages.rendering import bare_page, page, redirect
+from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker.values.payload import PAYLOAD_BYTES_MAX
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
+from quorker_core.jobs.tables.lifecycle import ENDED, FAILED, QUARANTINED
+
+COUNT_SECONDS: Final = 1.0
+EDIT_BYTES_MAX: Final = 8 * PAYLOAD_BYTES_MAX  # JSON is longer than msgpack, and forms quote it
+
+
+def _action(request: SiteRequest) -> Action:
+    """Return the action that the path names. Raises `HTTPException` if there is no such action."""
+    if request.path_params["action"] not in ACTIONS:
+        raise HTTPException(404)
+    return ACTIONS[request.path_params["action"]]
+
+
+async def confirm_one(request: SiteRequest) -> Response:
+    """Ask for confirmation before a job is cancelled or deleted."""
+    action, job = _action(request), await request.run(reads.job(request.path_params["job_id"]))
+    return await page(request, "confirm.html", job=job, action=action, name=request.path_params["action"])
+
+
+async def change_one(request: SiteRequest) -> Response:
+    """Change a job, and return to its page. Raises `JobNotFound`."""
+    action, job_id = _action(request), request.path_params["job_id"]
+    result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
+    done = request.path_params["action"] if result.ending == "changed" else "unchanged"
+    return redirect(request, f"/jobs/{job_id}", done=done)
+
+
+# Editing ----------------------------------------------------------------------------------------
+
+
+async def show_editor(
+    request: SiteRequest, entered: Mapping[str, str] | None = None, error: QuorkerError | None = None
+) -> Response:
+    """Show the arguments of a job as JSON, or the text that was `entered` with its `error`.
+
+    Raises `JobNotFound`, and `Rejected` if the job cannot be edited.
+    """
+    job = await request.run(reads.job(request.path_params["job_id"]))
+
+    def read_arguments() -> tuple[dict[str, str], list[str]]:
+        if why := why_not(job):
+            raise not_editable(job.id, why)
+        stored = StoredArguments(job)
+        texts = {
+            "args": json_text(stored.shown_args, 2),
+            "kwargs": json_text(stored.shown_kwargs, 2),
+            **(entered or {}),
+        }
+        return {name: _visible_json(text) for name, text in texts.items()}, stored.inexact_names()
+
+    texts, inexact = await request.sources.compute(read_arguments)
+    status = 200 if error is None else status_of(error)
+    return await page(
+        request,
+        "edit.html",
+        status,
+        job=job,
+        texts=texts,
+        inexact=inexact,
+        error=str(error or ""),
+        has_ended=job.state in ENDED,
+    )
+
+
+async def edit(request: SiteRequest) -> Response:
+    """Store the edited arguments, and requeue the job if that button was pressed."""
+    form, job_id = await read_form(request, EDIT_BYTES_MAX), request.path_params["job_id"]
+    try:
+        args, kwargs = _parse(form.get("args"), list), _parse(form.get("kwargs"), dict)
+        await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
+    except (InvalidInput, Rejected) as error:
+        return await show_editor(request, form, error)
+    done = "edit"
+    if "requeue" in form:
+        result = await request.run(changes.change_job(request.actor, REQUEUE, job_id, (FAILED, QUARANTINED)))
+        done = "edit-requeue" if result.ending == "changed" else done
+    return redirect(request, f"/jobs/{job_id}", done=done)
+
+
+def _visible_json(text: str) -> str:
+    """Escape invisible characters as JSON does. The page would otherwise show Python's escapes,
+    such as `\\xa0`, which are not JSON."""
+    text = text.replace("\r\n", "\n")
+    return "".join(
+        [each if each.isprintable() or each in "\n\t" else json.dumps(each)[1:-1] for each in text]
+    )
+
+
+def _parse(text: str | None, kind: type[Any]) -> Any:
+    """Parse a field of the form. A missing field is None, and a cleared field is empty."""
+    if text is None:
+        return None
+    try:
+        found = exact_json(text) if text.strip() else kind()
+    except InvalidInput:
+        raise
+    except (ValueError, RecursionError) as error:
+        raise InvalidInput(f"the arguments are not JSON: {error}") from None
+    if not isinstance(found, kind):
+        example = "[42]" if kind is list else '{"name": 42}'
+        raise InvalidInput(f"the arguments are {text[:40]!r}: write {example}")
+    return found
+
+
+# Many jobs --------------------------------------------------------------------------------------
+
+
+async def confirm_many(request: SiteRequest) -> Response:
+    """Say how many jobs the button changes, or ask in which state they are meant."""
+    action, text = _action(request), request.parameter("q").strip()
+    at = await current_moment(request.connection, "linearizable")
+    render = partial(
+        page, request, "change_many.html", action=action, name=request.path_params["action"], at=at, q=text
+    )
+    if "all" not in request.query_params:
+        ids = kinds.JOB.checked(request.query_params.getlist("id"))
+        return await render(ids=" ".join(ids), count=len(ids), choices={}, is_complete=True)
+    listed = read_search(text, at.now_wt)
+    needs_state = not listed.states and not action.verb.states
+    search = listed if needs_state else bulk.changeable(listed, action.verb, action.states, at)
+    found = await request.run(count_jobs(search, is_over=time_limit(COUNT_SECONDS)))
+    choices = {
+        state: count
+        for state, count in found.by["state"].most_common()
+        if needs_state and state in action.states
+    }
+    return await render(ids="", count=found.total, choices=choices, is_complete=found.is_complete)
+
+
+async def change_many(request: SiteRequest) -> Response:
+    """Run one step of a change, and show the progress of all steps."""
+    action, form = _action(request), await read_form(request)
+    text, at, ids = form["q"], read_moment(form["at"]), form["ids"].split()
+    if at is None:
+        raise InvalidInput(f"at is {form['at']!r}: open the page with the button again")
+    count, changed, left_alone = (_number(form, name) for name in ("count", "changed", "left_alone"))
+    search = read_search(text, at.now_wt)
+    if ids:
+        expected = dict.fromkeys(
+            sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)
+        )
+        step = bulk.Step.of(await bulk.change_jobs(request.connection, request.actor, action.verb, expected))
+    else:
+        search = bulk.changeable(search, action.verb, action.states, at)
+        step = await bulk.change_step(
+            request.connection, request.actor, action.verb, search, form.get("after", "")
+        )
+    request.sources.clear()
+    render = bare_page if step.error else page  # after an error, the cluster may not answer
+    return await render(
+        request,
+        "changed_many.html",
+        action=action,
+        name=request.path_params["action"],
+        q=text,
+        at=at,
+        step=step,
+        count=count,
+        changed=changed + step.changed,
+        left_alone=left_alone + step.left_alone,
+        ids=" ".join(step.failed) if ids else "",
+    )
+
+
+def _number(form: Mapping[str, str], name: str) -> int:
+    text = form.get(name, "0")
+    number = whole_number(text)
+    if number is None:
+        raise InvalidInput(f"{name} is {text!r}: open the page with the button again")
+    return number
+
+
+ROUTES: Final = (
+    route("/jobs/*/{action}", get=confirm_many, post=change_many),  # no id has a star
+    route("/jobs/{job_id}/edit", get=show_editor, post=edit),
+    route("/jobs/{job_id}/{action}", get=confirm_one, post=change_one),
+)

@@ -1,0 +1,136 @@
+"""The list of jobs with its search, the list of retries, and the page of a job."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from starlette.responses import Response
+
+from quorker.admin import kinds, reads
+from quorker.admin.editing import why_not
+from quorker.admin.rows import JobRow
+from quorker.admin.search import reached_wt, search_page, time_limit
+from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
+from quorker.dashboard.job_actions import RESULTS, actions_for
+from quorker.dashboard.pages.attempts import parts_of, steps_of
+from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.routing import SiteRequest, route
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
+from quorker_core.jobs.tables.lifecycle import FAILED, SCHEDULED
+
+JOBS_PER_PAGE: Final = 50
+SEARCH_SECONDS: Final = 0.5
+VALUES_SHOWN: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Facet:
+    """The most frequent values of the search term `name`, each with its number of jobs. `chosen` is
+    the value in the search, or "". If it is not complete, only the newest jobs were counted."""
+
+    name: str
+    values: Sequence[tuple[str, int]]
+    chosen: str
+    is_complete: bool
+
+
+async def search(request: SiteRequest) -> Response:
+    """Show a page of the jobs that match the search, or the job whose id was entered."""
+    text, after = request.parameter("q").strip(), request.parameter("after")
+    if await _is_job_id(request, text):
+        return redirect(request, f"/jobs/{text}")
+    render = partial(page, request, "jobs.html", q=text, after=after, in_errors=search_in_errors(text))
+    try:
+        wanted = await current_search(request.connection, text)
+        rows, following = await request.run(
+            search_page(wanted, JOBS_PER_PAGE, after, is_over=time_limit(SEARCH_SECONDS))
+        )
+        facets = [await _facet(request, text, name) for name in ("error", "queue")]
+        counts = await request.sources.counts.get(with_term(text, "", ""))
+    except InvalidInput as error:
+        return await render(
+            400,
+            error=str(error).removeprefix("--"),
+            with_term=_only_term,
+            rows=(),
+            next="",
+            state="",
+            sides=(),
+            total=None,
+        )
+    has_stopped_early = bool(following) and len(rows) < JOBS_PER_PAGE
+    return await render(
+        error="",
+        with_term=with_term,
+        rows=rows,
+        next=following,
+        reached_wt=await request.run(reached_wt(wanted, following)) if has_stopped_early else 0,
+        state=value_of(text, "state").capitalize(),
+        actions=actions_for(*[row.state for row in rows]),
+        sides=[facet for facet in facets if facet.values],
+        total=counts.total if counts.is_complete else None,
+    )
+
+
+async def _is_job_id(request: SiteRequest, text: str) -> bool:
+    try:
+        kinds.JOB.checked([text])
+    except InvalidInput:
+        return False
+    return bool(await request.run(reads.job_state(text)))
+
+
+async def _facet(request: SiteRequest, text: str, name: str) -> Facet:
+    found = await request.sources.counts.get(with_term(text, name, ""))
+    return Facet(name, found.by[name].most_common(VALUES_SHOWN), value_of(text, name), found.is_complete)
+
+
+def _only_term(text: str, name: str, value: str) -> str:
+    """Stand in for `with_term` on the page of a search that cannot be parsed."""
+    return f"{name}:{value}" if value else ""
+
+
+async def retries(request: SiteRequest) -> Response:
+    """Show the jobs that wait for another attempt, the next one first."""
+    rows = await request.run(reads.retry_jobs(JOBS_PER_PAGE, request.parameter("start")))
+    return await page(request, "retries.html", rows=rows, actions=actions_for(SCHEDULED))
+
+
+async def show(request: SiteRequest) -> Response:
+    """Show a job with its attempts, progress and log. Raises `JobNotFound`."""
+    job = await request.run(reads.job(request.path_params["job_id"]))
+    alike, others = await _same_failures(request, job)
+    return await page(
+        request,
+        "job.html",
+        job=job,
+        actions=actions_for(job.state),
+        is_editable=not await request.sources.compute(partial(why_not, job)),
+        result=RESULTS.get(request.parameter("done"), ""),
+        steps=steps_of(job.history, job.deliveries),
+        parts_of=parts_of,
+        alike=alike,
+        others=others,
+    )
+
+
+async def _same_failures(request: SiteRequest, job: JobRow) -> tuple[str, int | None]:
+    """Return the search for jobs of the same task that failed with the same type of error, and the
+    number of other such jobs, which is None if there are too many to count."""
+    if not job.error or not job.error[0]:
+        return "", None
+    alike = with_term(f"state:failed task:{job.task}", "error", job.error[0][:ERROR_TYPE_CHARS_MAX])
+    found = await request.sources.counts.get(alike)
+    others = max(0, found.total - (job.state == FAILED))  # the count may be older than the job
+    return alike, others if found.is_complete else None
+
+
+ROUTES: Final = (
+    route("/jobs", get=search),
+    route("/jobs/{job_id}", get=show),
+    route("/retries", get=retries),
+)

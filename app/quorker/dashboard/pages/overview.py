@@ -1,0 +1,149 @@
+"""The overview and the pages of queues and tasks, which show the same things for fewer jobs."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from starlette.responses import Response
+
+from quorker.admin import kinds, reads
+from quorker.admin.activity import ALL_JOBS
+from quorker.admin.rows import QueueRow
+from quorker.admin.search import JobSearch, search_page
+from quorker.admin.search_language import with_term
+from quorker.dashboard.pages.charts import BY_MINUTE, Chart, read_chart, read_charts
+from quorker.dashboard.pages.pausing import QUEUE_PAUSING
+from quorker.dashboard.pages.rendering import ROWS, one_page, page
+from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.sources import TASK_SAMPLE
+
+QUEUES_SHOWN: Final = 10
+FINDINGS_SHOWN: Final = 20
+FAILURES_SHOWN: Final = 5
+JOBS_SHOWN: Final = 10
+WORKERS_SHOWN: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class FailureGroup:
+    """The failed jobs of one task with one type of error, and the search that finds them. If the
+    count is not complete, there are at least that many `jobs`."""
+
+    task: str
+    error: str
+    jobs: int
+    is_complete: bool
+    search: str
+
+
+async def overview(request: SiteRequest) -> Response:
+    """Show what needs attention, the charts of all jobs, and the most urgent queues."""
+    queues = (await _queues_by_lateness(request))[:QUEUES_SHOWN]
+    findings = await request.sources.findings.get(None)
+    return await page(
+        request,
+        "overview.html",
+        findings=findings[:FINDINGS_SHOWN],
+        more_findings=len(findings[FINDINGS_SHOWN:]),
+        failures=await _failure_groups(request, "state:failed"),
+        charts=await read_charts(request, ALL_JOBS),
+        queues=queues,
+        last_hour=await _last_hour(request, "queue", [row.name for row in queues]),
+    )
+
+
+async def queues(request: SiteRequest) -> Response:
+    """Show the queues, or the queue that the parameter `name` selects."""
+    rows = await _queues_by_lateness(request)
+    if name := request.parameter("name"):
+        return await _queue(request, name, [row for row in rows if row.name == name])
+    shown = one_page(request, rows)
+    last_hour = await _last_hour(request, "queue", [row.name for row in shown])
+    return await page(request, "queues.html", queues=shown, last_hour=last_hour)
+
+
+async def _queue(request: SiteRequest, name: str, rows: Sequence[QueueRow]) -> Response:
+    """Show one queue. `rows` is empty if the store has forgotten the queue because it was idle."""
+    kinds.QUEUE.checked([name])
+    workers = [row for row in await request.run(reads.workers()) if name in row.queues]
+    return await page(
+        request,
+        "queue.html",
+        name=name,
+        queues=rows,
+        last_hour=await _last_hour(request, "queue", [name]),
+        result=QUEUE_PAUSING.result(request, any(row.paused for row in rows)),
+        failures=await _failure_groups(request, f"state:failed queue:{name}"),
+        charts=await read_charts(request, ("queue", name)),
+        running=await request.run(reads.running_jobs(name, JOBS_SHOWN)),
+        waiting=await request.run(reads.enqueued_jobs(name, JOBS_SHOWN)),
+        workers=reads.page_from(0, workers, WORKERS_SHOWN),
+    )
+
+
+async def tasks(request: SiteRequest) -> Response:
+    """Show the tasks, or the task that the parameter `name` selects."""
+    if name := request.parameter("name"):
+        return await _task(request, name)
+    rows = await request.run(reads.tasks(ROWS, request.parameter("start")))
+    return await page(
+        request,
+        "tasks.html",
+        rows=rows,
+        stats={row.task: await request.sources.task_stats.get(row.task) for row in rows},
+        sample=TASK_SAMPLE,
+        last_hour=await _last_hour(request, "task", [row.task for row in rows]),
+    )
+
+
+async def _task(request: SiteRequest, name: str) -> Response:
+    stats = await request.run(reads.task_stats(name))
+    newest, _ = await request.run(search_page(JobSearch(task=name), JOBS_SHOWN))
+    workers = [row for row in await request.run(reads.workers()) if name in row.tasks]
+    return await page(
+        request,
+        "task.html",
+        name=name,
+        stats=stats,
+        failures=await _failure_groups(request, f"state:failed task:{name}"),
+        charts=await read_charts(request, ("task", name)),
+        jobs=newest,
+        workers=reads.page_from(0, workers, WORKERS_SHOWN),
+    )
+
+
+async def _queues_by_lateness(request: SiteRequest) -> list[QueueRow]:
+    """Return the queues with the longest wait first, and the paused queues last."""
+    rows = await request.run(reads.queues())
+    return sorted(rows, key=lambda row: (row.paused, row.waiting_since_wt or math.inf, row.name))
+
+
+async def _last_hour(
+    request: SiteRequest, kind: Literal["task", "queue"], names: Sequence[str]
+) -> dict[str, Chart | None]:
+    return {name: await read_chart(request, BY_MINUTE, (kind, name)) for name in names}
+
+
+async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGroup]:
+    """Return the largest groups among the failed jobs that match a search."""
+    counts, groups = request.sources.counts, list[FailureGroup]()
+    for task, _ in (await counts.get(search)).by["task"].most_common(FAILURES_SHOWN):
+        of_task = with_term(search, "task", task)
+        found = await counts.get(of_task)
+        groups += [
+            FailureGroup(task, error, jobs, found.is_complete, with_term(of_task, "error", error))
+            for error, jobs in found.by["error"].items()
+            if error
+        ]
+    return sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN]
+
+
+ROUTES: Final = (
+    route("/", get=overview),
+    route("/queues", get=queues),
+    *QUEUE_PAUSING.routes(),
+    route("/tasks", get=tasks),
+)

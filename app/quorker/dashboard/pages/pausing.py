@@ -1,0 +1,64 @@
+"""The buttons Pause and Resume of queues, workers and recurring jobs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from starlette.responses import Response
+from starlette.routing import Route
+
+from quorker.admin import changes, kinds
+from quorker.admin.kinds import Kind
+from quorker.dashboard.forms import read_form
+from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.routing import SiteRequest, route
+
+
+@dataclass(frozen=True, slots=True)
+class Pausing:
+    """The views for one kind of thing. `note` explains what a pause does."""
+
+    kind: Kind
+    note: str
+
+    def routes(self) -> list[Route]:
+        return [
+            route(f"{self.kind.path}/pause", get=self._confirm, post=self._pause),
+            route(f"{self.kind.path}/resume", post=self._resume),
+        ]
+
+    def result(self, request: SiteRequest, is_paused: bool) -> str:
+        """Return what a page says after one of the buttons was pressed, and otherwise ""."""
+        text = f"{self.kind.noun.capitalize()} {request.parameter('name')} is {'paused' if is_paused else 'not paused'}."
+        return text if request.parameter("done") == "pause" else ""
+
+    async def _confirm(self, request: SiteRequest) -> Response:
+        return await page(
+            request, "pause.html", kind=self.kind, note=self.note, name=request.parameter("name")
+        )
+
+    async def _pause(self, request: SiteRequest) -> Response:
+        form = await read_form(request)
+        await request.run(
+            changes.pause(request.actor, self.kind, form["name"], form.get("reason", "").strip())
+        )
+        return redirect(request, self.kind.path, name=form["name"], done="pause")
+
+    async def _resume(self, request: SiteRequest) -> Response:
+        name = (await read_form(request))["name"]
+        await request.run(changes.resume(request.actor, self.kind, name))
+        return redirect(request, self.kind.path, name=name, done="pause")
+
+
+QUEUE_PAUSING: Final = Pausing(
+    kinds.QUEUE, "Running jobs finish. Other jobs wait until you resume the queue."
+)
+WORKER_PAUSING: Final = Pausing(
+    kinds.WORKER,
+    "The worker finishes its jobs and starts no others until you resume it, even after a restart.",
+)
+RECURRING_PAUSING: Final = Pausing(
+    kinds.RECURRING,
+    "It starts no jobs until you resume it, and does not make up for them. Running jobs finish.",
+)

@@ -1,0 +1,152 @@
+"""Renders templates. The text of jobs and users is escaped wherever it appears."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
+from urllib.parse import quote, urlencode
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from markupsafe import Markup, escape
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from quorker.admin import reads
+from quorker.admin.records import Page, instant
+from quorker.admin.rows import QueueRow
+from quorker.admin.text import (
+    age_text,
+    call_text,
+    dates_text,
+    detail_fields,
+    duration_text,
+    exact_duration_text,
+    instant_text,
+    lock_end,
+    queue_shares,
+    row_call,
+    shortened,
+)
+from quorker.dashboard.guard import may_act, may_administer
+from quorker.dashboard.pages.quorum import quorum_of, survives
+from quorker.dashboard.proxies import root_of, route_path
+from quorker.dashboard.routing import SiteRequest
+from quorker.values.printable import printable
+from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.member.store_health import LATE_MS
+from quorker_transport.clock import wall_ms
+
+T = TypeVar("T")
+
+ROWS: Final = 100  # on one page of a list
+
+
+def _shown(value: Any) -> Any:
+    """Escape control and bidirectional characters, which could reorder the page around them."""
+    if isinstance(value, str) and not isinstance(value, Markup):
+        return printable(value)
+    return "" if value is None else value
+
+
+def _lines(text: str) -> Markup:
+    """Escape text for a `<pre>` element, keeping its line breaks."""
+    return escape("\n".join(map(printable, text.expandtabs().rstrip().split("\n"))))
+
+
+def _until(at_wt: int) -> str:
+    return duration_text(max(0, at_wt - wall_ms()))
+
+
+def _iso(at_wt: int) -> str:
+    at = instant(at_wt)
+    return at.isoformat(timespec="milliseconds") if at else ""
+
+
+def _sentence(text: str) -> Markup:
+    """Return a message with a capital letter, and with its `commands` marked as code."""
+    parts = printable(text[:1].upper() + text[1:]).split("`")
+    return Markup().join(
+        Markup("<code>{}</code>").format(part) if index % 2 else part for index, part in enumerate(parts)
+    )
+
+
+def is_late(queue: QueueRow) -> bool:
+    """Return whether a job has waited too long in a queue that is not paused."""
+    return queue.waiting_since_wt > 0 and not queue.paused and wall_ms() - queue.waiting_since_wt > LATE_MS
+
+
+TEMPLATES: Final = Environment(
+    loader=PackageLoader("quorker.dashboard"),
+    autoescape=True,
+    undefined=StrictUndefined,
+    finalize=_shown,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+
+FILTERS: Final[dict[str, Any]] = {
+    "age": age_text,
+    "count": lambda count, noun: f"{count:,} {noun}{'' if count == 1 else 's'}",
+    "duration": duration_text,
+    "exact_duration": exact_duration_text,
+    "instant": instant_text,
+    "iso": _iso,
+    "lines": _lines,
+    "number": "{:,}".format,
+    "row_call": row_call,
+    "sentence": _sentence,
+    "shortened": shortened,
+    "until": _until,
+}
+FUNCTIONS: Final[dict[str, Any]] = {
+    each.__name__: each for each in (call_text, dates_text, detail_fields, is_late, lock_end, queue_shares)
+}
+TEMPLATES.filters.update(FILTERS)
+TEMPLATES.globals.update(FUNCTIONS, states=STATES, q="", result="", stale="")
+
+
+def address(root: str, path: str, **query: object) -> str:
+    """Return a link to a page of the dashboard, which may be mounted below `root`."""
+    given = {name: value for name, value in query.items() if value not in ("", None)}
+    return root + quote(path, safe="/*") + (f"?{urlencode(given)}" if given else "")
+
+
+def redirect(request: SiteRequest, path: str, **query: object) -> Response:
+    """Send the browser to a page, which shows the effect of the request at once."""
+    request.sources.clear()
+    return RedirectResponse(address(root_of(request), path, **query), 303)
+
+
+async def page(request: SiteRequest, template: str, status_code: int = 200, **context: Any) -> Response:
+    """Render a template with the navigation, which shows counts and the state of the cluster."""
+    status = await request.connection.status()
+    frame = {
+        "status": status,
+        "stale": reads.staleness(status),
+        "counts": await request.run(reads.statistics()),
+        "stored": await request.run(reads.state_counts()),
+        "sizes": await request.run(reads.store_sizes()),
+        "late_queues": sum(map(is_late, await request.run(reads.queues()))),
+        "up": quorum_of(status).voters_up,
+        "survives": survives(status),
+    }
+    return await bare_page(request, template, status_code, **frame | context)
+
+
+async def bare_page(request: SiteRequest, template: str, status_code: int = 200, **context: Any) -> Response:
+    """Render a template without asking the cluster. Its links are made by `link(path, **query)`."""
+    context |= {
+        "link": partial(address, root_of(request)),
+        "path": route_path(request.scope),
+        "has_login": request.app.state.has_login,
+        "may_act": may_act(request),
+        "may_administer": may_administer(request),
+    }
+    text = await request.sources.compute(lambda: TEMPLATES.get_template(template).render(context))
+    return HTMLResponse(text, status_code)
+
+
+def one_page(request: SiteRequest, rows: Sequence[T]) -> Page[T]:
+    """Return the page of a sorted list that the parameter `start` selects."""
+    start = reads.position(request.parameter("start"))
+    return reads.page_from(start, rows[start:], ROWS)

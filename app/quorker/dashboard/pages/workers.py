@@ -1,0 +1,60 @@
+"""The pages of the workers, and of the limits and locks that their jobs hold."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.responses import Response
+
+from quorker.admin import reads
+from quorker.admin.member_reports import read_workers
+from quorker.dashboard.pages.pausing import WORKER_PAUSING
+from quorker.dashboard.pages.rendering import ROWS, one_page, page
+from quorker.dashboard.routing import SiteRequest, route
+
+JOBS_SHOWN: Final = 50
+
+
+async def workers(request: SiteRequest) -> Response:
+    """Show the workers, the busiest first, and the jobs of the worker that `name` selects."""
+    rows = await read_workers(request.connection, await request.sources.reports.get(None))
+    chosen = next((row for row in rows if row.name == request.parameter("name")), None)
+    return await page(
+        request,
+        "workers.html",
+        rows=one_page(request, rows),
+        count=len(rows),
+        busy=sum(row.busy or 0 for row in rows),
+        slots=sum(row.slots for row in rows),
+        chosen=chosen,
+        jobs=(await request.run(reads.jobs_of_worker(chosen)))[:ROWS] if chosen else (),
+        result=WORKER_PAUSING.result(request, chosen.paused) if chosen else "",
+    )
+
+
+async def limits(request: SiteRequest) -> Response:
+    """Show the limit keys by name, and the jobs of the key that `name` selects."""
+    start, key = request.parameter("start"), request.parameter("name")
+    return await page(
+        request,
+        "limits.html",
+        rows=await request.run(reads.limits(ROWS, start)),
+        rules=await request.run(reads.limit_rules(ROWS, start)),
+        key=key,
+        jobs_of=await request.run(reads.jobs_of_limit(key, JOBS_SHOWN)) if key else None,
+    )
+
+
+async def locks(request: SiteRequest) -> Response:
+    """Show who holds each lock, and who waits for it."""
+    rows = await request.run(reads.locks(ROWS, request.parameter("start")))
+    processes = await request.run(reads.workers(with_clients=True)) if rows else ()
+    return await page(request, "locks.html", rows=rows, processes={row.session: row for row in processes})
+
+
+ROUTES: Final = (
+    route("/workers", get=workers),
+    *WORKER_PAUSING.routes(),
+    route("/limits", get=limits),
+    route("/locks", get=locks),
+)

@@ -1,0 +1,110 @@
+"""Connects paths with views, for the pages and for the HTTP API."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final, TypeAlias, TypeVar
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from quorker.admin.reads import run
+from quorker.client.operations import Operation
+from quorker.dashboard.guard import user_of
+from quorker.dashboard.sources import Sources
+from quorker.errors import (
+    BatchNotFound,
+    Busy,
+    JobNotFound,
+    NotApplied,
+    RecurringNotFound,
+    ServerNotFound,
+    Unknown,
+)
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_transport.connection import Connection
+
+T = TypeVar("T")
+
+ERRORS: Final[tuple[tuple[type[Exception], int, str], ...]] = (
+    (InvalidInput, 400, "invalid"),
+    *((kind, 404, "not_found") for kind in (JobNotFound, RecurringNotFound, ServerNotFound, BatchNotFound)),
+    (Rejected, 409, "rejected"),
+    (Busy, 503, "busy"),
+    (NotApplied, 503, "not_applied"),
+    (Unknown, 503, "unknown"),
+)
+"""The status and the API code of each error. The first row that fits applies."""
+
+
+class SiteRequest(Request):
+    """A request with access to the cluster."""
+
+    @property
+    def sources(self) -> Sources:
+        sources: Sources = self.app.state.sources
+        return sources
+
+    @property
+    def connection(self) -> Connection:
+        return self.sources.connection
+
+    @property
+    def actor(self) -> str:
+        """The name of the user in the audit trail."""
+        return user_of(self)
+
+    def parameter(self, name: str, default: str = "") -> str:
+        """Return the value of a query parameter."""
+        return self.query_params.get(name, default)
+
+    async def run(self, operation: Operation[T]) -> T:
+        """Run an operation of `quorker.admin`."""
+        return await run(self.connection, operation)
+
+
+View: TypeAlias = Callable[[SiteRequest], Awaitable[Response]]
+
+
+def route(path: str, **views: View) -> Route:
+    """Return the route for all methods of a path, as in `route("/a", get=show, post=save)`.
+
+    With one route for each path, a response with status 405 lists all allowed methods.
+    """
+
+    async def dispatch(request: Request) -> Response:
+        method = "get" if request.method == "HEAD" else request.method.lower()
+        return await views[method](SiteRequest(request.scope, request.receive))
+
+    return Route(path, dispatch, methods=[name.upper() for name in views])
+
+
+def status_of(error: Exception) -> int:
+    """Return the HTTP status for an error of quorker."""
+    return next((status for kind, status, _ in ERRORS if isinstance(error, kind)), 503)
+
+
+@dataclass(frozen=True, slots=True)
+class Quota:
+    """Limits how many long requests of one kind a dashboard serves at a time."""
+
+    what: str
+    at_most: int
+
+    @contextmanager
+    def held_by(self, request: Request) -> Generator[None]:
+        """Count the request while the block runs. Raises `Busy` if the quota is used up."""
+        in_use: Counter[str] = request.app.state.sources.long_requests
+        if in_use[self.what] >= self.at_most:
+            raise Busy(
+                f"this dashboard already serves {self.at_most} {self.what}, which is its limit: try again shortly, or start another `quorker dashboard`"
+            )
+        in_use[self.what] += 1
+        try:
+            yield
+        finally:
+            in_use[self.what] -= 1

@@ -1,0 +1,124 @@
+"""What all requests of one dashboard share: the connection, cached reads and a few threads.
+
+A member may serve the dashboard from the event loop that also sends its heartbeats. Work that grows
+with the size of a job therefore runs in a thread, and a costly read serves all viewers for a while.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+
+from quorker.admin import reads
+from quorker.admin.activity import Activity, Window
+from quorker.admin.counts import JobCounts, count_jobs
+from quorker.admin.health import read_findings
+from quorker.admin.member_reports import Report, read_reports
+from quorker.admin.reads import run
+from quorker.admin.rows import TaskStatsRow
+from quorker.admin.search_language import current_moment, current_search
+from quorker.client.gateway import OpensClients
+from quorker.client.operations import ConnectionHost, Operation, run_operation_sync
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.member.findings import Finding
+from quorker_transport.connection import Connection, Status
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+FRESH_SECONDS: Final = 1.0
+COUNTS_FRESH_SECONDS: Final = 5.0
+CACHED_MAX: Final = 500
+THREADS_MAX: Final = 2  # each busy thread delays the event loop by the interpreter's switch interval
+TASK_SAMPLE: Final = 200
+
+
+class Cache(Generic[K, T]):
+    """Runs one read at a time, and keeps each result for some seconds."""
+
+    def __init__(self, read: Callable[[K], Awaitable[T]], seconds: float) -> None:
+        self._read = read
+        self._seconds = seconds
+        self._lock = trio.Lock()
+        self._results: dict[K, tuple[float, T]] = {}
+
+    async def get(self, key: K) -> T:
+        """Return the result for this key, and read it again if it has expired."""
+        async with self._lock:
+            if key in self._results:
+                expires_at, result = self._results[key]
+                if trio.current_time() < expires_at:
+                    return result
+            result = await self._read(key)
+            if len(self._results) >= CACHED_MAX:
+                self.clear()
+            self._results[key] = trio.current_time() + self._seconds, result
+            return result
+
+    def clear(self) -> None:
+        self._results.clear()
+
+
+class _FromThread(ConnectionHost):
+    """Lets an operation that runs in a thread use the connection."""
+
+    def request_blocking(self, request: Any) -> Any:
+        return trio.from_thread.run(self.request, request)
+
+
+class Sources:
+    """Reads over one connection, which moves to another member when its own member stops. `clients`
+    opens connections to particular members."""
+
+    def __init__(self, clients: OpensClients, connection: Connection) -> None:
+        self.clients = clients
+        self.connection = connection
+        self.status = Cache[None, Status](lambda _: connection.status(), FRESH_SECONDS)
+        self.reports = Cache[None, Mapping[int, Report]](
+            lambda _: read_reports(connection, clients), FRESH_SECONDS
+        )
+        self.findings = Cache[None, list[Finding]](
+            lambda _: read_findings(connection, clients), FRESH_SECONDS
+        )
+        self.activity = Cache(self._update_activity, FRESH_SECONDS)
+        self.counts = Cache(self._count, COUNTS_FRESH_SECONDS)
+        self.task_stats = Cache(self._read_task_stats, COUNTS_FRESH_SECONDS)
+        self.long_requests = Counter[str]()
+        self._activities: dict[Window, Activity] = {}
+        self._computing = trio.CapacityLimiter(THREADS_MAX)
+        self._operating = trio.CapacityLimiter(THREADS_MAX)  # these threads may wait for the cluster
+
+    def clear(self) -> None:
+        """Forget the results that a change may have outdated."""
+        self.findings.clear()
+        self.counts.clear()
+
+    async def compute(self, function: Callable[[], T]) -> T:
+        """Call a function in a thread."""
+        return await trio.to_thread.run_sync(function, limiter=self._computing)
+
+    async def run_in_thread(self, operation: Operation[T]) -> T:
+        """Run an operation that computes a lot between its requests."""
+        call = partial(run_operation_sync, operation, _FromThread(self.connection))
+        return await trio.to_thread.run_sync(call, limiter=self._operating)
+
+    async def _update_activity(self, window: Window) -> Activity | None:
+        """Return the counts for a chart, or None if the member is too old to provide them."""
+        activity = self._activities.setdefault(window, Activity(self.connection, window))
+        try:
+            await activity.update((await current_moment(self.connection)).now_wt)
+        except (InvalidInput, Rejected):
+            return None
+        return activity
+
+    async def _count(self, text: str) -> JobCounts:
+        """Count the newest matches of a search with one query. Raises `InvalidInput`."""
+        search = await current_search(self.connection, text)
+        return await run(self.connection, count_jobs(search, lambda: True, "error", "queue", "task"))
+
+    async def _read_task_stats(self, task: str) -> TaskStatsRow:
+        return await run(self.connection, reads.task_stats(task, TASK_SAMPLE))

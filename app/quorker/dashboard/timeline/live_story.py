@@ -1,0 +1,119 @@
+"""Converts the recent events of running members into a story of the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from quorker.admin.member_reports import MemberEvent, Report
+from quorker.admin.text import duration_text
+from quorker_sim.stories.story import NEMESIS, Event, Kind, Story
+
+NS: Final = 1_000_000
+
+
+class _Entry(NamedTuple):
+    at_wt: int
+    lane: str
+    kind: Kind
+    text: str
+    details: Mapping[str, Any]
+
+
+def live_story(reports: Mapping[int, Report], now_wt: int) -> Story:
+    """Return the events of all members in the order of their wall clocks, in nanoseconds."""
+    entries = [
+        each
+        for node, report in reports.items()
+        for event in report.events
+        for each in _entries_of(node, event)
+    ]
+    entries += _absences(reports, now_wt)
+    entries += _forgotten_leaders(reports)
+    story = Story()
+    for number, each in enumerate(sorted(entries, key=lambda each: each.at_wt), start=1):
+        event = Event(number, each.at_wt * NS, each.lane, each.kind, each.text, (), dict(each.details))
+        story.events.append(event)
+    return story
+
+
+def _entries_of(node: int, event: MemberEvent) -> Iterator[_Entry]:
+    at_wt, lane, lasted_ms = event["at_wt"], f"n{node}", event["lasted_ms"]
+
+    def entry(kind: Kind, text: str, before_ms: int = 0, **details: Any) -> _Entry:
+        return _Entry(at_wt - before_ms, lane, kind, text, details)
+
+    match event["kind"]:
+        case "start":
+            yield entry(Kind.START, "starts", term=0)
+        case "role":
+            why = f": {event['why']}" if event["why"] else ""
+            text = f"becomes {event['text']} in term {event['term']}{why}"
+            yield entry(Kind.ROLE, text, role=event["text"], term=event["term"])
+        case "pause":
+            yield entry(Kind.PAUSE, f"does not run for {duration_text(lasted_ms)}", lasted_ms)
+            yield entry(Kind.RESUME, "runs again")
+        case "slow write":
+            yield entry(Kind.NOTE, f"needs {duration_text(lasted_ms)} for one write", slow=1)
+        case "snapshot":
+            yield entry(Kind.SNAPSHOT, f"saves the snapshot to {event['index']}")
+        case "members":
+            yield entry(Kind.CONFIG, f"has voters {event['text']} since {event['index']}")
+        case _:
+            pass
+
+
+def _absences(reports: Mapping[int, Report], now_wt: int) -> Iterator[_Entry]:
+    """Yield a crash for each lost member that has restarted or does not answer, and a network fault
+    for any other lost connection."""
+    gone: set[tuple[int, int]] = set()
+    for node, report in reports.items():
+        for peer, from_wt, to_wt in _losses(report, now_wt):
+            started = _start_after(reports.get(peer), from_wt, now_wt)
+            if not started:
+                text = f"member {node} cannot reach member {peer}"
+                yield _Entry(from_wt, NEMESIS, Kind.FAULT, text, {"for_ns": (to_wt - from_wt) * NS})
+            elif (peer, started) not in gone:
+                gone.add((peer, started))
+                yield _Entry(
+                    from_wt, f"n{peer}", Kind.CRASH, f"is gone: member {node} lost its connection", {}
+                )
+
+
+def _losses(report: Report, now_wt: int) -> Iterator[tuple[int, int, int]]:
+    """Yield the peer, the start and the end of each time in which a member had lost a peer."""
+    lost: dict[int, int] = {}
+    for event in report.events:
+        if event["kind"] == "lost":
+            lost.setdefault(event["node"], event["at_wt"])
+        elif event["kind"] == "connected" and event["node"] in lost:
+            yield event["node"], lost.pop(event["node"]), event["at_wt"]
+    for peer, from_wt in lost.items():
+        yield peer, from_wt, now_wt
+
+
+def _start_after(report: Report | None, at_wt: int, now_wt: int) -> int:
+    """Return the time of a member's restart after `at_wt`, 0 if it did not restart, or `now_wt` if
+    it does not answer."""
+    if report is None:
+        return now_wt
+    started = [event["at_wt"] for event in report.events if event["kind"] == "start"]
+    return started[0] if started and started[0] >= at_wt else 0
+
+
+def _forgotten_leaders(reports: Mapping[int, Report]) -> Iterator[_Entry]:
+    """Yield the elections of members that have restarted since, as other members remember them."""
+    known = {
+        (node, event["term"])
+        for node, report in reports.items()
+        for event in report.events
+        if event["kind"] == "role" and event["text"] == "leader"
+    }
+    for report in reports.values():
+        for event in report.events:
+            leader = event["node"], event["term"]
+            if event["kind"] == "leader" and leader not in known:
+                known.add(leader)
+                text = f"becomes leader in term {event['term']}"
+                about = {"role": "leader", "term": event["term"]}
+                yield _Entry(event["at_wt"], f"n{event['node']}", Kind.ROLE, text, about)

@@ -1,0 +1,197 @@
+"""Lays out a story with a lane for each member and client, and one for the faults.
+
+Positions and widths are percentages, so the picture needs no inline styles.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from quorker.admin.text import duration_text, shortened
+from quorker_sim.stories.explain import RARE, chosen
+from quorker_sim.stories.spans import Span, spans_of
+from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story
+
+CHARS_PER_PERCENT: Final = 1.6  # of text in a bar, on a wide screen
+EVENTS_SHOWN: Final = 60
+LANES_MAX: Final = 40
+BARS_MAX: Final = 500  # in one lane
+TEXT_CHARS_MAX: Final = 300
+ROWS_MAX: Final = 4
+ROW_HEIGHT: Final = 20
+TICKS: Final = 6
+ROLES: Final = {"leader": "leader", "follower": "follower"}
+NOTABLE: Final = RARE - {Kind.RESUME, Kind.PHASE}
+MARKED: Final = (Kind.SNAPSHOT, Kind.DISK_FAILED, Kind.NOTE)
+_MEMBER: Final = re.compile(r"\b([nc])(\d+)\b")
+
+
+@dataclass(frozen=True, slots=True)
+class Bar:
+    """A span of time in a lane. `kind` is its CSS class."""
+
+    kind: str
+    start: float
+    width: float
+    row: int
+    text: str
+    title: str
+
+    @property
+    def has_label(self) -> bool:
+        return len(self.text) <= self.width * CHARS_PER_PERCENT
+
+    @property
+    def y(self) -> int:
+        return self.row * ROW_HEIGHT + 1
+
+
+@dataclass(slots=True)
+class Lane:
+    """The bars of a member (`node`), a client or the faults. `marks` has positions and texts."""
+
+    name: str
+    node: int = 0
+    bars: list[Bar] = field(default_factory=list[Bar])
+    marks: list[tuple[float, str]] = field(default_factory=list[tuple[float, str]])
+
+    @property
+    def height(self) -> int:
+        return ROW_HEIGHT * (1 + max((bar.row for bar in self.bars), default=0)) + 2
+
+
+@dataclass(frozen=True, slots=True)
+class Picture:
+    """A story that is ready to be drawn. `events` are the notable events, or the causes of the
+    failed check at the position `violation`. `is_cut` says that lanes or bars were left out."""
+
+    from_ns: int
+    to_ns: int
+    lanes: Sequence[Lane]
+    events: Sequence[Event]
+    violation: float | None
+    broken: str
+    is_cut: bool
+
+    def ticks(self) -> list[tuple[float, int]]:
+        """Return the position and the time of each label on the axis."""
+        step = (self.to_ns - self.from_ns) / TICKS
+        return [(100 * tick / TICKS, round(self.from_ns + tick * step)) for tick in range(TICKS)]
+
+
+def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
+    """Return the picture of the events between these two times."""
+    scale = _Scale(from_ns, max(to_ns, from_ns + 1))
+    lanes: dict[str, Lane] = {}
+    if any(event.kind is Kind.FAULT for event in story.events):
+        lanes[NEMESIS] = Lane("Faults")
+    for name in sorted({event.lane for event in story.events if event.lane[0] in "nc"}, key=_order):
+        if found := _MEMBER.fullmatch(name):
+            lanes[name] = Lane(named(name), int(found[2]) if found[1] == "n" else 0)
+    busy: dict[str, list[int]] = {}
+    for span in _joined(spans_of(story)):
+        if span.lane in lanes and span.to_ns > from_ns and span.from_ns < to_ns and span.kind != "write":
+            row = _row(span, busy.setdefault(span.lane, []))
+            lanes[span.lane].bars.append(_bar(span, scale, row))
+    violation = next((event for event in reversed(story.events) if event.kind is Kind.VIOLATION), None)
+    for event in story.events:
+        is_slow = event.kind is not Kind.NOTE or "slow" in event.details
+        if event.kind in MARKED and is_slow and event.lane in lanes and from_ns <= event.at_ns <= to_ns:
+            lanes[event.lane].marks.append(
+                (scale.position(event.at_ns), shortened(event.text, TEXT_CHARS_MAX))
+            )
+    shown = [
+        replace(lane, bars=lane.bars[-BARS_MAX:], marks=lane.marks[-BARS_MAX:]) for lane in lanes.values()
+    ][:LANES_MAX]
+    events = [
+        Event(
+            each.number, each.at_ns, each.lane[:20], each.kind, shortened(each.text, TEXT_CHARS_MAX), (), {}
+        )
+        for each in _events(story, violation, from_ns, to_ns)
+    ]
+    return Picture(
+        scale.from_ns,
+        scale.to_ns,
+        shown,
+        events,
+        None if violation is None else scale.position(violation.at_ns),
+        "" if violation is None else f"Check failed: {violation.details.get('oracle', 'unknown')}",
+        is_cut=shown != list(lanes.values()),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _Scale:
+    from_ns: int
+    to_ns: int
+
+    def position(self, at_ns: int) -> float:
+        """Return the position of a time as a percentage from 0 to 100."""
+        share = (at_ns - self.from_ns) / (self.to_ns - self.from_ns)
+        return round(100 * min(1.0, max(0.0, share)), 3)
+
+
+def named(text: str) -> str:
+    """Replace the simulator's short names: `n1` becomes "member 1", and `c1` "client 1"."""
+    return _MEMBER.sub(lambda found: f"{'member' if found[1] == 'n' else 'client'} {found[2]}", text)
+
+
+def _order(lane: str) -> tuple[bool, int, str]:
+    number = lane[1:]
+    return lane[0] == "c", int(number) if number.isdecimal() else 0, lane
+
+
+def _joined(spans: Iterable[Span]) -> list[Span]:
+    """Join the consecutive spans of a follower whose term changed."""
+    done: list[Span] = []
+    last: dict[str, Span] = {}
+    for span in spans:
+        before = last.get(span.lane)
+        if span.kind == "life":
+            last[span.lane] = span
+            is_same = (
+                before is not None and before.text == span.text == "follower" and before.to_ns == span.from_ns
+            )
+            if is_same and before is not None:
+                before.to_ns, before.term, last[span.lane] = span.to_ns, span.term, before
+                continue
+        done.append(span)
+    return done
+
+
+def _row(span: Span, busy: list[int]) -> int:
+    """Return the row for a span, so that bars do not overlap. A member's role has the top row."""
+    is_member = span.lane != NEMESIS and span.lane[0] == "n"
+    if is_member and span.kind != "hold":
+        return 0
+    first = int(is_member)
+    for row, until_ns in enumerate(busy):
+        if until_ns <= span.from_ns:
+            busy[row] = span.to_ns
+            return first + row
+    if len(busy) < ROWS_MAX:
+        busy.append(span.to_ns)
+    return first + len(busy) - 1
+
+
+def _bar(span: Span, scale: _Scale, row: int) -> Bar:
+    start, end = scale.position(span.from_ns), scale.position(span.to_ns)
+    lasted = duration_text((span.to_ns - span.from_ns) // 1_000_000)
+    kind = ROLES.get(span.text, "candidate") if span.kind == "life" else span.kind
+    text = {"life": span.text, "down": "down", "frozen": "does not run"}.get(
+        span.kind, named(shortened(span.text, TEXT_CHARS_MAX))
+    )
+    if kind == "leader":
+        text += f", term {span.term}"
+    return Bar(kind, start, max(0.15, end - start), row, text, f"{text}, {lasted}")
+
+
+def _events(story: Story, violation: Event | None, from_ns: int, to_ns: int) -> list[Event]:
+    if violation is not None:
+        numbers, _ = chosen(story, violation.number, EVENTS_SHOWN)
+        return [story[number] for number in numbers]
+    rare = [event for event in story.events if event.kind in NOTABLE or "slow" in event.details]
+    return [event for event in rare if from_ns <= event.at_ns <= to_ns and event.lane != RUN][-EVENTS_SHOWN:]

@@ -1,0 +1,75 @@
+"""The OpenAPI description says what the server does."""
+
+from __future__ import annotations
+
+import pytest
+from jsonschema import Draft202012Validator
+
+from quorker.dashboard.api.endpoints import description, make_api
+
+METHODS = {"GET", "POST", "DELETE"}
+
+
+def check(document, schema, value):
+    """Against a schema of the description, which may refer to others."""
+    Draft202012Validator({**schema, "components": document["components"]}).validate(value)
+
+
+def operations(document):
+    """Each with its method and path."""
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            yield method, path, operation
+
+
+def is_needed(parameter):
+    return parameter["required"] and parameter["in"] == "query"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("has_job", "statuses"), [(True, {200, 201, 400, 409}), (False, {200, 201, 400, 404, 409})]
+)
+@pytest.mark.trio
+async def test_every_operation_answers_as_described(shop, open_dashboard, has_job, statuses):
+    async with open_dashboard() as browser:
+        document = (await browser.get("/api/v1/openapi.json")).json()
+        job = await shop.tasks["welcome"].aenqueue(1, name="Ada")
+        await job.aresult(timeout=20)
+        async with shop.batch("import") as batch:
+            await shop.tasks["welcome"].using(batch=batch).aenqueue(2)
+        (worker,) = [each.name for each in await shop.servers.alist()]
+        names = dict.fromkeys(("job_id", "recurring_id", "batch_id", "worker"), "nothing")
+        if has_job:
+            await shop.schedules.aset("nightly", shop.tasks["welcome"].call(3), cron="0 3 * * *")
+            names = {"job_id": job.id, "recurring_id": "nightly", "batch_id": batch.id, "worker": worker}
+        for method, path, operation in operations(document):
+            if path == "/events":
+                continue  # it never ends: see test_streams.py
+            address = document["servers"][0]["url"] + path.format(
+                **names, queue="mail", task="welcome", member_id=9
+            )
+            body = operation.get("requestBody", {"content": {"application/json": {"example": None}}})
+            example = body["content"]["application/json"]["example"]
+            query = {
+                each["name"]: each["schema"]["enum"][0] for each in operation["parameters"] if is_needed(each)
+            }
+            answer = await browser.request(method, address, json=example, params=query)
+            assert answer.status_code in statuses, answer.text
+            responses = operation["responses"]
+            described = responses.get(str(answer.status_code), responses["default"])
+            if "application/json" not in described["content"]:
+                assert answer.headers["content-type"].partition(";")[0] in described["content"]
+                continue
+            check(document, described["content"]["application/json"]["schema"], answer.json())
+
+
+def test_every_route_is_described():
+    paths = {"/openapi.json": {"get"}}
+    document = description("/api/v1")
+    Draft202012Validator.check_schema({"$defs": document["components"]["schemas"]})
+    paths |= {path: set(operations) for path, operations in document["paths"].items()}
+    routes = {}
+    for route in make_api(None).routes:
+        routes.setdefault(route.path_format, set()).update(name.lower() for name in route.methods & METHODS)
+    assert routes == paths

@@ -1,0 +1,148 @@
+"""The page of the recurring jobs."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from datetime import UTC, datetime
+
+import pytest
+
+from quorker.admin.rows import RecurringRow
+from quorker.dashboard.pages.timetable import DAY_MS, clock_warning, day_ticks
+from quorker_jepsen_like.waiting import poll
+
+NOON = round(datetime(2026, 12, 14, 12, 30, tzinfo=UTC).timestamp() * 1000)
+
+
+def row(cron="", zone="UTC", **more):
+    return RecurringRow.of(
+        dict.fromkeys(each.name for each in fields(RecurringRow)[1:]), cron=cron, zone=zone, **more
+    )
+
+
+@pytest.fixture
+def recurring_shop(shop):
+    shop.recurring("30 2 * * *", tz="Europe/Berlin", id="nightly", args=[7, "<b>"])(shop.tasks["welcome"])
+    shop.recurring("*/20 * * * *", id="often", args=[8])(shop.tasks["welcome"])
+    return shop
+
+
+@pytest.mark.trio
+async def test_recurring_job_is_shown_in_words(recurring_shop, open_dashboard, see):
+    async with open_dashboard(workers=0) as browser:
+        await recurring_shop.schedules.alist()
+        await recurring_shop.schedules.anext("nightly", 1)
+        listed = see((await browser.get("/recurring")).text)
+        assert "Recurring 2" in listed.text
+        assert "At 02:30 every day" in listed.text
+        assert "Every 20 minutes" in listed.text
+        shown = see((await browser.get("/recurring?name=nightly")).text).text
+        assert "welcome(7, '<b>')" in shown
+        assert "Next 5 runs" in shown
+        assert "Clocks go" in shown
+        assert "the code of app shop" in shown
+
+
+@pytest.mark.trio
+async def test_dates_and_mistaken_steps_are_shown(shop, open_dashboard, see):
+    async with open_dashboard(workers=0) as browser:
+        call = shop.tasks["welcome"].call(7)
+        await shop.schedules.aset(
+            "past", call, cron="*/90 * * * *", end_date=datetime(2020, 1, 1, tzinfo=UTC)
+        )
+        await shop.schedules.aset("future", call, every=60, start_date=datetime(2200, 1, 1, tzinfo=UTC))
+
+        async def once_ended():
+            text = see((await browser.get("/recurring?name=past")).text).text
+            return text if "Ended" in text else None
+
+        shown = await poll(once_ended, "the leader has planned the schedule")
+        assert "until 2020-01-01 00:00:00+00:00" in shown
+        assert "from 2200-01-01 00:00:00+00:00" in shown
+        assert "Ended" in shown
+        assert "the step in */90 is larger than its range" in shown
+
+
+def test_ticks_lie_between_the_dates():
+    dates = {"start_wt": NOON + DAY_MS // 24, "end_wt": NOON + DAY_MS // 8}
+    assert day_ticks(row("@hourly", **dates), NOON) == [120, 180]
+    assert day_ticks(row(every_ms=60_000, ended=True), NOON) == []
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_recurring_job_is_run_paused_and_removed(recurring_shop, open_dashboard, see, press):
+    async with open_dashboard() as browser:
+        await recurring_shop.schedules.anext("nightly", 1)
+        assert "nightly has enqueued a job." in await press(browser, "/recurring/trigger", name="nightly")
+        (last,) = [job.last_job for job in await recurring_shop.schedules.alist() if job.id == "nightly"]
+        assert f"/jobs/{last}" in see((await browser.get("/recurring")).text).links()
+        paused = await press(browser, "/recurring/pause", name="nightly", reason="audit")
+        assert "Recurring job nightly is paused." in paused
+        assert ": audit" in paused
+        assert "is not paused." in await press(browser, "/recurring/resume", name="nightly")
+        asked = see((await browser.get("/recurring/remove?name=nightly")).text).text
+        assert "it comes back when a member starts" in asked
+        assert "Removed." in await press(browser, "/recurring/remove", name="nightly")
+        assert [job.id for job in await recurring_shop.schedules.alist()] == ["often"]
+
+
+@pytest.mark.trio
+async def test_missing_recurring_job_is_explained(open_dashboard, see):
+    async with open_dashboard(workers=0) as browser:
+        assert "No recurring jobs." in see((await browser.get("/recurring?name=gone")).text).text
+        for action in ("trigger", "pause", "resume", "remove"):
+            answer = await browser.post(
+                f"/recurring/{action}", data={"name": "gone"}, headers={"Sec-Fetch-Site": "same-origin"}
+            )
+            assert answer.status_code == 404
+            assert "no recurring job gone" in see(answer.text).text
+
+
+@pytest.mark.parametrize(
+    ("given", "ticks"),
+    [
+        (row("0 18,9 * * *"), [360, 1260]),
+        (row("15 12 * * *"), []),  # it ran 15 minutes ago
+        (row("45 12 * * *", paused=True), []),
+        (row(every_ms=12 * 3_600_000, next_wt=NOON + 60_000), [31, 751]),
+    ],
+)
+def test_ticks_are_minutes_since_the_current_hour_began(given, ticks):
+    assert day_ticks(given, NOON) == ticks
+
+
+def test_frequent_runs_have_a_tick_every_ten_minutes():
+    assert len(day_ticks(row("* * * * *"), NOON)) == 141
+    assert len(day_ticks(row(every_ms=1000, next_wt=NOON), NOON)) == 141
+
+
+@pytest.mark.parametrize(
+    ("cron", "after_days", "day", "text"),
+    [
+        (
+            "30 2 * * *",
+            0,
+            "2027-03-28",
+            "runs at 03:00. Clocks go forward, so 02:30 does not exist that day.",
+        ),
+        ("30 2 * * *", 120, "2027-10-31", "runs once. Clocks go back, so 02:30 comes twice that day."),
+        ("*/30 2 * * *", 120, "2027-10-31", "runs twice. Clocks go back, so 02:00 comes twice that day."),
+    ],
+)
+def test_change_of_the_clock_is_announced(cron, after_days, day, text):
+    at, found = clock_warning(row(cron, "Europe/Berlin"), NOON + after_days * DAY_MS)
+    assert (f"{at:%Y-%m-%d}", found) == (day, text)
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        row("0 4 * * *", "Europe/Berlin"),
+        row("30 * * * *", "Europe/Berlin"),
+        row("30 2 * * *", "Asia/Tokyo"),
+        row(every_ms=60_000),
+    ],
+)
+def test_change_of_the_clock_that_moves_no_run_is_not_announced(given):
+    assert clock_warning(given, NOON) is None

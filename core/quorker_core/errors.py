@@ -102,7 +102,10 @@ class Rejected(OperationError):
         self.detail = detail
 
     def __str__(self) -> str:
-        return abridged(f"{self.reason}: {self.detail}") if self.detail else self.reason
+        text = abridged(f"{self.reason}: {self.detail}") if self.detail else self.reason
+        if self.reason == "store_full":  # the store's own texts are fixed by their level
+            return f"{text}; `quorker status` shows how to free it or raise the limit"
+        return text
 
 
 class InvalidInput(QuorkerError, ValueError):

@@ -328,7 +328,8 @@ async def test_refused_declaration_is_logged(
     connection = Moody(memory, "test", [Rejected("store_full", "there is no room")])
     with caplog.at_level(logging.ERROR):
         await declare(app, connection)
-    assert caplog.messages == ["recurring job tick is not stored: store_full: there is no room"]
+    remedy = "`quorker status` shows how to free it or raise the limit"
+    assert caplog.messages == [f"recurring job tick is not stored: store_full: there is no room; {remedy}"]
 
 
 # ------------------------------------------------------------------ at run time

@@ -11,10 +11,11 @@ _clock_ns: Final = time.monotonic_ns if _CLOCK is None else partial(time.clock_g
 
 
 def monotonic_ms() -> int:
-    """Milliseconds that never jump, and count while the machine is suspended (guarantee T3)."""
+    """Return milliseconds that never jump, and count while the machine is suspended (guarantee
+    T3)."""
     return _clock_ns() // 1_000_000
 
 
 def wall_ms() -> int:
-    """Milliseconds since the epoch; may jump."""
+    """Return milliseconds since the epoch; may jump."""
     return time.time_ns() // 1_000_000

@@ -21,15 +21,16 @@ T = TypeVar("T")
 
 
 def is_exhausted(error: OSError) -> bool:
-    """Whether descriptors, memory or processes ran out, so that the same call may work later."""
+    """Return whether descriptors, memory or processes ran out, so that the same call may work
+    later."""
     return error.errno in _EXHAUSTED
 
 
 class SpareDescriptors:
-    """Kept open to be closed when the rest of the program has taken all others."""
+    """Holds file descriptors, and frees them when the rest of the program has taken all others."""
 
     def __init__(self, path: str) -> None:
-        """`path`: a file or directory to open them on."""
+        """Open the spare descriptors on `path`, a file or directory."""
         self._path = path
         self._spares: list[int] = []
         self.refill()

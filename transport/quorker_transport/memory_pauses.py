@@ -48,7 +48,8 @@ def freeze_along(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def return_free_memory() -> None:
-    """glibc keeps what was freed below other blocks, such as the log that a start has read."""
+    """Return freed memory to the system. glibc would keep what lies below blocks that are in
+    use."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)

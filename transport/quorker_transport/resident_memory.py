@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def resident_mib(pid: int) -> float:
-    """Memory that a process uses; 0 if the system does not say."""
+    """Return the memory that a process uses; 0 if the system does not say."""
     try:
         pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     except (OSError, IndexError):

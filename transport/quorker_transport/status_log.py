@@ -62,8 +62,3 @@ def log_if_slow(what: str, *about: object) -> Generator[None]:
         took = monotonic_ms() - began
         if took >= SLOW_MS:
             log.warning(f"{what} took %s s", *about, took // 1000)
-
-
-def difference_text(ahead_ms: int) -> str:
-    """Return text such as `is 3 s ahead of`."""
-    return f"is {abs(ahead_ms) / 1000:,.0f} s {'ahead of' if ahead_ms > 0 else 'behind'}"

@@ -37,7 +37,8 @@ _OWN_THREADS: Final = _OwnThreads()
 
 
 def look_up_in_own_threads() -> None:
-    """For names in this trio loop, unless the program has its own resolver."""
+    """Resolve names in our own threads in this trio loop, unless the program has its own
+    resolver."""
     former = trio.socket.set_custom_hostname_resolver(_OWN_THREADS)
     if former not in (None, _OWN_THREADS):
         trio.socket.set_custom_hostname_resolver(former)

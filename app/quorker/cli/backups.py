@@ -4,22 +4,32 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
 import trio
 from cyclopts import App as Program
 
-from quorker.admin.text import instant_text
+from quorker.admin import changes, kinds, reads
+from quorker.admin.reads import run
+from quorker.admin.text import count_text, instant_text
 from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_output, read_input
-from quorker.cli.members import jobs_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Fields, print_note, print_one, print_result
+from quorker.cli.status import jobs_text
 from quorker.cli.values import option, read_members
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
 from quorker_core.member.backup import PIECE_BYTES, BackupEncoder, Origin
 from quorker_core.member.findings import NO_LEADER
-from quorker_core.member.restore import begin_anew, clock_position, first_position, pause_all, placeholder_for
+from quorker_core.member.restore import (
+    PAUSED_BY,
+    begin_anew,
+    clock_position,
+    first_position,
+    pause_all,
+    placeholder_for,
+)
 from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
@@ -144,6 +154,7 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
     """
     origin, store, size = read_input(file)
     counts: Any = store.query("statistics", {})
+    stored: Any = store.query("state_counts", {})
     document = {
         "cluster": origin.cluster,
         "made_wt": origin.made_wt,
@@ -152,16 +163,16 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
         "jobs": counts,
         "bytes": size,
     }
-    print_one(client.output, document, _fields)
+    print_one(client.output, document, partial(_fields, stored))
 
 
-def _fields(found: Fields) -> Fields:
+def _fields(stored: dict[str, int], found: Fields) -> Fields:
     return {
         "cluster": found["cluster"],
         "made": instant_text(found["made_wt"], " UTC"),
         "epoch": found["epoch"],
         "log index": found["index"],
-        "jobs": jobs_text(found["jobs"]),
+        "jobs": jobs_text(stored),
         "size": f"{found['bytes'] / 2**20:.1f} MiB",
     }
 
@@ -222,3 +233,23 @@ def restore(
             f"warning: epoch {first.epoch} is ahead of the clock. Give the next restore of this cluster "
             f"an --epoch above {first.epoch}, or its job ids and tokens may repeat"
         )
+
+
+resume_program = client_program("resume")
+restore_program.command(resume_program)
+
+
+@resume_program.default
+async def resume(*, client: ClientOptions = ClientOptions()) -> None:
+    """Resume the queues and schedules that `restore --paused` has paused. Other pauses stay."""
+    async with client.connect(writes=True) as connection:
+        await run(connection, reads.stored_time("linearizable"))  # the member may still be catching up
+        queues = [row.name for row in await run(connection, reads.queues()) if row.author == PAUSED_BY]
+        schedules = [
+            row.id for row in await run(connection, reads.recurring_jobs()) if row.author == PAUSED_BY
+        ]
+        for kind, names in ((kinds.QUEUE, queues), (kinds.RECURRING, schedules)):
+            for name in names:
+                await run(connection, changes.resume(client.actor, kind, name))
+    text = f"resumed {count_text(len(queues), 'queue')} and {count_text(len(schedules), 'schedule')}"
+    print_result(client.output, {"queues": queues, "schedules": schedules}, text)

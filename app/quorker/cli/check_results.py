@@ -34,7 +34,7 @@ class CheckResult:
 def judged(
     check: str, found: str, value: float, warning: float, error: float, remedy: str, *, low: bool = False
 ) -> CheckResult:
-    """Compares a figure with its limits. `low`: small values are the bad ones."""
+    """Compare a measurement with its limits. With `low`, small values are the bad ones."""
     sign = -1 if low else 1
     if sign * value > sign * error:
         return CheckResult("error", check, found, remedy)

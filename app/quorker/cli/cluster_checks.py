@@ -58,7 +58,8 @@ CHECK_OF_FINDING: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """A member as it answers at its address. `why`: why it does not; `hosts`: what its name means.
+    """The result of connecting to one member. `why` says why it did not answer, and `hosts` has the
+    IP addresses of its name.
 
     `ahead_ms`: its wall clock before that of this machine; None if it does not tell.
     """
@@ -78,7 +79,7 @@ class Probe:
 
 
 async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list[CheckResult]:
-    """Raises what no waiting mends, such as a wrong secret."""
+    """Check all members. Raises errors that waiting cannot fix, such as a wrong secret."""
     try:
         async with client.connect(*addresses) as connection:
             known = await connection.status()
@@ -119,7 +120,7 @@ async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
 
 
 async def _resolve(address: str) -> tuple[str, ...]:
-    """The IP addresses of a member."""
+    """Return the IP addresses of a member."""
     endpoint = parse_address(address)
     if isinstance(endpoint, Path):
         return (LOOPBACK,)
@@ -132,7 +133,8 @@ async def _resolve(address: str) -> tuple[str, ...]:
 
 
 async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, Status]:
-    """Milliseconds that the answer took, and by which the member's clock is ahead of ours."""
+    """Return the milliseconds that the answer took, and by which the member's clock is ahead of
+    ours."""
     began, began_wt = time.perf_counter(), wall_ms()
     status = await ask()
     took_ms = 1000 * (time.perf_counter() - began)
@@ -143,7 +145,7 @@ async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, S
 
 
 def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: bool) -> Iterator[CheckResult]:
-    """`known`: the member that named the others."""
+    """Yield the result of each check. `known` is the status of the member that named the others."""
     reported = {each.node: each.status for each in members if each.status is not None}
     leader_first = sorted(members, key=lambda each: each.node != known.leader)
     findings = merge_findings(finding for each in leader_first for finding in each.findings)
@@ -186,7 +188,7 @@ def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
 
 
 def _merged(check: str, troubles: Iterable[CheckResult], fine: str) -> Iterator[CheckResult]:
-    """The troubles, or one line that all is well."""
+    """Return the troubles, or one line that all is well."""
     found = list(troubles)
     yield from found or [CheckResult("ok", check, fine)]
 
@@ -243,7 +245,7 @@ def _versions(reported: Mapping[int, Status]) -> Iterator[CheckResult]:
 
 
 def _by_value(values: Mapping[int, str]) -> str:
-    """`0.1.0 at 1, 0.2.0 at 2, 3`."""
+    """Group members by value, as in `0.1.0 at 1; 0.2.0 at 2, 3`."""
     each = [
         (value, [node for node in values if values[node] == value]) for value in sorted(set(values.values()))
     ]

@@ -44,8 +44,8 @@ _FILES: Final = re.compile(r"^Max open files +(\d+|unlimited)", re.MULTILINE)
 
 
 def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
-    """`data`: a data directory, or where one will be. `secret`: the file, unless the member has
-    noted it."""
+    """Check the machine of the data directory `data`, which need not exist yet. Without `secret`,
+    check the secret file that the member last used."""
     directory = next((each for each in (data, *data.absolute().parents) if each.is_dir()), None)
     if directory is None or not os.access(directory, os.W_OK):
         raise InvalidInput(f"cannot write in {data}: run this as the user of the member")
@@ -64,7 +64,7 @@ def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
 
 
 def _member(data: Path) -> tuple[int | None, Mapping[str, Any]]:
-    """The process that has the directory, if it runs, and the settings of the last one."""
+    """Return the process that has the directory, if it runs, and the settings of the last one."""
     try:
         holder, line = read_lock(str(data))
     except OSError:
@@ -79,7 +79,7 @@ def _member(data: Path) -> tuple[int | None, Mapping[str, Any]]:
 
 
 def sync_times(directory: Path) -> list[float]:
-    """Seconds of each write with its sync, in order of size."""
+    """Measure writes with their fsync, and return the seconds in ascending order."""
     sync = getattr(os, "fdatasync", os.fsync)
     seconds: list[float] = []
     with tempfile.TemporaryFile(dir=directory) as file:
@@ -105,7 +105,8 @@ def judge_syncs(seconds: list[float], directory: Path) -> CheckResult:
 
 
 def check_files(process: int | None) -> CheckResult:
-    """Members raise their soft limit, so of one that does not run the hard one counts."""
+    """Check the limit of open files. A member raises its soft limit at the start, so the hard limit
+    counts if none runs."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     files = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
     with suppress(OSError):
@@ -125,7 +126,7 @@ def check_space(directory: Path) -> CheckResult:
 
 
 def check_processor(process: int | None, cgroups: Path = CGROUPS) -> CheckResult:
-    """The quota of a container or service, and whether it has been reached."""
+    """Check the quota of a container or service, and whether it has been reached."""
     groups = Path(f"/proc/{process or 'self'}/cgroup")
     quota, throttled = _cpu_limits(groups.read_text() if groups.exists() else "", cgroups)
     text = "no quota" if quota is None else f"a quota of {quota:g} CPUs"
@@ -138,7 +139,7 @@ def check_processor(process: int | None, cgroups: Path = CGROUPS) -> CheckResult
 
 
 def _cpu_limits(groups: str, cgroups: Path) -> tuple[float | None, int]:
-    """CPUs, None without a limit, and how often the group was throttled; for cgroups v1 and v2."""
+    """Return the CPU quota of a cgroup (None without one) and how often it was throttled."""
     for line in groups.splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and "cpu" not in controllers.split(","):
@@ -159,7 +160,8 @@ def _cpu_limits_in(directory: Path, *, is_v1: bool) -> tuple[float | None, int]:
 
 
 def check_file_system(directory: Path, mounts: str) -> CheckResult:
-    """`mounts`: in the form of /proc/self/mountinfo."""
+    """Check the type of the directory's file system. `mounts` is the text of
+    /proc/self/mountinfo."""
     real, kinds = directory.resolve(), dict[Path, str]()
     for line in mounts.splitlines():
         before, _, after = line.partition(" - ")
@@ -186,7 +188,7 @@ def check_secret(path: Path) -> CheckResult:
 
 
 def check_authentication(terms: Mapping[str, Any]) -> Iterator[CheckResult]:
-    """Of the last start in this directory."""
+    """Report an error if the member was last started open to everyone."""
     if not terms.get("insecure_no_auth") or terms.get("secret") or terms.get("tls"):
         return
     with suppress(InvalidInput):

@@ -1,53 +1,33 @@
-"""The commands `member` and `status`: who belongs to the cluster, and how it is doing."""
+"""The command `member`: lists, adds and removes the members of the cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import asdict
 from typing import Annotated, Final, TypeAlias
 
 import trio
 
-from quorker.admin import reads
 from quorker.admin.members import DONE, MemberRow, change_member, leaders_view, member_rows
-from quorker.admin.reads import run
-from quorker.admin.text import age_text, count_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import (
     Columns,
-    Fields,
-    print_fields,
-    print_json,
     print_note,
     print_result,
     print_rows,
-    print_table,
 )
 from quorker.cli.resources import read_back
 from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
 from quorker_core.errors import (
-    EXIT_NO_QUORUM,
     EXIT_OK,
     EXIT_REFUSED,
     EXIT_TIMEOUT,
     InvalidInput,
-    NotApplied,
     Rejected,
 )
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import Action, MemberChange
-from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.membership import check_change
-from quorker_transport.network.reachability import out_of_reach
-from quorker_transport.status_log import difference_text
 
-NOBODY: Final = 0
-LOOK_SECONDS: Final = 0.1
-COUNTS_SHOWN: Final = (
-    *("enqueued", "scheduled", "processing", "awaiting"),
-    *("failed", "quarantined", "succeeded", "deleted"),
-)
+POLL_SECONDS: Final = 0.1
 ROLES: Final = {"leader": "leads", "voter": "votes", "learner": "has no vote"}
 
 COLUMNS: Final[Columns[MemberRow]] = {
@@ -165,101 +145,4 @@ async def _row_of(connection: Connection, node: int, wait: float) -> MemberRow |
         row = next((each for each in member_rows(await connection.status()) if each.id == node), None)
         if row is None or not row.awaits_vote or trio.current_time() >= until:
             return row
-        await trio.sleep(LOOK_SECONDS)
-
-
-# Status -----------------------------------------------------------------------------------------
-
-status_program = client_program("status")
-
-
-@status_program.default
-async def status(*, client: ClientOptions = ClientOptions()) -> int:
-    """Show the member that answers, its cluster, and the jobs by state and queue.
-
-    Exit code 4 means that this member knows no leader.
-    """
-    async with client.connect() as connection:
-        _require_restored_state(await connection.status())
-        counts = (await connection.query("statistics", {})).value
-        queues = (await connection.query("queues", {"count": 100, "first": 0})).value
-        untaken = await run(connection, reads.untaken_tasks())
-        found = await connection.status()
-    if client.output != "table":
-        document = {"member": asdict(found), "jobs": counts, "queues": queues, "untaken_tasks": untaken}
-        print_json(document, client.output)
-    else:
-        print_status(found, counts, queues, untaken)
-    return EXIT_OK if found.leader != NOBODY else EXIT_NO_QUORUM
-
-
-def _require_restored_state(found: Status) -> None:
-    """Explain why a restored member answers no query before it has received the jobs."""
-    if found.applied_index == PLACEHOLDER_INDEX and found.node_id in found.learners:
-        raise NotApplied(
-            f"member {found.node_id} was restored and waits for the jobs, which member {min(found.members)} "
-            "holds: start that member and a majority of all members"
-        )
-
-
-def jobs_text(counts: Fields) -> str:
-    """How many jobs are in each state."""
-    return ", ".join(f"{counts[name]} {name}" for name in COUNTS_SHOWN if counts[name]) or "none"
-
-
-def raise_text(found: Status) -> str:
-    """When the leader raises the level, or what that waits for; "" at the newest one."""
-    if found.raise_in_ms is not None:
-        return found.raise_waits_for or f"in {found.raise_in_ms // 1000} s"
-    supports = dict(found.supports).get(found.node_id, found.level)
-    if found.node_id != found.leader:
-        return "`quorker upgrade status` says when" if supports > found.level else ""
-    return f"waits for node {found.node_id}, the leader" if 0 < supports < NEWEST else ""
-
-
-def print_status(found: Status, counts: Fields, queues: list[Fields], untaken: Mapping[str, int]) -> None:
-    age_ms = found.leader_contact_age_ms
-    missing = sum(node in found.members for node, _ in found.unreachable)
-    spare = max(0, (len(found.members) - 1) // 2 - missing)
-    rejoining = (
-        found.rejoining and f", rejoins without a vote: may have lost its {found.rejoining.replace('_', ' ')}"
-    )
-    heard = "" if age_ms is None else f", heard {age_ms} ms ago"
-    behind = "unknown without a leader" if found.lag is None else found.lag
-    print_fields(
-        {
-            "member": f"{found.node_id} ({found.role}, term {found.term}){rejoining}"
-            + (found.faulted and f", {found.faulted}"),
-            "cluster": found.cluster_id,
-            "version": found.version and f"{found.version}, level {found.level}",
-            "upgrade": raise_text(found),
-            "leader": "none known" if found.leader == NOBODY else f"{found.leader}{heard}",
-            "members": f"{', '.join(map(str, found.members))}: {len(found.members)} vote, {spare} may fail",
-            "learners": ", ".join(map(str, found.learners)),
-            "missing": out_of_reach(found),
-            "log": f"applied {found.applied_index}, committed {found.commit_index}, last {found.last_index}, "
-            f"behind by {behind}",
-            "others": ", ".join(f"{node} behind by {lacks}" for node, lacks in found.followers),
-            "clocks": ", ".join(
-                f"{node} {difference_text(ms)} {found.leader}, the leader" for node, ms in found.clocks
-            ),
-            "alarm": found.contradiction,
-            "jobs": jobs_text(counts),
-            "no server has": ", ".join(
-                f"{task} ({count_text(count, 'job')})" for task, count in untaken.items()
-            ),
-        }
-    )
-    if queues:
-        print()
-        rows = [
-            (
-                row["name"],
-                row["length"],
-                age_text(row.get("waiting_since_wt")),
-                row["fetched"],
-                f"yes: {row['reason']}" if row["paused"] else "no",
-            )
-            for row in queues
-        ]
-        print_table(("QUEUE", "WAITING", "OLDEST", "RUNNING", "PAUSED"), rows)
+        await trio.sleep(POLL_SECONDS)

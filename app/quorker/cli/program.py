@@ -61,7 +61,7 @@ COMMANDS: Final = (
     (
         Group("Inspect and change jobs", sort_key=1),
         {
-            "status": "quorker.cli.members:status_program",
+            "status": "quorker.cli.status:status_program",
             "job": "quorker.cli.jobs:job_program",
             "tail": "quorker.cli.tail:tail_program",
             "queue": "quorker.cli.cluster:queue_program",

@@ -6,9 +6,12 @@ from typing import Annotated, Any, Final
 
 import trio
 
-from quorker.cli.members import raise_text, seen_by_leader
+from quorker.admin.changes import submit_audited
+from quorker.admin.reads import run
+from quorker.cli.members import seen_by_leader
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Fields, print_note, print_one, print_result
+from quorker.cli.status import raise_text
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput
 from quorker_core.jobs.commands.bounds import NAME_CHARS_MAX
@@ -68,7 +71,7 @@ async def hold(
     if not 0 < len(reason) <= NAME_CHARS_MAX:
         raise InvalidInput(f"--reason has {len(reason)} characters: give 1 to {NAME_CHARS_MAX}")
     async with client.connect(writes=True) as connection:
-        await connection.submit(hold_level(reason))
+        await run(connection, submit_audited(client.actor, hold_level(reason), f"Hold the level: {reason}"))
     print_result(client.output, {"held": reason}, "the level is held: `quorker upgrade release` ends that")
 
 
@@ -76,7 +79,7 @@ async def hold(
 async def release(*, client: ClientOptions = ClientOptions()) -> None:
     """End `hold`: the level rises once all members have supported the next one for 5 minutes."""
     async with client.connect(writes=True) as connection:
-        await connection.submit(hold_level(""))
+        await run(connection, submit_audited(client.actor, hold_level(""), "Release the level"))
     print_result(client.output, {"held": ""}, "the level is not held any more")
 
 
@@ -93,7 +96,9 @@ async def finish(*, client: ClientOptions = ClientOptions()) -> int:
         return EXIT_REFUSED
     async with client.connect(writes=True) as connection:
         if found.raise_in_ms is not None:
-            await connection.submit(finish_raise(newest))
+            await run(
+                connection, submit_audited(client.actor, finish_raise(newest), f"Raise the level to {newest}")
+            )
         with trio.move_on_after(FINISH_SECONDS):
             level = await _wait_level(connection, newest)
             print_result(client.output, {"level": level}, f"the cluster is at level {level}")

@@ -1,7 +1,7 @@
-"""Whether a process is ready, as one line of text for probes and operators.
+"""Decides whether a process is ready, and says why not in one line.
 
-Whether it lives is another question: only a blocked event loop fails it. A restart mends neither a
-missing leader nor a full disk.
+Liveness is a separate question: only a blocked event loop fails it, because a restart fixes neither
+a missing leader nor a full disk.
 """
 
 from __future__ import annotations
@@ -17,8 +17,7 @@ LAG_MAX: Final = 1_000  # log entries
 
 
 def why_member_not_ready(status: Status) -> str:
-    """ "" for a member that knows a leader, has its vote, and lags by fewer than `LAG_MAX`
-    entries."""
+    """Return why a member is not ready, or "" if it knows a leader, votes and is up to date."""
     node = status.node_id
     if status.faulted:
         return f"it stops: {status.faulted}"
@@ -35,7 +34,7 @@ def why_member_not_ready(status: Status) -> str:
 
 
 def why_client_not_ready(client: Client) -> str:
-    """ "" for a client that is connected and, if it is a worker, takes jobs."""
+    """Return why a client is not ready, or "" if it is connected and, as a worker, takes jobs."""
     if not client.route.is_up:
         return "it is not connected to the cluster"
     worker = client.driver.worker

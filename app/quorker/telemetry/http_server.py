@@ -86,7 +86,7 @@ class _Server:
 
 
 async def _serve_request(stream: trio.SocketStream, pages: Pages) -> None:
-    """Never raises: the process works without its pages."""
+    """Answer one request. This never raises, because the process works without its pages."""
     http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
     try:
         request = await _receive(stream, http)
@@ -101,7 +101,7 @@ async def _serve_request(stream: trio.SocketStream, pages: Pages) -> None:
 
 
 async def _receive(stream: trio.SocketStream, http: h11.Connection) -> h11.Request | None:
-    """The request, once its body has passed; None if the connection ended before."""
+    """Read a whole request. Return None if the connection ends first."""
     request: h11.Request | None = None
     while True:
         event = http.next_event()
@@ -139,7 +139,8 @@ async def _send(stream: trio.SocketStream, http: h11.Connection, page: Page, *, 
 
 
 async def _refuse(stream: trio.SocketStream, http: h11.Connection, error: h11.RemoteProtocolError) -> None:
-    """Reads the rest too: the answer is lost if the connection closes before."""
+    """Send an error and read the rest of the request, because closing early could lose the
+    answer."""
     if http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
         with suppress(trio.BrokenResourceError):
             await _send(stream, http, Page(f"{error}\n", error.error_status_hint), has_body=True)

@@ -30,7 +30,7 @@ REFUSALS = {
     "ConnectionRefused": "refused",
     "ProtocolError": "protocol",
 }
-"""By the name under which the listener counts them."""
+"""Maps the names under which the listener counts refusals to the values of the label."""
 
 
 def member_samples(node: Node) -> Iterator[Sample]:
@@ -92,7 +92,7 @@ def _counted(node: Node) -> Iterator[Sample]:
 
 
 def _queues(tables: Tables) -> Iterator[Sample]:
-    """The first queues by name have their own values, the rest share one."""
+    """Yield the metrics of the queues. Queues beyond `LABELS_MAX` share one label."""
     names = sorted(tables.queues)
     groups = [(name, [tables.queues[name]]) for name in names[:LABELS_MAX]]
     if len(names) > LABELS_MAX:

@@ -17,7 +17,7 @@ Kind: TypeAlias = Literal["gauge", "counter", "histogram"]
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """`name` as Prometheus writes it, with the unit; a counter ends with `_total`."""
+    """Describes a metric. `name` is the name in Prometheus, with its unit."""
 
     name: str
     kind: Kind
@@ -38,13 +38,13 @@ Source: TypeAlias = Callable[[], Iterable[Sample]]
 
 
 class Registry:
-    """The metrics of one process. `sources`: by what they tell about."""
+    """Collects the metrics of one process from its named `sources`."""
 
     def __init__(self) -> None:
         self.sources: dict[str, Source] = {}
 
     def collect(self) -> dict[Metric, list[Sample]]:
-        """All samples, by metric."""
+        """Return all samples, by metric."""
         found: dict[Metric, list[Sample]] = {}
         for source in self.sources.values():
             for sample in source():

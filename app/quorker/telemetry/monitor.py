@@ -87,7 +87,7 @@ class Monitor:
 
     @asynccontextmanager
     async def observe(self) -> AsyncGenerator[Callable[[Node], None]]:
-        """`serve` for `NodeConfig.observe`."""
+        """Serve the pages like `serve`, in the form that `NodeConfig.observe` expects."""
         async with self.serve():
             yield self.watch_member
 

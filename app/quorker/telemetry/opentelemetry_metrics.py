@@ -84,7 +84,8 @@ class _Reader:
             self._fresh.wait(WAIT_SECONDS)
 
     def _collect(self) -> None:
-        """In the event loop that changes the counts. An error here would end it."""
+        """Read the registry on the event loop that changes the counts. An error would end that
+        loop."""
         try:
             self._found = self._registry.collect()
         except Exception:
@@ -110,7 +111,7 @@ def _register(meter: Meter, metric: Metric, reader: _Reader) -> None:
 
 
 def opentelemetry_name(metric: Metric) -> tuple[str, str]:
-    """(name, unit)."""
+    """Return the name and the unit of a metric in OpenTelemetry."""
     found = re.fullmatch(r"(.*?)(?:_(seconds|bytes|ratio))?(?:_total)?", metric.name)
     assert found is not None
     dots = -1 if metric.name.startswith("messaging_") else 2

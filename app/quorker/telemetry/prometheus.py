@@ -23,7 +23,7 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 def exposition(registry: Registry) -> str:
-    """All metrics in the text format."""
+    """Return all metrics in the text format."""
     collectors = CollectorRegistry(auto_describe=False)
     collectors.register(_Collector(registry))
     return generate_latest(collectors).decode()
@@ -54,6 +54,6 @@ def _family(metric: Metric, samples: list[Sample]) -> Family:
 
 
 def _buckets(histogram: Histogram) -> list[tuple[str, int]]:
-    """How many values there were up to each bound."""
+    """Return how many values there were up to each bound."""
     bounds = [*map(str, histogram.bounds), "+Inf"]
     return list(zip(bounds, accumulate(histogram.counts), strict=True))

@@ -30,7 +30,7 @@ def active_sdk() -> Any:
 
 
 def job_scope(grant: JobGrant) -> AbstractContextManager[None]:
-    """Events from the block name the job, and what the block tells Sentry ends with it."""
+    """Return a scope in which Sentry's events name the job. Tags set in it end with it."""
     sdk = active_sdk()
     return nullcontext() if sdk is None else _job_scope(sdk, grant)
 

@@ -33,7 +33,7 @@ class Tracing(Filter):
     order = -1000  # around all others
 
     def __init__(self, provider: trace.TracerProvider | None = None) -> None:
-        """`provider`: by default the global one."""
+        """Use this tracer provider, by default the global one."""
         self._tracer = trace.get_tracer("quorker", tracer_provider=provider)
         self._enqueuing: dict[str, Span] = {}  # by `traceparent`
         self._running: dict[int, Span] = {}  # by fence

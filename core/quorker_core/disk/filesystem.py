@@ -32,11 +32,11 @@ from quorker_core.errors import CorruptionError, StorageError, StorageFailed
 
 
 class NotUnderstood(CorruptionError):
-    """Intact bytes of a newer version. The directory is left as it is."""
+    """The bytes are intact, but a newer version wrote them. The directory is left as it is."""
 
 
 class DiskFull(StorageError):
-    """No space. The call had no effect: repeat it when there is space."""
+    """The disk has no space. The call had no effect: repeat it when there is space."""
 
 
 SECTOR_BYTES: Final = 512
@@ -44,14 +44,14 @@ TEMPORARY: Final = ".tmp"  # ends the names of unfinished files; the next start 
 
 
 class FileSystem(Protocol):
-    """Different threads may use different handles at the same time."""
+    """The files of one directory. Different threads may use different handles at the same time."""
 
     def listdir(self, directory: str) -> list[str]:
-        """The sorted names in a directory. Raises FileNotFoundError."""
+        """Return the sorted names in a directory. Raises FileNotFoundError."""
         ...
 
     def mkdir(self, directory: str) -> None:
-        """Raises FileExistsError."""
+        """Create a directory. Raises FileExistsError."""
         ...
 
     def open(self, path: str) -> int:
@@ -67,11 +67,11 @@ class FileSystem(Protocol):
         ...
 
     def size(self, handle: int) -> int:
-        """Bytes in the file."""
+        """Return the size of the file in bytes."""
         ...
 
     def pread(self, handle: int, size: int, offset: int) -> bytes:
-        """`size` bytes from `offset`, fewer only at the end of the file."""
+        """Return `size` bytes from `offset`, fewer only at the end of the file."""
         ...
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
@@ -95,7 +95,7 @@ class FileSystem(Protocol):
         ...
 
     def unlink(self, path: str) -> None:
-        """Raises FileNotFoundError."""
+        """Remove a file. Raises FileNotFoundError."""
         ...
 
     def fsync_dir(self, directory: str) -> None:
@@ -103,7 +103,7 @@ class FileSystem(Protocol):
         ...
 
     def free_bytes(self) -> int:
-        """Free space for an unprivileged process."""
+        """Return the free space for an unprivileged process."""
         ...
 
 
@@ -142,7 +142,7 @@ class GuardedFileSystem:
         return self._call(lambda: self._inner.create(path), "creating", path)
 
     def close(self, handle: int) -> None:
-        """Works after a failure too."""
+        """Close the handle, even after a failure."""
         try:
             self._inner.close(handle)
         except OSError as error:

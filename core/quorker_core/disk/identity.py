@@ -22,7 +22,8 @@ _CRC: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """`incarnation` counts how often the directory was opened; the state slots store it.
+    """Identifies a data directory and its owner. `incarnation` counts how often the directory was
+    opened; the state slots store it.
 
     `restore_epoch` (0 to 255) counts restores from a backup, so that a restored cluster gives
     larger tokens than before.
@@ -44,7 +45,7 @@ class Identity:
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """The IDENT file. The incarnation is not in it."""
+    """Return the IDENT file. The incarnation is not in it."""
     body = _BODY.pack(
         _MAGIC,
         FORMAT,
@@ -59,7 +60,8 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(data: bytes, path: str) -> Identity:
-    """Raises CorruptionError, or ConfigurationError for a newer format. Incarnation is 0."""
+    """Decode an IDENT file, with incarnation 0. Raises CorruptionError, or ConfigurationError for a
+    newer format."""
     if len(data) != IDENT_BYTES:
         raise CorruptionError(path, len(data), f"has {len(data)} bytes instead of {IDENT_BYTES}")
     body, crc = data[: _BODY.size], data[_BODY.size :]

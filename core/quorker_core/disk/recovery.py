@@ -2,10 +2,10 @@
 
 Let X be the first byte of the newest segment that is not a valid record.
 
-1. All bytes from X on are zero: the log ends cleanly. 2. X is in the last batch, and neither a
-later record nor a state slot proves that this batch was durable. It is a torn tail: the batch is
-dropped, its bytes are kept in another file. 3. Anything else is corruption. Nothing is changed or
-skipped.
+1. All bytes from X on are zero: the log ends cleanly.
+2. X is in the last batch, and neither a later record nor a state slot proves that this batch was
+   durable. It is a torn tail: the batch is dropped, and its bytes are kept in another file.
+3. Anything else is corruption. Nothing is changed or skipped.
 
 Older segments, and the first batch of each segment, are valid or corrupt, never torn: a segment
 gets its name once its first batch is durable. A valid last batch that is not proven durable is a
@@ -41,7 +41,7 @@ from quorker_core.raft.messages import NOBODY, Entry, HardState
 
 
 class BrokenLog(StorageError):
-    """A gap between entries."""
+    """The log has a gap between two entries."""
 
 
 class LogShape:
@@ -67,7 +67,7 @@ class LogShape:
         return twin
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at `index`, None if it is not on disk."""
+        """Return the term of the entry at `index`, None if it is not on disk."""
         if not self.first_index <= index <= self.last_index:
             return None
         return self._run_terms[bisect_right(self._run_starts, index) - 1]
@@ -89,7 +89,7 @@ class LogShape:
             self._run_terms.append(entry.term)
 
     def goes_on_with(self, entries: Sequence[Entry]) -> bool:
-        """Whether appending these changes nothing but `last_index`."""
+        """Return whether appending these changes nothing but `last_index`."""
         index, terms = self.last_index, self._run_terms
         for entry in entries:
             index += 1
@@ -116,7 +116,7 @@ class LogShape:
             self._run_starts, self._run_terms = [], []
 
     def compact(self, first_index: int) -> None:
-        """Entries before `first_index` are no longer on disk."""
+        """Record that the entries before `first_index` are no longer on disk."""
         if first_index <= self.first_index:
             return
         self.first_index = first_index
@@ -208,7 +208,7 @@ def recover_log(segments: Iterable[tuple[str, bytes]], owner: Identity, slot: Sl
 def _with_next(
     segments: Iterable[tuple[str, bytes]],
 ) -> Iterator[tuple[tuple[str, bytes], tuple[str, bytes] | None]]:
-    """Each segment with the next one; at most two in memory."""
+    """Yield each segment with the next one, keeping at most two in memory."""
     pending: tuple[str, bytes] | None = None
     for segment in segments:
         if pending is not None:
@@ -219,7 +219,7 @@ def _with_next(
 
 
 def segment_header(name: str, data: bytes, owner: Identity, path: str) -> SegmentHeader:
-    """The header of a segment, checked against its name and size. Raises CorruptionError."""
+    """Return the header of a segment, checked against its name and size. Raises CorruptionError."""
     header = wal.decode_segment_header(data, owner, path)
     if wal.segment_name(header.segment, header.next_index) != name:
         raise CorruptionError(path, 0, f"is segment {header.segment} under another name")
@@ -311,7 +311,7 @@ def judge_end(data: bytes, seed: int, segment: int, scan: Scan, slot: Slot, path
 
 
 def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> Position:
-    """The end of what is proven durable in the newest segment.
+    """Return the end of what is proven durable in the newest segment.
 
     Proofs are a later slot, a later batch or SEAL (written after the fsync returned), and, for the
     first batch of a segment, the name of the file.

@@ -61,21 +61,22 @@ class SegmentWriter:
 
     @property
     def first_index(self) -> int:
-        """The index of the oldest entry."""
+        """Return the index of the oldest entry."""
         return self.headers[0].next_index
 
     @property
     def log_bytes(self) -> int:
-        """The used part of all segments."""
+        """Return the used part of all segments."""
         return sum(header.size for header in self.headers[:-1]) + self.offset
 
     @property
     def wants_prepare(self) -> bool:
-        """The next segment is needed soon."""
+        """Return whether the next segment should be allocated now."""
         return self._prepared is None and self.offset * 2 > self._size
 
     def append(self, records: Sequence[Record], last_index: int, hard_state: HardState) -> bool:
-        """One write and one fdatasync. False, without effect, if the batch does not fit."""
+        """Append a batch with one write and one fdatasync. Return False, without effect, if the
+        batch does not fit."""
         offset = self.offset
         data, chain = wal.encode_batch(
             self._seed, self._chain, offset, self.last_batch + 1, records, last_index, hard_state
@@ -124,7 +125,7 @@ class SegmentWriter:
         self.offset, self._chain, self.last_batch = offset + len(data), chain, number
 
     def seal(self, last_index: int) -> None:
-        """Record that the last batch is durable, if there is room in the segment."""
+        """Record that the last batch is durable, if the segment has space for the seal."""
         if self._handle is None or self.offset + wal.SEAL_BYTES > self._size:
             return
         data, chain = wal.encode_seal(self._seed, self._chain, self.offset, self.last_batch, last_index)
@@ -205,7 +206,7 @@ class Reserve:
         self.is_held = False
 
     def adopt(self) -> None:
-        """Keep an existing file of the right size, else make a new one if there is room."""
+        """Keep an existing file of the right size, or make a new one if there is space."""
         if RESERVE in self._fs.listdir(""):
             handle = self._fs.open(RESERVE)
             self.is_held = self._size > 0 and self._fs.size(handle) == self._size

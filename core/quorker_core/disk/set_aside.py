@@ -75,7 +75,8 @@ def _write_twice(slots: StateSlots, slot: Slot) -> None:
 
 
 def surviving_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> HardState:
-    """Term and vote, marked ENTRIES if they are certain, HARD_STATE if later ones may be lost.
+    """Return term and vote, marked ENTRIES if they are certain, HARD_STATE if later ones may be
+    lost.
 
     They are certain if the newest segment is whole, or if nothing was written after the slot.
     """
@@ -91,7 +92,7 @@ def surviving_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> 
 
 
 def _newest_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> HardState | None:
-    """The last term and vote, None if they may be damaged."""
+    """Return the last term and vote, None if they may be damaged."""
     names = fs.listdir(WAL_DIRECTORY) if WAL_DIRECTORY in fs.listdir("") else []
     segments = sorted(
         (parsed, name) for name in names if (parsed := wal.parse_segment_name(name)) is not None
@@ -113,7 +114,7 @@ def _newest_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> Ha
 
 
 def _is_end_of_log(data: bytes, owner: Identity, slot: Slot) -> bool:
-    """Whether nothing was written after the end that the slot names.
+    """Return whether nothing was written after the end that the slot names.
 
     Zeros there prove it only if the end of the record before them is intact: damage to that sector
     would also remove later records.

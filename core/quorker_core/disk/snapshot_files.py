@@ -50,7 +50,7 @@ def encode_snapshot_record(record: SnapshotRecord) -> bytes:
 
 
 def decode_snapshot_record(data: bytes, installed: bool = False) -> SnapshotRecord | None:
-    """None if the bytes are malformed."""
+    """Decode a snapshot record. Return None if the bytes are malformed."""
     if len(data) < _FIXED.size:
         return None
     index, term, size, sha256, *counts, auto_leave = _FIXED.unpack_from(data)
@@ -101,7 +101,7 @@ class BlockEncoder:
 
 
 def read_blocks(read: ReadAt, path: str, offset: int, crc: int) -> Iterator[tuple[int, int, bytes]]:
-    """(kind, offset, payload) of each verified block from `offset` on, the footer last.
+    """Yield (kind, offset, payload) of each verified block from `offset` on, the footer last.
 
     Raises CorruptionError for a damaged block, a missing footer, or bytes after it.
     """
@@ -135,7 +135,7 @@ class SnapshotEncoder:
         self._sha256 = hashlib.sha256()
 
     def chunk(self, data: bytes) -> bytes:
-        """A block. Raises InvalidInput if `data` is too large."""
+        """Return the block for a chunk. Raises InvalidInput if `data` is too large."""
         if len(data) > CHUNK_BYTES_MAX:
             raise InvalidInput(f"a snapshot chunk of {len(data)} bytes: at most {CHUNK_BYTES_MAX}")
         self._size += len(data)
@@ -143,7 +143,7 @@ class SnapshotEncoder:
         return self._blocks.block(CHUNK, data)
 
     def record(self, installed: bool = False) -> SnapshotRecord:
-        """The record of the snapshot, with size and digest of the chunks so far."""
+        """Return the record of the snapshot, with size and digest of the chunks so far."""
         return SnapshotRecord(self._meta, self._size, self._sha256.digest(), installed)
 
     def footer(self) -> bytes:
@@ -151,7 +151,7 @@ class SnapshotEncoder:
 
 
 def read_snapshot(read: ReadAt, path: str, cluster_id: bytes, expected: SnapshotRecord) -> Iterator[bytes]:
-    """The verified chunks of a file.
+    """Yield the verified chunks of a file.
 
     Raises CorruptionError for a damaged block, and after the last chunk unless footer and digest
     match `expected`.
@@ -243,7 +243,8 @@ class SnapshotWriter:
             self._fs.unlink(self._temporary)
 
     def _publish(self) -> None:
-        """Footer, fsync, rename, fsync_dir: in this order, a crash leaves a whole file or none."""
+        """Write the footer, sync, rename, and sync the directory. In this order, a crash leaves a
+        whole file or none."""
         self._write(self._encoder.footer())
         handle = self._open_handle()
         self._fs.fdatasync(handle)
@@ -288,7 +289,7 @@ class SnapshotStore:
         return SnapshotWriter(self._fs, meta, self._cluster_id, temporary, adopt, self._release_reserve)
 
     def chunks(self, record: SnapshotRecord) -> Iterator[bytes]:
-        """The verified chunks of a file. Raises CorruptionError, also if it is missing."""
+        """Yield the verified chunks of a file. Raises CorruptionError, also if it is missing."""
         path = snapshot_path(record.meta)
         if path.rpartition("/")[2] not in self._fs.listdir(SNAPSHOT_DIRECTORY):
             raise CorruptionError(path, 0, "the file is missing")

@@ -29,7 +29,8 @@ _CRC: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """`sealed_*`: the last batch that was durable when this slot was written, and its end.
+    """The contents of a state slot. The `sealed_*` fields locate the last batch that was durable
+    when the slot was written.
 
     `state_machine`: the level that log and snapshots here need, 0 for none. `version`: the first
     version of quorker that supports it. 0.1.0 neither writes nor reads it.
@@ -69,7 +70,7 @@ def encode_slot(slot: Slot, dir_uuid: bytes) -> bytes:
 
 
 def decode_slot(data: bytes, dir_uuid: bytes | None) -> Slot | None:
-    """None unless these are the bytes of a slot of this directory (None: of any)."""
+    """Decode a slot. Return None if it is invalid, or if `dir_uuid` is given and differs."""
     if len(data) != SLOT_BYTES or _CRC.pack(zlib.crc32(data[:-4])) != data[-4:]:
         return None
     magic, written_format, forgotten, state_machine, owner, *numbers = _BODY.unpack_from(data)
@@ -85,7 +86,7 @@ def decode_slot(data: bytes, dir_uuid: bytes | None) -> Slot | None:
 
 
 def newest_slot(slots: tuple[Slot | None, Slot | None]) -> Slot:
-    """The slot that was written last. Raises CorruptionError if neither can be read."""
+    """Return the slot that was written last. Raises CorruptionError if neither can be read."""
     first, second = slots
     if first is None or second is None:
         found = first or second
@@ -131,7 +132,8 @@ class StateSlots:
 
 
 def read_slot(fs: GuardedFileSystem, name: str) -> bytes:
-    """The bytes of a slot file, one more than a slot if it is too long, none if it is missing."""
+    """Return the bytes of a slot file, one more than a slot if it is too long, none if it is
+    missing."""
     return read_file(fs, name, SLOT_BYTES + 1) if name in fs.listdir("") else b""
 
 

@@ -31,7 +31,7 @@ SEGMENT_BYTES_MIN: Final = 1 << 10
 
 @dataclass(frozen=True, slots=True)
 class StorageSettings:
-    """`reserve_bytes`: space kept for a full disk, 0 for none.
+    """The sizes and levels of a directory. `reserve_bytes` is the space kept for a full disk.
 
     `low_bytes`: with less free space, the disk is nearly full. `level`: what a new directory needs.
     `supports`: the highest level that the running version can apply; a directory that needs a
@@ -139,19 +139,21 @@ class LogStorage:
 
     @property
     def durable(self) -> DurableState:
-        """The recovered state. Only available before the first `write`, which frees its entries."""
+        """Return the recovered state. Only available before the first `write`, which frees its
+        entries."""
         if self._durable is None:
             raise StorageError("the recovered state was given up when the first batch was written")
         return self._durable
 
     @property
     def hard_state(self) -> HardState:
-        """The durable term and vote, and the newest commit index, which may not be durable."""
+        """Return the durable term and vote, and the newest commit index, which may not be
+        durable."""
         return self._hard_state
 
     @property
     def first_index(self) -> int:
-        """The oldest entry on disk, last_index + 1 if there is none."""
+        """Return the oldest entry on disk, last_index + 1 if there is none."""
         return self._shape.first_index
 
     @property
@@ -160,22 +162,22 @@ class LogStorage:
 
     @property
     def snapshots(self) -> tuple[SnapshotRecord, ...]:
-        """The durable snapshots, oldest first; at most two after `compact`."""
+        """Return the durable snapshots, oldest first; at most two after `compact`."""
         return self._shape.snapshots
 
     @property
     def log_bytes(self) -> int:
-        """The used part of the log's files."""
+        """Return the used part of the log's files."""
         return self._segments.log_bytes
 
     @property
     def segment(self) -> int:
-        """The number of the newest file of the log."""
+        """Return the number of the newest file of the log."""
         return self._segments.segment
 
     @property
     def segment_starts(self) -> list[int]:
-        """The first index of each file of the log, oldest first."""
+        """Return the first index of each file of the log, oldest first."""
         return [header.next_index for header in self._segments.headers]
 
     @property
@@ -184,12 +186,13 @@ class LogStorage:
 
     @property
     def is_low(self) -> bool:
-        """Nearly full: the rest is for snapshots and for commands that end or keep jobs."""
+        """Return whether the free space is needed for snapshots and for commands that finish
+        jobs."""
         return self.free_bytes < self._low_bytes
 
     @property
     def failure(self) -> str:
-        """The first failure, "" if there was none."""
+        """Return the first failure, "" if there was none."""
         return self._fs.broken
 
     # The log
@@ -197,7 +200,7 @@ class LogStorage:
     def write(self, batch: Sequence[Persist]) -> None:
         """Make these durable in order, with one write and one fdatasync if anything changed.
 
-        Raises StorageFailed, or DiskFull, without effect, if there is no room for a new segment.
+        Raises StorageFailed, or DiskFull, without effect, if there is no space for a new segment.
         """
         if len(batch) == 1 and self._append(batch[0]):
             return
@@ -214,8 +217,8 @@ class LogStorage:
             self._write_slots()  # only the slots store it
 
     def _append(self, persist: Persist) -> bool:
-        """The usual write, without a copy of the shape: the next entries, with nothing else, in the
-        segment that was written last. False, without effect, for any other."""
+        """Append entries to the current segment without copying the shape, which is the usual
+        write. Return False, without effect, if `persist` needs anything more."""
         entries, shape, promised = persist.entries, self._shape, self._hard_state
         hard_state = persist.hard_state or promised
         if (
@@ -274,7 +277,7 @@ class LogStorage:
 
     @property
     def level(self) -> int:
-        """Versions that do not support it cannot open this directory."""
+        """Return the level that a version must support to open this directory."""
         return self._level
 
     def need_level(self, level: int) -> None:
@@ -284,12 +287,13 @@ class LogStorage:
             self._write_slots()
 
     def _forget_received(self, index: int) -> None:
-        """The log names those up to `index` now, or a newer one."""
+        """Forget the received snapshots up to `index`, because the log names one at least as
+        new."""
         self._received = {name: record for name, record in self._received.items() if name[0] > index}
 
     @property
     def needs_seal(self) -> bool:
-        """There was a write since the last `seal`."""
+        """Return whether there was a write since the last `seal`."""
         return not self._sealed
 
     def seal(self) -> None:
@@ -303,7 +307,7 @@ class LogStorage:
 
     @property
     def wants_prepare(self) -> bool:
-        """Whether to call `prepare` now."""
+        """Return whether to call `prepare` now."""
         return self._segments.wants_prepare
 
     def prepare(self) -> None:
@@ -345,7 +349,7 @@ class LogStorage:
         return writer.finish()
 
     def snapshot_writer(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """The same, chunk by chunk."""
+        """Return a writer that saves a snapshot of the state machine chunk by chunk."""
         return self._store.writer(meta, self._adopt_own)
 
     def receive_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
@@ -353,7 +357,7 @@ class LogStorage:
         return self._store.writer(meta, self._adopt_received)
 
     def open_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """The verified chunks of a snapshot. Raises CorruptionError, also between chunks."""
+        """Yield the verified chunks of a snapshot. Raises CorruptionError, also between chunks."""
         received = self._received.get((meta.index, meta.term))
         for record in (*self._shape.snapshots, *([received] if received else ())):
             if record.meta == meta:
@@ -411,5 +415,6 @@ def _newest_index(snapshots: Sequence[SnapshotRecord]) -> int:
 
 
 def _mentions(snapshots: Sequence[SnapshotRecord]) -> Iterator[SnapshotRecord]:
-    """Records that name these snapshots, for a segment that must not depend on older ones."""
+    """Return records that name these snapshots, for a segment that must not depend on older
+    ones."""
     return (replace(record, installed=False) for record in snapshots)

@@ -67,7 +67,7 @@ class Found:
 
     @property
     def is_fresh(self) -> bool:
-        """No entry, snapshot, term or vote was ever written here."""
+        """Return whether no entry, snapshot, term or vote was ever written here."""
         return self.durable == DurableState() and not self.log.shape.snapshots
 
 
@@ -133,7 +133,7 @@ def _open_replaced(fs: GuardedFileSystem, identity: Identity, segment_bytes: int
 
 
 def is_unused(fs: GuardedFileSystem) -> bool:
-    """Whether it was never used. Raises CorruptionError if only its IDENT is missing."""
+    """Return whether it was never used. Raises CorruptionError if only its IDENT is missing."""
     names = fs.listdir("")
     if IDENT in names:
         return False
@@ -208,7 +208,7 @@ def _segments(fs: GuardedFileSystem) -> Iterator[tuple[str, bytes]]:
 def _choose_snapshot(
     fs: GuardedFileSystem, cluster_id: bytes, log: RecoveredLog
 ) -> tuple[SnapshotRecord | None, list[str]]:
-    """The newest intact snapshot that reaches the log, and notes on damaged ones.
+    """Return the newest intact snapshot that reaches the log, and notes on damaged ones.
 
     Raises CorruptionError if the log needs a snapshot and there is none.
     """
@@ -277,14 +277,14 @@ def keep_torn_bytes(fs: GuardedFileSystem, torn: Torn) -> str | None:
 def kept_snapshots(
     known: Sequence[SnapshotRecord], chosen: SnapshotRecord | None
 ) -> tuple[SnapshotRecord, ...]:
-    """The chosen snapshot and the one before it."""
+    """Return the chosen snapshot and the one before it."""
     if chosen is None:
         return ()
     return tuple(record for record in known if record.meta.index <= chosen.meta.index)[-2:]
 
 
 def describe_storage(files: FileSystem, entries: bool = False) -> Iterator[str]:
-    """Lines that describe a directory, for `quorker wal`; `entries` adds one for each entry.
+    """Yield lines that describe a directory, for `quorker wal`; `entries` adds one for each entry.
 
     The node must be stopped. Raises what a start would raise.
     """

@@ -111,13 +111,13 @@ def segment_name(segment: int, next_index: int) -> str:
 
 
 def parse_segment_name(name: str) -> tuple[int, int] | None:
-    """(segment, next_index), or None for other names."""
+    """Return (segment, next_index), or None for other names."""
     match = _NAME.fullmatch(name)
     return (int(match[2], 16), int(match[1])) if match else None
 
 
 def segment_seed(segment: int, dir_uuid: bytes) -> int:
-    """The seed of the record headers of one segment of one directory."""
+    """Return the seed of the record headers of one segment of one directory."""
     return crc32(segment.to_bytes(8, "little"), crc32(dir_uuid))
 
 
@@ -141,7 +141,7 @@ def encode_segment_header(header: SegmentHeader, owner: Identity) -> bytes:
 
 
 def first_chain(header: bytes) -> int:
-    """The chain value before the first record of a segment.
+    """Return the chain value before the first record of a segment.
 
     It leaves out the stored checksum: the CRC of data that ends with its own CRC is constant.
     """
@@ -149,7 +149,8 @@ def first_chain(header: bytes) -> int:
 
 
 def decode_segment_header(data: bytes, owner: Identity, path: str) -> SegmentHeader:
-    """Raises CorruptionError: a named segment has a durable header, so it is never torn."""
+    """Decode a segment header. An invalid one raises CorruptionError, because a segment gets its
+    name only when its header is durable."""
     header = data[:SEGMENT_HEADER_BYTES]
     if len(header) < SEGMENT_HEADER_BYTES:
         raise CorruptionError(path, len(header), "the file ends inside its header")
@@ -175,7 +176,7 @@ def encode_batch(
     last_index: int,
     hard_state: HardState,
 ) -> tuple[bytes, int]:
-    """The bytes of a batch at `offset`, and the chain value after it."""
+    """Return the bytes of a batch at `offset`, and the chain value after it."""
     pieces: list[bytes] = []
     place = offset
     for record in records:
@@ -207,14 +208,14 @@ def _rare_record(record: Truncate | SnapshotRecord) -> tuple[int, int, int, byte
 
 
 def encode_seal(seed: int, chain: int, offset: int, batch: int, last_index: int) -> tuple[bytes, int]:
-    """The bytes of the SEAL of `batch`, and the chain value after it."""
+    """Return the bytes of the SEAL of `batch`, and the chain value after it."""
     body = _RECORD.pack(0, SEAL, _VERSION, 0, batch, last_index, crc32(b"", chain))
     chain = crc32(body, seed + offset & _MASK)
     return body + _CRC.pack(chain), chain
 
 
 def header_at(data: bytes, offset: int, seed: int) -> RecordHeader | None:
-    """The record header written at this offset, if any. Its payload may be damaged."""
+    """Return the record header written at this offset, if any. Its payload may be damaged."""
     if offset + RECORD_HEADER_BYTES > len(data):
         return None
     header: RecordHeader = frozen.new_tuple(RecordHeader, _RECORD_WITH_CRC.unpack_from(data, offset))
@@ -228,7 +229,7 @@ def record_end(header: RecordHeader, offset: int) -> int:
 
 
 def payload_of(data: bytes, offset: int, header: RecordHeader, chain: int) -> bytes | None:
-    """The payload of this header, if it matches its checksum and is padded with zeros."""
+    """Return the payload of this header, if it matches its checksum and is padded with zeros."""
     start = offset + RECORD_HEADER_BYTES
     end = start + header.length
     payload = data[start:end]
@@ -238,7 +239,7 @@ def payload_of(data: bytes, offset: int, header: RecordHeader, chain: int) -> by
 
 
 def split_entry(payload: bytes) -> tuple[int, bytes]:
-    """Term and data of an ENTRY. Raises struct.error if it is too short."""
+    """Return the term and data of an ENTRY. Raises struct.error if it is too short."""
     return _TERM.unpack_from(payload)[0], payload[_TERM.size :]
 
 
@@ -334,7 +335,7 @@ def _batch(
     path: str,
     offset: int,
 ) -> WalBatch:
-    """Raises CorruptionError if the COMMIT does not match its batch."""
+    """Assemble a batch. Raises CorruptionError if its COMMIT record does not match."""
     try:
         count, last_index, term, voted_for, commit_index = COMMIT_PAYLOAD.unpack(payload)
     except StructError:
@@ -361,7 +362,7 @@ def _record(header: RecordHeader, payload: bytes, path: str, offset: int) -> Rec
 
 
 def first_nonzero(data: bytes, offset: int) -> int | None:
-    """The offset of the first non-zero byte from `offset` on.
+    """Return the offset of the first non-zero byte from `offset` on.
 
     Each start searches a whole segment: comparing takes 1 ms, stripping zeros would take 100.
     """
@@ -373,7 +374,7 @@ def first_nonzero(data: bytes, offset: int) -> int | None:
 
 
 def later_record(data: bytes, seed: int, torn_batch: int, torn_start: int, offset: int) -> int | None:
-    """The offset of a record that proves that `torn_batch` was durable, from `offset` on.
+    """Return the offset of a record that proves that `torn_batch` was durable, from `offset` on.
 
     These records do: any of a later batch, a SEAL of this batch, and a COMMIT of this batch that
     names another start than `torn_start` (then a durable SEAL before the batch is damaged).

@@ -20,15 +20,15 @@ SESSIONS_MAX: Final = 1000  # of one command
 
 
 class Absences:
-    """`check_at_ms`: when the leader stops grants to the sessions that have not spoken since it was
-    elected, or since their member was gone."""
+    """Suspends sessions without a connection. At `check_at_ms`, the leader suspends those that have
+    sent nothing since its election, or since their member disconnected."""
 
     def __init__(self, replica: Replica) -> None:
         self.check_at_ms = NEVER
         self._replica = replica
 
     def on_gone(self, session_ids: Iterable[int]) -> None:
-        """The connections of these sessions ended."""
+        """Suspend these sessions, whose connections have ended."""
         store, heard, taking = self._replica.store, self._replica.heard_through, list[int]()
         for each in session_ids:
             heard.pop(each, None)  # until it speaks again
@@ -40,12 +40,13 @@ class Absences:
             self._check_later()  # the log may refuse the command, and nobody repeats it
 
     def on_member_gone(self, peer: NodeId) -> None:
-        """At the leader: its clients are gone with it, until they come back through another."""
+        """Suspend the sessions of a disconnected member until they return through another one."""
         heard = self._replica.heard_through
         self.on_gone([session_id for session_id, through in heard.items() if through == peer])
 
     def on_leader_changed(self) -> None:
-        """The former leader may have died with its workers. Those that live speak in a moment."""
+        """Suspend all sessions until they send a command: workers may have died with the old
+        leader."""
         self.check()
         self._check_later()  # for the sessions in entries that are not applied yet
 

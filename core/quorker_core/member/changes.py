@@ -26,7 +26,7 @@ _VOTER, _LEARNER, _REMOVED = "voter", "learner", "removed"
 
 
 class Action(IntEnum):
-    """What to do with one member. The numbers travel."""
+    """The kinds of membership change. Their numbers are part of the protocol."""
 
     ADD = 1
     PROMOTE = 2
@@ -37,7 +37,8 @@ class Action(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """`address`: "host:port". `stays_learner`: of ADD. `force`: even if no majority is left."""
+    """A requested change of one member. `stays_learner` applies to ADD. With `force`, a member is
+    removed even if no majority is left."""
 
     action: Action
     node_id: NodeId
@@ -93,7 +94,7 @@ class MemberPlan:
 
 
 def table_in(store: JobStore) -> MemberTable:
-    """This member's copy of the table, without malformed rows."""
+    """Return this member's copy of the table, without malformed rows."""
     places, removed = dict[NodeId, MemberEntry](), set[NodeId]()
     for name, value in (store.collections.hashes.entries(ADDRESSES_KEY) or {}).items():
         aim, _, address = (value or "").partition(" ")
@@ -105,7 +106,8 @@ def table_in(store: JobStore) -> MemberTable:
 
 
 def plan(view: ClusterView, asked: MemberChange) -> MemberPlan:
-    """How to make the requested change. Raises `Rejected` with the reason if it cannot be made."""
+    """Return how to make the requested change. Raises `Rejected` with the reason if it cannot be
+    made."""
     match asked.action:
         case Action.ADD:
             return _add(view, asked)
@@ -131,12 +133,12 @@ def check_successor(view: ClusterView, node: NodeId) -> None:
 
 
 def awaiting_vote(learners: Iterable[NodeId], places: Mapping[NodeId, MemberEntry]) -> tuple[NodeId, ...]:
-    """The learners that get a vote once they have caught up; see `due_promotion`."""
+    """Return the learners that get a vote once they have caught up; see `due_promotion`."""
     return tuple(node for node in learners if node in places and places[node].votes)
 
 
 def due_promotion(view: ClusterView) -> MemberPlan | None:
-    """The promotion of a learner that has caught up, unless that would leave no majority."""
+    """Return the promotion of a learner that has caught up, unless that would leave no majority."""
     for node in awaiting_vote(view.configuration.learners, view.table.places):
         is_ready = node in view.connected and view.lacks.get(node, CAUGHT_UP_ENTRIES + 1) <= CAUGHT_UP_ENTRIES
         if is_ready and _has_majority(view, (*view.voters, node)):
@@ -207,7 +209,8 @@ def _check_free(view: ClusterView, asked: MemberChange) -> None:
 
 
 def _address_of(view: ClusterView, node: NodeId) -> str:
-    """Raises `Rejected` if it is unknown: then new members could not reach this one."""
+    """Return a member's address. Raises `Rejected` if it is unknown, because new members could not
+    reach that member."""
     address = view.addresses.get(node, "")
     if not address:
         raise Rejected(
@@ -222,7 +225,8 @@ def _has_majority(view: ClusterView, voters: Collection[NodeId]) -> bool:
 
 
 def _planned(view: ClusterView, kind: ChangeKind, node: NodeId, place: MemberEntry | None) -> MemberPlan:
-    """The step, with rows for `node` (None: removed) and for members that the table lacks."""
+    """Return the step, with rows for `node` (None: removed) and for members that the table
+    lacks."""
     rows: dict[NodeId, MemberEntry | None] = {node: place}
     for member in view.configuration.members():
         if member not in view.table.places and member not in rows:
@@ -231,7 +235,7 @@ def _planned(view: ClusterView, kind: ChangeKind, node: NodeId, place: MemberEnt
 
 
 def rows_group(rows: Mapping[NodeId, MemberEntry | None]) -> bytes:
-    """The commands that write these rows; None: removed."""
+    """Return the commands that write these rows; None: removed."""
     fields = tuple((str(node), _row(place)) for node, place in sorted(rows.items()))
     return encode_group(0, 0, [(0, encode(SetRangeInHash(ADDRESSES_KEY, fields)))])
 

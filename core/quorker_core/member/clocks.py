@@ -25,20 +25,20 @@ CHECK_MS: Final = 5_000
 
 
 def clock_differences(tables: Tables) -> dict[NodeId, int]:
-    """Members whose clocks differ from the leader's by more than a second, in ms; above 0 if
+    """Return members whose clocks differ from the leader's by more than a second, in ms; above 0 if
     ahead."""
     stored = tables.collections.hashes.entries(CLOCKS_KEY) or {}
     return {int(node): int(ms) for node, ms in stored.items() if ms and _is_number(ms) and _is_number(node)}
 
 
 def _is_number(text: str) -> bool:
-    """Anybody may write to a hash."""
+    """Check a stored value, because any client may write to the hash."""
     digits = text.removeprefix("-")
     return digits.isascii() and digits.isdecimal() and len(digits) < 16
 
 
 class ClockWatch:
-    """Looks at one command of a client here at a time."""
+    """Measures the difference to the leader's clock with one command at a time."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -64,7 +64,8 @@ class ClockWatch:
             self._judge(sent_wt)
 
     def _judge(self, sent_wt: int) -> None:
-        """A difference counts the second time: a repeated command may be in the log for long."""
+        """Record a difference when it is seen twice, because a resent command may have an old
+        entry."""
         wt = self._replica.store.wt
         ahead_ms = max(0, sent_wt - wt) or min(0, self._replica.wall_ms - wt)
         if abs(ahead_ms) <= CLOCK_ERROR_MS:

@@ -62,14 +62,14 @@ class DivergenceDetector:
     _alarmed_index: int = 0
 
     def remember(self, index: int, digest: bytes) -> None:
-        """This member has applied `index`. Indexes must rise."""
+        """Store this member's digest after `index`. Indexes must rise."""
         own = self._own
         own[index] = digest
         if len(own) > REMEMBERED:
             own.popitem(last=False)  # a dict would step over all that have gone
 
     def begin_anew(self, index: int, digest: bytes) -> None:
-        """A snapshot replaced the state."""
+        """Forget all digests and claims, because a snapshot has replaced the state."""
         self._own, self._claims = OrderedDict({index: digest}), {}
 
     def hear(self, claim: DigestClaim, voters: JointVoters) -> ClaimResult:
@@ -88,7 +88,7 @@ class DivergenceDetector:
         return reaction
 
     def _alarm(self, index: int, own: bytes | None) -> Contradicted | None:
-        """One alarm for each index."""
+        """Return an alarm, unless this index or a later one has caused one."""
         if index <= self._alarmed_index:
             return None
         self._alarmed_index = index

@@ -26,7 +26,8 @@ ABOUT: Final = ("job_id", "batch_id", "recurring_id", "queue", "resource", "key"
 
 
 def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[Row]:
-    """Newest first. `asked`: by a client, `count` entries `before` this index, 0 for the end.
+    """Describe the `count` entries `before` an index (0 for the end) that a client requests, newest
+    first.
 
     `at_wt` is 0 where it is unknown. Raises `InvalidInput`.
     """
@@ -72,7 +73,7 @@ def _commands(group: bytes) -> Iterator[str]:
 
 
 def command_words(command: Command) -> str:
-    """`requeue job 01JF…`."""
+    """Describe a command, as in `requeue job 01JF…`."""
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", type(command).__name__).lower()
     if isinstance(command, EnqueueJobs):
         tasks = dict.fromkeys(job.task for job in command.jobs)

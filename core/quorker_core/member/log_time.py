@@ -32,13 +32,13 @@ class LogClock:
         return self.base_lt + max(0, now_ms - self.since_ms)
 
     def stamp(self, now_ms: int, wall_ms: int, rules: Rules) -> tuple[int, int]:
-        """(lt, wt) for a batch."""
+        """Return (lt, wt) for a batch."""
         self.wt = rules.wall_time(self.wt, wall_ms)
         return self.lt(now_ms), self.wt
 
 
 def batch_in(entry: Entry) -> bytes:
-    """The commands for the job store in this entry, if any."""
+    """Return the commands for the job store in this entry, if any."""
     if entry.kind is NORMAL:
         return entry.data
     change = membership.decode(entry)
@@ -46,12 +46,12 @@ def batch_in(entry: Entry) -> bytes:
 
 
 def level_in(entry: Entry) -> int:
-    """The level to which this entry raises the state machine; 0 for any other entry."""
+    """Return the level to which this entry raises the state machine; 0 for any other entry."""
     return entry.data[0] if entry.kind is LEVEL and entry.data else 0
 
 
 def stamp_of(entry: Entry) -> tuple[int, int] | None:
-    """(lt, wt) of the batch in this entry, if any."""
+    """Return (lt, wt) of the batch in this entry, if any."""
     data = batch_in(entry)
     if not data:
         return None

@@ -36,7 +36,8 @@ _SESSION: Final = itemgetter(0)
 
 @record
 class Replies:
-    """(session, sequence number, reply) each; for an opened session, (0, its nonce, reply)."""
+    """Replies to one client, as (session, sequence number, reply). The reply that opens a session
+    is (0, nonce, reply)."""
 
     replies: list[tuple[int, int, Reply]]
 
@@ -65,7 +66,7 @@ class SendToClient(Generic[ClientT]):
 
 @record
 class RefuseForwarded:
-    """Tell a member that a group which it forwarded was not appended."""
+    """Notify a member that a group which it forwarded was not appended."""
 
     to: NodeId
     refused: ProposeRefused
@@ -84,13 +85,14 @@ HANDLED: Final = (Applied, Refused, ReadReady, ReadFailed)
 
 
 class Member(Generic[ClientT]):
-    """`ClientT`: how the driver identifies a client, which owns the sessions it opened or resumed.
+    """Connects a replica with its clients. `ClientT` is how the driver identifies a client, which
+    owns the sessions that it opened or resumed.
 
     Pass messages of other members, times and disk completions to `replica`.
     """
 
     def __init__(self, replica: Replica, upgrade: Upgrade | None = None) -> None:
-        """`upgrade`: by default, the level is never raised."""
+        """Create a member. Without `upgrade`, it never raises the level."""
         self.replica = replica
         self.waits = Waits(replica)
         self.upgrade = upgrade or Upgrade(replica)
@@ -130,7 +132,7 @@ class Member(Generic[ClientT]):
         self._repeat_missed(session_id)
 
     def detach(self, client: ClientT) -> None:
-        """The client's connection ended."""
+        """Forget a client whose connection has ended, and suspend its sessions."""
         self.absences.on_gone([key for key, known in self._by_session.items() if known is client])
         self._by_session = {key: known for key, known in self._by_session.items() if known is not client}
         self._by_nonce = {key: known for key, known in self._by_nonce.items() if known is not client}
@@ -140,7 +142,7 @@ class Member(Generic[ClientT]):
         return list(dict.fromkeys((*self._by_session.values(), *self._by_nonce.values())))
 
     def query(self, name: str, args: dict[str, Any], now_ms: int) -> tuple[Any, int, int]:
-        """An answer from memory: (value, log index of the state, age in ms)."""
+        """Return an answer from memory: (value, log index of the state, age in ms)."""
         return self.replica.store.query(name, args), self.replica.store_index, self.waits.age_ms(now_ms)
 
     # ------------------------------------------------------------------ other members
@@ -178,7 +180,7 @@ class Member(Generic[ClientT]):
             self._offer_leadership(DISK_SLOW)
 
     def peer_connected(self, peer: NodeId, supports: int) -> None:
-        """`supports`: the highest level that it can apply."""
+        """Record that a member has connected, and the highest level that it `supports`."""
         self.upgrade.on_connected(peer, supports)
 
     def peer_unreachable(self, peer: NodeId) -> None:
@@ -215,13 +217,13 @@ class Member(Generic[ClientT]):
 
     @property
     def lacks(self) -> dict[NodeId, int]:
-        """At the leader: how many entries each other member is not known to hold."""
+        """Return how many entries each other member is not known to hold. Only the leader knows."""
         raft = self.replica.raft
         progress = raft.progress.items() if self.replica.is_leader else ()
         return {node: raft.last_index - known.match_index for node, known in progress if node != raft.node_id}
 
     def view(self, addresses: Mapping[NodeId, str], connected: Collection[NodeId]) -> ClusterView:
-        """What a leader needs to judge a membership change."""
+        """Return what a leader needs to judge a membership change."""
         raft = self.replica.raft
         reached = [node for node in connected if not raft.progress[node].rejoin]
         table = table_in(self.replica.store)
@@ -233,7 +235,7 @@ class Member(Generic[ClientT]):
         return due is not None and self.replica.change_members(due.change, due.group) > 0
 
     def sees_majority(self, connected: Collection[NodeId]) -> bool:
-        """Whether this member and the connected ones are a majority."""
+        """Return whether this member and the connected ones are a majority."""
         votes = dict.fromkeys((self.replica.node_id, *connected), True)
         return joint_vote_result(self.replica.raft.configuration.voters, votes) is VoteResult.WON
 
@@ -246,7 +248,8 @@ class Member(Generic[ClientT]):
     # ------------------------------------------------------------------ output
 
     def next_deadline(self) -> int:
-        """Absolute ms at which to call `replica.tick` or `drain`; far away if nothing is due."""
+        """Return the time at which to call `replica.tick` or `drain`, far away if nothing is
+        due."""
         checks = self.waits.ask_at_ms, self.upgrade.check_at_ms, self.absences.check_at_ms
         deadline, own = self.replica.next_deadline(), min(checks)
         if not self.replica.has_space and self._wants_successor():
@@ -254,7 +257,8 @@ class Member(Generic[ClientT]):
         return own if deadline is None or own < deadline else deadline
 
     def drain(self) -> Sequence[MemberEffect[ClientT]]:
-        """Everything the driver must do, in order: the replica's effects, then client messages."""
+        """Return everything the driver must do, in order: the replica's effects, then client
+        messages."""
         replica, waits = self.replica, self.waits
         now_ms = replica.now_ms
         if now_ms >= waits.ask_at_ms:
@@ -284,7 +288,8 @@ class Member(Generic[ClientT]):
         self.waits.on_finished(effect.outcome.finished)
 
     def _deliver_outcome(self, outcome: ApplyResult) -> None:
-        """Replies to one client are one effect, unless a notice comes between them."""
+        """Queue the replies and notices of an entry. Consecutive replies to a client share one
+        effect."""
         for session_id, replies in groupby(outcome.replies, _SESSION):
             if not session_id:
                 self._reply_to_openings(replies)
@@ -297,7 +302,8 @@ class Member(Generic[ClientT]):
                 self._outbox.append(SendToClient(client, Notices([*notices])))
 
     def _replies_to(self, client: ClientT) -> list[tuple[int, int, Reply]]:
-        """Those that are about to be told, to which more may be added."""
+        """Return the list of replies that this client is about to get, so that more can be
+        added."""
         replies = self._replies.get(client)
         if replies is None:
             replies = self._replies[client] = []

@@ -52,7 +52,7 @@ class Freshness:
         self._asked.pop(context, None)
 
     def age_ms(self, reached: int, now_ms: int) -> int:
-        """How old the state at index `reached` may be; UNKNOWN without proof."""
+        """Return how old the state at index `reached` may be; UNKNOWN without proof."""
         if self._proven_ms is not None and self._index <= reached:
             return max(0, now_ms - self._proven_ms)
         if self._older_ms is not None and self._older_index <= reached:
@@ -60,7 +60,7 @@ class Freshness:
         return UNKNOWN
 
     def is_stale(self, now_ms: int) -> bool:
-        """Whether to request another read: the last request, answered or not, is too old."""
+        """Return whether to request another read: the last request, answered or not, is too old."""
         return self._last_asked_ms is None or now_ms - self._last_asked_ms >= self.refresh_ms
 
 
@@ -115,7 +115,7 @@ class Waits:
             self._by_job.pop(wait.job_id, None)
 
     def _is_over(self, wait: Wait) -> bool:
-        """If not, remember what the wait depends on."""
+        """Return whether the wait has ended. If it has not, remember what it depends on."""
         if wait.index > self._replica.store_index:
             self.behind[wait] = None
             return False
@@ -128,7 +128,7 @@ class Waits:
     # ------------------------------------------------------------------ reads
 
     def age_ms(self, now_ms: int) -> int:
-        """How old an answer may be. Requests a new read if the last one is too old."""
+        """Return how old an answer may be. Requests a new read if the last one is too old."""
         if self._freshness.is_stale(now_ms):
             self.ask_at_ms = 0
         return self._freshness.age_ms(self._replica.store_index, now_ms)
@@ -175,7 +175,7 @@ class Waits:
         self._by_job.clear()
 
     def take_over(self) -> list[Wait]:
-        """The waits that ended since the last call."""
+        """Return the waits that ended since the last call."""
         if self.behind:
             index = self._replica.store_index
             reached = [wait for wait in self.behind if wait.index <= index]

@@ -67,7 +67,7 @@ OWN_GROUPS: Final = 0  # the session number of commands that the leader itself p
 
 @dataclass(frozen=True, slots=True)
 class ReplicaConfig:
-    """Sizes in bytes, times in milliseconds."""
+    """The settings of a replica. Sizes are in bytes, times in milliseconds."""
 
     raft: RaftConfig
     rounds_in_flight_max: int = 2
@@ -87,7 +87,7 @@ class ReplicaConfig:
 
     @property
     def leader_silent_ms(self) -> int:
-        """The time after which a voter would have campaigned."""
+        """Return the time after which a voter would have campaigned."""
         return 2 * self.raft.election_timeout
 
 
@@ -136,7 +136,7 @@ class Replica:
     def start(
         cls, config: ReplicaConfig, durable: DurableState, store: JobStore, now_ms: int, wall_ms: int
     ) -> Replica:
-        """`store`: the contents of the snapshot of `durable`, empty if there is none."""
+        """Create a replica. `store` has the state of the snapshot in `durable`, or is empty."""
         raft = Raft(config.raft, durable, now_ms)
         replica = cls(config, raft, store, now_ms, wall_ms)
         replica.snapshots = SnapshotPlan(replica)
@@ -171,7 +171,8 @@ class Replica:
         heard[session_id] = origin
 
     def _has_leader_contact(self) -> bool:
-        """Whether to forward to the leader: a silent one may get our groups, but its replies fail.
+        """Return whether to forward to the leader: a silent one may get our groups, but its replies
+        fail.
 
         Then the sessions of our clients would live on, and their grants would be stuck.
         """
@@ -194,7 +195,8 @@ class Replica:
 
     @property
     def is_changing_members(self) -> bool:
-        """Whether this leader has an unapplied membership change, or a joint configuration."""
+        """Return whether this leader has an unapplied membership change, or a joint
+        configuration."""
         leader = self.raft.acting_as
         is_pending = isinstance(leader, Leader) and leader.pending_config_index > self.raft.applied_index
         return is_pending or self.raft.configuration.is_joint
@@ -222,7 +224,7 @@ class Replica:
         return self.raft.last_index > before
 
     def need_level(self, level: int) -> None:
-        """The next snapshot to be received needs this level."""
+        """Record that the snapshot that is being received needs this level."""
         self._need_level(level)
 
     def _need_level(self, level: int) -> None:
@@ -316,11 +318,11 @@ class Replica:
 
     @property
     def waits_to_apply(self) -> bool:
-        """Whether the next `drain` will apply entries if it has nothing to send or write."""
+        """Return whether the next `drain` will apply entries if it has nothing to send or write."""
         return bool(self._postponed) and self.loading is None
 
     def next_deadline(self) -> int | None:
-        """Absolute ms at which `tick` has something to do, or None."""
+        """Return the time at which `tick` has something to do, or None."""
         deadline = self.raft.next_deadline()
         if not self._can_maintain():
             return deadline  # the obstacle ends with an apply, which wakes the driver anyway
@@ -338,7 +340,7 @@ class Replica:
     # ------------------------------------------------------------------ proposing
 
     def _queue(self, group: PendingGroup) -> None:
-        """Over the limits, urgent groups go first, in reserved room; others are refused."""
+        """Queue a group for the next entry. Beyond the limits, only urgent groups are accepted."""
         config = self.config
         if not self.has_space and not fits_full_disk(group.bytes):
             self._refuse(group, DropReason.DISK_FULL)
@@ -414,7 +416,8 @@ class Replica:
 
     @property
     def has_applied_own_term(self) -> bool:
-        """Only then a leader knows everything that was decided before its term."""
+        """Return whether an entry of this term is applied, and with it all that earlier terms
+        decided."""
         return self.raft.log.term_at(self.store_index) == self.raft.term
 
     # ------------------------------------------------------------------ Raft's effects
@@ -487,7 +490,8 @@ class Replica:
             self.clock.take_over(*self._latest_stamp(), self.now_ms)
 
     def _latest_stamp(self) -> tuple[int, int]:
-        """(lt, wt) of the newest batch in the log, committed or not, else of the job store."""
+        """Return (lt, wt) of the newest batch in the log, committed or not, else of the job
+        store."""
         log = self.raft.log
         for index in range(self.raft.last_index, max(self.store_index, self.raft.first_index - 1), -1):
             (entry,) = log.entries(index, index + 1)
@@ -500,11 +504,11 @@ class Replica:
 
     @property
     def store_index(self) -> int:
-        """The last index that the job store contains."""
+        """Return the last index that the job store contains."""
         return max(self.store.applied_index, self.raft.applied_index)
 
     def _apply_postponed(self) -> bool:
-        """False if there was nothing to apply."""
+        """Apply the committed entries. Return False if there were none."""
         if not self.waits_to_apply:
             return False
         entries, self._postponed = self._postponed, deque()
@@ -542,7 +546,7 @@ class Replica:
     # ------------------------------------------------------------------ comparing digests
 
     def _claim(self) -> list[PendingGroup]:
-        """The leader's own digest, added to some batches. It never causes a batch."""
+        """Return the leader's own digest, added to some batches. It never causes a batch."""
         index = self.store.applied_index
         is_early = index - self._claimed_index < self.config.claim_every_entries
         if is_early or self.raft.configuration.voters.is_single:
@@ -556,14 +560,14 @@ class Replica:
         )
 
     def _on_claim(self, claim: DigestClaim) -> None:
-        """All members receive the same claims; their reaction is not replicated."""
+        """Compare a member's digest with ours. The reaction is not replicated."""
         reaction = self._agreement.hear(claim, self.raft.configuration.voters)
         if reaction.report is not None:
             self._report(self._group_of(reaction.report))
         self._effects.extend(each for each in (reaction.alarm, reaction.verdict) if each is not None)
 
     def _report(self, group: PendingGroup) -> None:
-        """It may be lost: the leader's next claim will differ as well."""
+        """Submit our own digest. If it is lost, the leader's next claim causes another report."""
         if self.is_leader:
             self._queue(group)
         elif self.raft.leader != NOBODY:

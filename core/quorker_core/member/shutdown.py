@@ -38,7 +38,8 @@ class Shutdown:
         self._leads_until_ms = 0
 
     def is_over(self, connected: Collection[NodeId], now_ms: int) -> bool:
-        """`connected`: the members that this one can reach."""
+        """Take the next step, and return whether the process may end. `connected` has the members
+        that this one can reach."""
         if now_ms - self._began_ms >= STOP_MS or not self._member.sees_majority(connected):
             return True
         return not self._keeps_sessions(now_ms) and not self._leads(connected, now_ms)
@@ -52,7 +53,7 @@ class Shutdown:
         return may_open or any(each in self._member.replica.store.sessions for each in self._closing)
 
     def _leads(self, connected: Collection[NodeId], now_ms: int) -> bool:
-        """Whether this member leads and another one may still take over."""
+        """Return whether this member leads and another one may still take over."""
         replica = self._member.replica
         if replica.is_leader and not self._leads_until_ms and self._member.hand_over(connected):
             self._leads_until_ms = now_ms + replica.config.raft.election_timeout

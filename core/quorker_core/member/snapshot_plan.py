@@ -20,7 +20,8 @@ MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is away
 
 
 class SnapshotPlan:
-    """`index`: of the last snapshot begun. `log_bytes_min`: see `Replica.space_snapshots`."""
+    """Decides when a snapshot is due. `index` is that of the last snapshot begun. For
+    `log_bytes_min`, see `Replica.space_snapshots`."""
 
     def __init__(self, replica: Replica) -> None:
         self.index = replica.raft.snapshot.index
@@ -36,7 +37,7 @@ class SnapshotPlan:
         self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)  # at the last snapshots
 
     def on_applied(self, entries: int, size: int) -> None:
-        """So many entries with batches of `size` bytes, up to Raft's applied index."""
+        """Count newly applied entries with `size` bytes of batches, and trim the log in memory."""
         self._bytes += size
         self._unmarked_bytes += size + entries * ENTRY_OVERHEAD_BYTES
         if self._unmarked_bytes * MARKS_KEPT >= self._replica.config.keep_bytes:
@@ -45,7 +46,8 @@ class SnapshotPlan:
             self._raft.trim(self._first_kept())
 
     def _first_kept(self) -> int:
-        """Between two snapshots. A follower whose next entry is gone will get the last snapshot."""
+        """Return the first entry to keep in memory between two snapshots. A follower whose next
+        entry is gone gets the last snapshot."""
         raft, kept = self._raft, self._after_mark(MARKS_KEPT)
         for needed in self._needed(of_all=True):
             after_snapshot = needed if needed >= raft.first_index else self.index + 1
@@ -57,7 +59,8 @@ class SnapshotPlan:
         return self._marks[-back - 1] + 1 if len(self._marks) > back else 0
 
     def _needed(self, *, of_all: bool) -> list[int]:
-        """The first entry that each follower lacks, or will lack after its current snapshot."""
+        """Return the first entry that each follower lacks, or will lack after its current
+        snapshot."""
         raft = self._raft
         return [
             max(known.match_index, known.pending_snapshot) + 1
@@ -98,8 +101,8 @@ class SnapshotPlan:
         self._retry_at_ms = self._raft.now + self._replica.config.full_disk_retry_ms
 
     def on_saved(self, index: int) -> int:
-        """The first entry to keep: a tail stays, and what active followers lack. Otherwise one
-        under load would need the next snapshot right after this one."""
+        """Return the first entry to keep: a tail stays, and what active followers lack. Otherwise
+        one under load would need the next snapshot right after this one."""
         raft = self._raft
         self._saved.append(index)
         keep_entries = self._replica.config.keep_entries if self._replica.has_space else 0

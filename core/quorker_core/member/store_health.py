@@ -153,7 +153,7 @@ def _queues(store: JobStore, now_wt: int) -> Iterator[Finding]:
             yield kinds.QUEUE_PAUSED.found(f"{_backlog(queue)} and is paused", name)
         elif name in subscribed and name not in served:
             summary = f"{_backlog(queue)}, and all its workers are paused"
-            remedy = f"run `quorker server resume {shlex.quote(subscribed[name])}`"
+            remedy = f"run `quorker workers resume {shlex.quote(subscribed[name])}`"
             yield kinds.QUEUE_WITHOUT_WORKER.found(summary, name, remedy=remedy)
         elif name not in served and not queue.fetched:  # a program may fetch without subscribing
             yield kinds.QUEUE_WITHOUT_WORKER.found(f"{_backlog(queue)} and no worker", name)

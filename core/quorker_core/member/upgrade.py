@@ -25,17 +25,18 @@ FIRST_ENTRY: Final = 2  # the first snapshot of a cluster is at index 1
 
 
 def hold(reason: str) -> SetRangeInHash:
-    """The command that keeps the current level."""
+    """Return the command that keeps the current level."""
     return SetRangeInHash(LEVEL_KEY, ((HOLD, reason),))
 
 
 def finish(level: int) -> SetRangeInHash:
-    """The command that skips the waiting time, once all members support the level."""
+    """Return the command that skips the waiting time, once all members support the level."""
     return SetRangeInHash(LEVEL_KEY, ((FINISH, str(level)),))
 
 
 class Upgrade:
-    """`supports`: the highest level of this build. `others`: that of each connected member."""
+    """Raises the level when all members support it. `supports` is the highest level of this build,
+    and `others` has that of each connected member."""
 
     def __init__(
         self, replica: Replica, supports: int = FIRST_LEVEL, raise_after_ms: int = RAISE_AFTER_MS
@@ -83,7 +84,7 @@ class Upgrade:
 
     @property
     def _known(self) -> dict[NodeId, int]:
-        """What each member supports; 0 if it is not connected."""
+        """Return what each member supports; 0 if it is not connected."""
         others = {node: self.others.get(node, 0) for node in self._replica.raft.configuration.members()}
         return {**others, self._replica.node_id: self.supports}
 
@@ -93,7 +94,7 @@ class Upgrade:
 
     @property
     def _founds(self) -> bool:
-        """Whether this leader began the log, so that no older version has ever run here."""
+        """Return whether this leader began the log, so that no older version has ever run here."""
         raft = self._replica.raft
         return raft.log.term_at(FIRST_ENTRY) == raft.term
 
@@ -102,11 +103,11 @@ class Upgrade:
 
     @property
     def is_pending(self) -> bool:
-        """Whether this member leads and supports a higher level."""
+        """Return whether this member leads and supports a higher level."""
         return self._replica.is_leader and self.supports > self._replica.store.level
 
     def waits_ms(self) -> int:
-        """How long the leader will still wait if no obstacle appears."""
+        """Return how long the leader will still wait if no obstacle appears."""
         asked = self._field(FINISH)
         if self._founds or (asked.isdecimal() and int(asked) >= self._target):
             return 0
@@ -114,7 +115,8 @@ class Upgrade:
         return max(0, since + self._raise_after_ms - self._replica.now_ms)
 
     def obstacle(self) -> str:
-        """Why this leader cannot raise the level yet, apart from the waiting time; "" if it can."""
+        """Return why this leader cannot raise the level yet, apart from the waiting time; "" if it
+        can."""
         replica = self._replica
         if reason := self._field(HOLD):
             return f"held: {reason}"

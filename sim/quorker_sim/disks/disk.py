@@ -158,6 +158,7 @@ class LogDisk:
         self._flushing = 0
         self._flush_id: int = 0  # the current fsync; completions of others are ignored
         self.on_durable: Callable[[Persist, str], None] = _unowned
+        self.flush_began_ns = 0
         self.on_flushed: Callable[[int], None] = _unowned
         self.on_failed: Callable[[Persist], None] = _unowned
         self.on_broken: Callable[[], None] = _unowned
@@ -260,6 +261,7 @@ class LogDisk:
         return mix(self._key + self._draws)
 
     def _flush(self) -> None:
+        self.flush_began_ns = self._kernel.now
         self._flushing = min(len(self._lane), self.knobs.grouped_max)
         synced = any(self._lane[place][0].must_sync for place in range(self._flushing))
         self._complete_after(self.latency_ns() if synced else 0)

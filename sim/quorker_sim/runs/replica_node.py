@@ -13,6 +13,7 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
+from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import Applied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, SendToClient, WaitOver
@@ -114,6 +115,13 @@ class ReplicaNode(Host):
         if self._reign is not None and self.jobs.late_ends is not None:
             self.jobs.late_ends.on_made(self._reign, record.entries, self.world.kernel.now)
         super()._persist(record)
+
+    def _flushed(self, seq: int) -> None:
+        now = self.world.kernel.now
+        took_ms = (now - self.disk.flush_began_ns) // MS
+        if took_ms >= SLOW_WRITE_MS and not self.paused:
+            self.member.on_slow_write(took_ms, self.clock.monotonic_ms(now))
+        super()._flushed(seq)
 
     def _role_changed(self, effect: RoleChanged) -> None:
         self._reign = None

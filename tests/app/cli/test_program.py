@@ -6,7 +6,6 @@ import json
 import re
 import subprocess
 import sys
-from collections import Counter
 from collections.abc import Generator
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from quorker.cli import main, members, options, output, resources
+from quorker.cli import main, options, output, resources
 from quorker_core.errors import (
     EXIT_CORRUPT,
     EXIT_NO_QUORUM,
@@ -27,7 +26,7 @@ from quorker_core.errors import (
 from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
-from quorker_transport.connection import QueryResult, Status
+from quorker_transport.connection import QueryResult
 
 TASKS = """
 from quorker import App, NO_RETRY, Retry, current_job
@@ -128,54 +127,6 @@ def test_status_of_a_node(quorker: Quorker) -> None:
     found = as_json(quorker("status", "-o", "json"))
     assert found["member"]["leader"] == 1
     assert {queue["name"] for queue in found["queues"]} >= {"mail", "default"}
-
-
-def test_status_of_a_member_without_a_vote(capsys: pytest.CaptureFixture[str]) -> None:
-    member = Status(2, "shop", "follower", 5, 1, (1, 2, 3), 9, 9, 9, 0, 12, "", rejoining="hard_state")
-    members.print_status(member, Counter[str](), [], {})
-    shown = capsys.readouterr().out
-    assert "2 (follower, term 5), rejoins without a vote: may have lost its hard state" in shown
-    assert re.search(r"^leader +1, heard 12 ms ago$", shown, re.MULTILINE)
-
-
-def test_status_of_a_leader_whose_follower_is_behind(capsys: pytest.CaptureFixture[str]) -> None:
-    leader = Status(
-        1, "shop", "leader", 5, 1, (1, 2, 3), 90, 88, 95, 7, None, "", "1.2.3", 7, learners=(4,),
-        followers=((2, 0), (3, 61), (4, 2)), level=7,
-    )  # fmt: skip
-    members.print_status(leader, Counter[str](), [], {})
-    shown = capsys.readouterr().out
-    for line in (
-        r"version +1\.2\.3, level 7",
-        r"leader +1",
-        r"members +1, 2, 3: 3 vote, 1 may fail",
-        r"learners +4",
-        r"log +applied 88, committed 90, last 95, behind by 7",
-        r"others +2 behind by 0, 3 behind by 61, 4 behind by 2",
-    ):
-        assert re.search(rf"^{line}$", shown, re.MULTILINE), shown
-
-
-@pytest.mark.parametrize(("missing", "may_fail"), [((), 2), ((3,), 1), ((3, 4, 5), 0)])
-def test_status_says_how_many_more_members_may_fail(
-    missing: tuple[int, ...], may_fail: int, capsys: pytest.CaptureFixture[str]
-) -> None:
-    lost = tuple((node, "connection refused") for node in (*missing, 6))  # 6 has no vote
-    leader = Status(
-        1, "shop", "leader", 5, 1, (1, 2, 3, 4, 5), 9, 9, 9, 0, None, "", learners=(6,), unreachable=lost
-    )
-    members.print_status(leader, Counter[str](), [], {"send": 1})
-    shown = capsys.readouterr().out
-    assert f": 5 vote, {may_fail} may fail\n" in shown
-    assert "send (1 job)" in shown
-
-
-def test_status_of_a_member_that_is_cut_off(capsys: pytest.CaptureFixture[str]) -> None:
-    alone = Status(2, "shop", "pre_candidate", 5, 0, (1, 2, 3), 9, 9, 9, None, None, "")
-    members.print_status(alone, Counter[str](), [], {})
-    shown = capsys.readouterr().out
-    assert re.search(r"^leader +none known$", shown, re.MULTILINE)
-    assert re.search(r"^log .*, behind by unknown without a leader$", shown, re.MULTILINE)
 
 
 def test_enqueue_with_wait_prints_the_result(quorker: Quorker) -> None:
@@ -501,7 +452,7 @@ def test_task_that_no_server_has_is_refused(quorker: Quorker) -> None:
     )
     job_id = ok(quorker("job", "enqueue", "sent", "--unchecked"), unchecked("sent"))[:13]
     until(lambda: "Scheduled" in ok(quorker("job", "show", job_id)), "a server has put it off")
-    assert "no server has  sent (1 job)" in ok(quorker("status"))
+    until(lambda: "has the task 'sent'" in ok(quorker("status")), "the status names the task")
     assert as_json(quorker("status", "-o", "json"))["untaken_tasks"] == {"sent": 1}
 
 

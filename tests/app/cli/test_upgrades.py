@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 import trio
 
-from quorker.cli import members
 from quorker.cli.program import run
+from quorker.cli.status import raise_text
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.jobs.levels import NEWEST
 from tests.support.local_cluster import local_cluster
@@ -45,8 +45,8 @@ async def test_operators_follow_hold_and_finish_an_upgrade(tmp_path, upgrade):
         assert text.splitlines()[-1] == "next level  waits for node 3, the leader"
         assert (await upgrade(cluster[2], "finish"))[0] == EXIT_REFUSED
         await cluster.elect(1)
-        assert members.raise_text(cluster[2].status_now()) == "`quorker upgrade status` says when"
-        assert members.raise_text(cluster[3].status_now()) == ""
+        assert raise_text(cluster[2].status_now()) == "`quorker upgrade status` says when"
+        assert raise_text(cluster[3].status_now()) == ""
         code, text = await upgrade(cluster[2], "status")
         assert code == EXIT_OK
         assert text.splitlines() == [

@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 from quorker.cli.backups import backup, restore
-from quorker.cli.members import status
 from quorker.cli.options import ClientOptions
+from quorker.cli.status import status
 from quorker_core.errors import NotApplied, Rejected
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client

@@ -94,7 +94,7 @@ class Disk(LogStorage):
         create: bool = True,
         trust: Trust | None = None,
     ) -> Disk:
-        """`open` for a directory that is locked. If it raises, the lock is released."""
+        """Open a directory that is already locked. If this raises, the lock is released."""
         settings = settings or StorageSettings()
         if not any(identity.dir_uuid):
             identity = replace(identity, dir_uuid=os.urandom(DIR_UUID_BYTES))
@@ -115,7 +115,7 @@ class Disk(LogStorage):
 
     @property
     def is_freeing(self) -> bool:
-        """Whether the space of removed files is still being freed."""
+        """Return whether the space of removed files is still being freed."""
         return bool(self._files.removed)
 
     def close(self) -> None:
@@ -130,7 +130,7 @@ class RealFileSystem:
     """The `FileSystem` of a real directory, locked while this is open."""
 
     def __init__(self, root: str, lock: int, former: bytes = b"") -> None:
-        """`former`: the previous contents of the lock file."""
+        """Use a locked directory. `former` has the previous contents of the lock file."""
         self.root = root
         self._lock = lock
         self._former = former
@@ -198,8 +198,8 @@ class RealFileSystem:
             raise _translated(error) from error
 
     def allocate(self, handle: int, size: int) -> None:
-        """Reserve first, so that a full disk raises before anything is written. Sync in pieces, as
-        an fsync of the log waits for the piece that is under way."""
+        """Reserve first, so that a full disk raises before anything is written. Then write and sync
+        zeros in chunks, because an fsync of the log waits for the chunk that is under way."""
         self._preallocate(handle, size)
         self._write_zeros(handle, size)
 
@@ -238,7 +238,8 @@ class RealFileSystem:
         os.rename(self._path(source), self._path(target))
 
     def unlink(self, path: str) -> None:
-        """A large file is freed by a thread, as that takes long. Not if its space may be needed."""
+        """Remove a file. A thread frees the space of a large one, unless the disk is short of
+        space."""
         name, held = self._path(path), None
         if LARGE_BYTES <= os.stat(name).st_size <= self.free_bytes() // 4:
             with suppress(OSError):  # no descriptor is left
@@ -255,8 +256,8 @@ class RealFileSystem:
         return trio.lowlevel.start_thread_soon(partial(self._free, held), lambda _: None, "quorker-free")
 
     def _free(self, handle: int) -> None:
-        """In pieces, as an fsync of the log waits until the disk has discarded what was freed. Not
-        if the file has a reader here, or another name."""
+        """Shrink a removed file step by step, because an fsync of the log waits until the disk has
+        discarded what was freed. A file that has a reader here, or another name, is only closed."""
         try:
             with self._freeing:
                 found = os.fstat(handle)
@@ -342,7 +343,7 @@ def _write_lock(lock: int, text: bytes) -> None:
 
 
 def read_lock(root: str) -> tuple[str, str]:
-    """The process that holds the directory, or did last, and its terms. Raises OSError."""
+    """Return the process that holds the directory, or did last, and its terms. Raises OSError."""
     lock = os.open(f"{root}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
     try:
         return _read_lock(lock)

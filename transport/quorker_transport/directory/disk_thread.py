@@ -1,6 +1,7 @@
-"""Calls of the disk that hold up the event loop for `PATIENCE_SECONDS` at most (decision 16).
+"""Runs disk calls in threads, so that they block the event loop only briefly (decision 16).
 
-The loop blocks for that long, because a thread beside a busy loop hardly ever gets the GIL.
+The loop blocks for up to `PATIENCE_SECONDS`, because a thread beside a busy loop hardly ever gets
+the GIL.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ Arguments = TypeVarTuple("Arguments")
 
 
 class TimeSlice:
-    """Yields to the event loop after each time slice: an errand that ends in time does not."""
+    """Yields to the event loop after each time slice, because a quick disk call does not yield."""
 
     def __init__(self) -> None:
         self._until = monotonic_ms() + SLICE_MS
@@ -39,7 +40,7 @@ class TimeSlice:
 
 
 class DiskCall(Generic[T]):
-    """One call in a thread. Returns when it is over, or late."""
+    """Runs one call in a thread. The constructor waits for it for up to `PATIENCE_SECONDS`."""
 
     def __init__(self, call: Callable[[], T]) -> None:
         self.result: Callable[[], T]  # once it is over: returns or raises what the call did
@@ -56,26 +57,27 @@ class DiskCall(Generic[T]):
         return self._over.wait(CHECK_SECONDS)
 
     async def wait(self) -> None:
-        """Cannot be cancelled: no file may be closed during the call."""
+        """Wait for the result. This cannot be cancelled, because no file may be closed during the
+        call."""
         while not self.is_over():
             with trio.CancelScope(shield=True):
                 await trio.sleep(POLL_SECONDS)
 
 
 class DiskThread:
-    """Those of one disk, one at a time."""
+    """Runs the blocking calls of one data directory in a thread, one at a time."""
 
     def __init__(self) -> None:
         self.users = self._needed_until_ms = 0
-        self.turn = threading.Lock()  # held by whoever changes the log while there are errands
+        self.turn = threading.Lock()  # held by whoever changes the log while the thread is in use
 
     def is_needed(self, now_ms: int) -> bool:
-        """Whether the log too is written by errands."""
+        """Return whether the log must be written in the thread too, because the disk is busy."""
         return self.users > 0 or now_ms < self._needed_until_ms
 
     @contextmanager
     def needed(self) -> Generator[None]:
-        """For the time of much writing, when an fsync of the log may take long."""
+        """Write the log in the thread during this block, in which an fsync may take long."""
         self.users += 1
         try:
             yield
@@ -83,7 +85,8 @@ class DiskThread:
             self.users -= 1
 
     def on_copy_sent(self) -> None:
-        """A piece of the store was sent. Its receiver may write to our disk for a while."""
+        """Record that a chunk of the store was sent. Its receiver may write to our disk for a
+        while."""
         self._needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
 
     def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> DiskCall[T]:
@@ -101,7 +104,7 @@ class DiskThread:
     async def writing(
         self, begin: Callable[[SnapshotMeta], SnapshotWriter], meta: SnapshotMeta
     ) -> AsyncGenerator[SnapshotWriter]:
-        """The file of a snapshot. It is removed at the end, unless it is finished."""
+        """Open the file of a snapshot, and remove it at the end unless it is finished."""
         with self.needed():
             writer = await self.run(begin, meta)
             try:
@@ -111,7 +114,7 @@ class DiskThread:
 
 
 async def run_beside(function: Callable[[*Arguments], T], *args: *Arguments) -> T:
-    """An errand that does not touch the log, and so needs no turn."""
+    """Run a disk call that does not touch the log, and so need not wait for other calls."""
     call = DiskCall(partial(function, *args))
     await call.wait()
     return call.result()

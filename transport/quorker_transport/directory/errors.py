@@ -60,7 +60,8 @@ def advising(root: str) -> Generator[None]:
 
 
 def explained(root: str, error: StorageError | OSError, needed_bytes: int = 0) -> QuorkerError:
-    """ConfigurationError if the operator can correct it, StorageFailed if the device fails."""
+    """Return configurationError if the operator can correct it, StorageFailed if the device
+    fails."""
     cause = _cause(error)
     if cause is None or cause.errno is None or cause.errno in _DEVICE_FAILED:
         return StorageFailed(f"data directory {root}: {error}")
@@ -73,7 +74,7 @@ def explained(root: str, error: StorageError | OSError, needed_bytes: int = 0) -
 
 
 def _cause(error: BaseException | None) -> OSError | None:
-    """The error of the system below those of the disk layer."""
+    """Return the error of the system below those of the disk layer."""
     while error is not None and not isinstance(error, OSError):
         error = error.__cause__
     return error

@@ -134,7 +134,8 @@ class RecordedReplica(Replica):
         self.remember(InputKind.RECEIVE, self.encoder.encode(message))
 
     def request_snapshot(self) -> None:
-        """An input only if the driver calls it: `drain` requests the snapshots that are due."""
+        """Record the request if it comes from the driver. A replay repeats those of `drain` by
+        itself."""
         super().request_snapshot()
         if not self.draining:
             self.remember(InputKind.REQUEST_SNAPSHOT)
@@ -192,7 +193,7 @@ def start_recorded(
     now_ms: int,
     wall_ms: int,
 ) -> RecordedReplica:
-    """`Replica.start`, with its arguments recorded."""
+    """Start a replica like `Replica.start`, and record the arguments."""
     recorder.begin(
         Beginning(
             config.raft.node_id,

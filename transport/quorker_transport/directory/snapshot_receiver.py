@@ -25,7 +25,7 @@ CONFIRM_BYTES: Final = 512 << 10
 
 
 class _Incoming:
-    """`waiting`: the pieces that are not written yet."""
+    """A transfer in progress. `waiting` has the chunks that are not written yet."""
 
     def __init__(self, sender: NodeId, begin: SnapshotBegin) -> None:
         self.sender = sender
@@ -49,7 +49,8 @@ def _weight(piece: SnapshotChunk | SnapshotEnd) -> int:
 
 
 class SnapshotReceiver:
-    """`start` runs a coroutine function in the node's nursery."""
+    """Writes incoming snapshots to disk. `start` runs a coroutine function in the node's
+    nursery."""
 
     def __init__(
         self,
@@ -112,7 +113,7 @@ class SnapshotReceiver:
             self._incoming = None
 
     async def _write_chunks(self, incoming: _Incoming, writer: SnapshotWriter) -> tuple[int, int]:
-        """The bytes of the snapshot, and the level that it needs."""
+        """Write all chunks. Return the size of the snapshot and the level that it needs."""
         size = confirmed = level = 0
         while isinstance(piece := await incoming.take(), SnapshotChunk):
             if piece.offset != size:

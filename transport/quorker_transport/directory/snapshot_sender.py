@@ -40,7 +40,7 @@ class _Outgoing:
 
 
 class SnapshotSender:
-    """`start` runs a coroutine function in the node's nursery."""
+    """Streams snapshots to members. `start` runs a coroutine function in the node's nursery."""
 
     def __init__(
         self,
@@ -103,7 +103,8 @@ class SnapshotSender:
         return outgoing.result is not None and outgoing.result.ok
 
     async def _send_chunk(self, outgoing: _Outgoing, record: SnapshotChunk | SnapshotEnd) -> bool:
-        """False if the receiver refused, disconnected or makes no progress."""
+        """Send a record. Return False if the receiver refused, disconnected or makes no
+        progress."""
         position = record.offset if isinstance(record, SnapshotChunk) else record.size
 
         def has_capacity() -> bool:
@@ -133,7 +134,7 @@ class SnapshotSender:
             outgoing.progress.set()
 
     def on_peer_down(self, peer: NodeId) -> None:
-        """End the transfers to this member: their last pieces may be lost."""
+        """End the transfers to this member, because their last chunks may be lost."""
         for number, outgoing in self._outgoing.items():
             if outgoing.to == peer:
                 self.on_result(SnapshotResult(number, True, False, 0, "the connection was lost"))

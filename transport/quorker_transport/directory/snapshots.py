@@ -28,7 +28,7 @@ STOP_SECONDS: Final = 10.0
 SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
 COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
-WRITE_BYTES: Final = 512 << 10  # written at once, as each errand costs two switches of threads
+WRITE_BYTES: Final = 512 << 10  # written at once, as each call costs two switches of threads
 BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
 
 
@@ -52,8 +52,8 @@ class SnapshotMover:
         *,
         follows_size: bool = False,
     ) -> None:
-        """`on_saved` gets its size in bytes, and the ms that it took. `follows_size`: see
-        `space_out`."""
+        """`on_saved` is called with each snapshot, its bytes and the milliseconds that it took. For
+        `follows_size`, see `space_out`."""
         self.save_seconds = Histogram(SLOW)
         self.disk_thread = DiskThread()
         self.receiver = SnapshotReceiver(replica, disk, self.disk_thread, channel, start, wake)
@@ -70,19 +70,19 @@ class SnapshotMover:
 
     def space_out(self) -> None:
         """Let as much log pass as the last snapshot has bytes, so that snapshots at most double
-        what is written. Less if the disk has no room for it."""
+        what is written. Allow less log if the disk is short of space."""
         if self._follows_size and self._disk.snapshots:
             size, self._spaced_ms = self._disk.snapshots[-1].size, monotonic_ms()
             self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))
 
     def tick(self, now_ms: int) -> None:
-        """A log that grows slowly need not get as large, as a start after a crash applies it."""
+        """Return to the usual distance between snapshots after a while, to keep starts short."""
         usual = self._replica.config.snapshot_after_bytes
         if now_ms >= self._spaced_ms + SPACED_MS_MAX and self._replica.snapshots.log_bytes_min > usual:
             self._replica.space_snapshots(usual)
 
     async def save_before_stop(self) -> None:
-        """Spare the next start a long log."""
+        """Save a snapshot if the next start would otherwise have to apply a long log."""
         replica = self._replica
         if replica.snapshots.log_bytes_min > replica.config.snapshot_after_bytes:
             self._follows_size = False
@@ -115,7 +115,7 @@ class SnapshotMover:
         self._wake()
 
     async def _compact(self, keep_from: int) -> None:
-        """One file at a time: removing a large one takes milliseconds."""
+        """Remove old files one at a time, because removing a large one takes milliseconds."""
         with self.disk_thread.needed():
             for start in self._disk.segment_starts:
                 await trio.sleep(COMPACT_PAUSE_SECONDS)
@@ -125,7 +125,7 @@ class SnapshotMover:
         self.space_out()
 
     async def _write_out(self, effect: SaveSnapshot) -> int:
-        """Its bytes; 0 if there is a newer one."""
+        """Write a snapshot and return its size, or 0 if a newer one was installed meanwhile."""
         time_slice, size, chunks = TimeSlice(), 0, list[bytes]()
         async with self.disk_thread.writing(self._disk.snapshot_writer, effect.meta) as writer:
             for chunk in effect.view.chunks():

@@ -8,7 +8,8 @@ from quorker_transport.network.peers import PeerLinks
 
 
 class Broadcasts:
-    """A crowded connection gets none: jobs and Raft's messages need the rest of its queue."""
+    """Delivers broadcasts. A congested connection gets none, because jobs and Raft's messages need
+    the rest of its queue."""
 
     def __init__(self) -> None:
         self._prefixes: dict[ClientLink, tuple[str, ...]] = {}
@@ -21,7 +22,7 @@ class Broadcasts:
             self._prefixes.pop(client, None)
 
     def spread(self, heard: Heard, links: PeerLinks) -> None:
-        """One from a client of this member."""
+        """Pass the broadcast of a local client to the listeners of all members."""
         links.offer_to_all(heard)
         self.deliver(heard)
 

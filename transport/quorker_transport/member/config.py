@@ -27,7 +27,8 @@ RECORD_BYTES_MIN: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Milliseconds. Elections start after `election_ms` to twice that without a leader."""
+    """Timeouts in milliseconds. An election starts after one to two `election_ms` without a
+    leader."""
 
     election_ms: int
     heartbeat_ms: int
@@ -107,7 +108,8 @@ class NodeConfig:
 
     @property
     def others_help(self) -> bool:
-        """Whether the others are a majority, so that they can bring this member up to date."""
+        """Return whether the others are a majority, so that they can bring this member up to
+        date."""
         return len(self.members) - 1 > len(self.members) // 2
 
     @property
@@ -120,19 +122,19 @@ class NodeConfig:
 
     @property
     def snapshot_limits(self) -> tuple[int, int]:
-        """Bytes and entries of the log after which a snapshot is due."""
+        """Return the bytes and entries of the log after which a snapshot is due."""
         if self.snapshot_mib is None:
             return self.snapshot_after_bytes, self.snapshot_after_entries
         return self.snapshot_mib << 20, self.snapshot_mib * ENTRIES_PER_MIB
 
     @property
     def snapshots_follow_size(self) -> bool:
-        """Whether large snapshots come less often: unless the limits were chosen."""
+        """Return whether large snapshots come less often, as they do unless the limits were set."""
         return self.snapshot_mib is None and self.snapshot_limits == (SNAPSHOT_BYTES, SNAPSHOT_ENTRIES)
 
     @property
     def shared_settings(self) -> dict[str, str]:
-        """What all members should have alike, for people."""
+        """Return the settings that should be equal on all members, as text."""
         guard = "TLS" if self.tls else "a secret" if self.secret else "none"
         return {"election timeout": f"{self.timing.election_ms} ms", "authentication": guard}
 

@@ -1,7 +1,30 @@
-"""The drive loop: performs what a member decides, on a real disk, network and clock.
+"""Performs what a member decides, on a real disk, network and clock.
 
-Inputs arrive between two pumps. A pump performs all effects, makes all writes durable with one
-fsync, and then sends what waited for it. Its twin is `quorker_sim.world.host`.
+The core does no I/O. Other tasks pass it messages and commands, and then wake the driver. The
+driver pumps: it drains the member's effects and performs them until none is left. Each round has
+this order:
+
+* Messages to other members leave first, so that followers write while the leader does.
+
+* Replies and notices go to clients.
+
+* All pending writes become durable with one fsync. The more arrives during an fsync, the more
+  shares the next one.
+
+* Only then do the messages leave that promise durability, such as votes and acknowledgements.
+  Safety depends on this step; `quorker_core.raft.effects` has the rules.
+
+Writes normally block the event loop, which is faster than a thread. While the disk is busy with a
+snapshot they run in a thread, and pumps continue without them (decision 16). A write that finds the
+disk full had no effect, and is tried again. Any other disk error ends the member.
+
+The rest of this module saves wake-ups, and affects only latency. A follower learns of a commit with
+the next append or tick. The leader announces a commit eagerly only to followers where a client
+waits (decision 13). `pump_now` and `pump_for_caller` pump in the calling task, instead of waking
+the driver's task.
+
+`run_timer` supplies the time, seals an idle log, allocates the next segment and checks the free
+space. The simulator's twin of this module is `quorker_sim.world.host`.
 """
 
 from __future__ import annotations
@@ -88,7 +111,7 @@ class Links(Protocol):
         ...
 
     def flush_late(self) -> None:
-        """Like `flush`, with those answers."""
+        """Send all messages, including the answers that `flush` holds back."""
         ...
 
 
@@ -143,7 +166,7 @@ class Owner(Protocol):
         ...
 
     def take_answered(self) -> bool:
-        """Whether callers were answered since the last call: they may submit more."""
+        """Return whether callers were answered since the last call: they may submit more."""
         ...
 
     def tick(self, now_ms: int) -> None: ...
@@ -155,11 +178,11 @@ class Owner(Protocol):
     def on_contradicted(self, effect: Contradicted) -> None: ...
 
     def on_level_needed(self, level: int, /) -> None:
-        """Announce it to other members, and disconnect those that do not support it."""
+        """Announce the level to other members, and disconnect those that do not support it."""
         ...
 
     def trouble_with(self, peer: NodeId) -> str:
-        """Why that member cannot be reached, "" if it can."""
+        """Return why that member cannot be reached, "" if it can."""
         ...
 
 
@@ -228,7 +251,7 @@ class Driver:
 
     @property
     def connected(self) -> list[NodeId]:
-        """The members that this one can reach."""
+        """Return the members that this one can reach."""
         return [node for node in self.replica.raft.configuration.members() if self.links.is_up(node)]
 
     async def wait(self, wait: Wait) -> None:
@@ -257,17 +280,20 @@ class Driver:
         return not self.replica.is_leader
 
     def on_state_replaced(self) -> None:
-        """A snapshot replaced the state machine."""
+        """Notify the member and the waiting tasks that a snapshot has replaced the state
+        machine."""
         self.member.on_state_replaced()
         self._change(None)
 
     def announce_eagerly(self, peer: NodeId) -> None:
-        """Callers at this member wait for what is committed next (decision 13)."""
+        """Announce commits to this peer at once for a while, because its clients wait (decision
+        13)."""
         if peer not in (NOBODY, self.replica.node_id):
             self._eager_peers[peer] = self.replica.now_ms + EAGER_COMMIT_MS
 
     def _announce_commit(self) -> None:
-        """To the followers in a hurry. The others learn it at the next tick at the latest."""
+        """Send the commit index to the followers whose clients wait. Others get it at the next
+        tick."""
         if self._eager_peers:
             for peer in self._eager_peers:
                 self.replica.announce_commit(peer)
@@ -285,7 +311,7 @@ class Driver:
         self.owner.on_level_needed(effect.level)
 
     def _announce_notices_eagerly(self, effect: Applied) -> None:
-        """Followers tell their clients of grants when they learn of the commit."""
+        """Announce this commit at once to the followers whose clients get a job or lock from it."""
         heard_through = self.replica.heard_through
         if heard_through and effect.outcome.notices:
             for session_id in set(map(_SESSION, effect.outcome.notices)):
@@ -314,7 +340,8 @@ class Driver:
             trio.lowlevel.reschedule(task)
 
     def pump_now(self, *, has_entries: bool = False) -> None:
-        """Instead of `wake`, when a member's message has come: saves a round of the event loop.
+        """Pump in the task that has received a member's message, which saves a round of the event
+        loop.
 
         `has_entries`: it was an append. If nobody here waits for what is committed, see `pump`.
         """
@@ -333,8 +360,8 @@ class Driver:
 
     @trio.lowlevel.enable_ki_protection
     def pump_for_caller(self) -> None:
-        """Instead of `wake`, in the task of a caller: saves a round of the event loop. Not if
-        others were just answered, whose next commands can share the entry."""
+        """Pump in the task of a caller, which saves a round of the event loop. Only wake the driver
+        if other callers were just answered, because their next commands can share the entry."""
         if self._context is not None and (self._sent_one_reply or monotonic_ms() > self._sent_ms + PAUSE_MS):
             self._context.run(self.pump_now)  # not in that of a job
         else:
@@ -466,7 +493,8 @@ class Driver:
         return False
 
     def _perform_effects(self) -> bool:
-        """False if there are none. Writes, and what clients are told, are only noted."""
+        """Perform the effects, but only queue writes and client messages. Return False if there are
+        no effects."""
         self.owner.flush()
         effects = self.member.drain()
         if self._timed_index:
@@ -479,8 +507,8 @@ class Driver:
         return True
 
     def _send_to_clients(self) -> None:
-        """Runs after messages to other members, which are more urgent. Notices come last in an
-        entry. After a pause they go first: then no caller waits to send its next command."""
+        """Deliver the queued client messages. Notices normally follow replies. After a pause they
+        go first, because no caller is then waiting to send its next command."""
         last, before_ms, self._sent_ms = self._outbox[-1].client, self._sent_ms, self.replica.now_ms
         if type(self._outbox[-1].message) is Notices:
             self._eager_until_ms = self._sent_ms + EAGER_COMMIT_MS
@@ -553,7 +581,8 @@ class Driver:
         self.history.on_slow_write(took_ms)
 
     def _time_commit(self) -> None:
-        """The timed write is committed, or this member no longer leads."""
+        """Record the commit latency of the timed write, or drop it if this member no longer
+        leads."""
         if not self.replica.is_leader:
             self._timed_index = 0
         elif self.replica.raft.commit_index >= self._timed_index:
@@ -561,7 +590,7 @@ class Driver:
             self._timed_index = 0
 
     def _on_disk_full(self) -> None:
-        """Nothing was written or lost: retry later. A leader with a stalled disk steps down."""
+        """Retry the write later, as it had no effect. A leader steps down if this lasts."""
         now = self.replica.now_ms
         self._full_since_ms = self._full_since_ms or now
         self._write_at_ms = now + FULL_DISK_RETRY_MS

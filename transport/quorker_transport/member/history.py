@@ -25,7 +25,7 @@ SLOW_SECONDS: Final = 0.5  # of one write, or of an event loop that did not run
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """`kind` says which fields count:
+    """Something that happened to a member. `kind` says which fields are set:
 
     "start"; "role": `text` in `term`, and `why` it no longer leads; "leader": `node` leads `term`
     after `other`, with nobody in between for `lasted_ms`; "connected" and "lost": the connection to
@@ -46,7 +46,7 @@ class Event:
 
 
 class History:
-    """`trouble_with`: why a member cannot be reached, "" if it can."""
+    """Records a member's recent events. `trouble_with` returns why a peer is unreachable, or ""."""
 
     def __init__(self, member: Member[Any], trouble_with: Callable[[NodeId], str]) -> None:
         self.events = deque([Event(wall_ms(), "start")], EVENTS_MAX)
@@ -84,7 +84,7 @@ class History:
         return "it reached no majority" if term == self._leader[1] else ""
 
     def on_leader(self, changed: LeaderChanged) -> None:
-        """Also called when a member forgets its leader."""
+        """Record a new leader, or the time at which this member lost its leader."""
         raft = self._replica.raft
         if changed.leader == NOBODY:
             has_led = self._leader[0] == raft.node_id  # then it heard no other leader
@@ -132,8 +132,8 @@ class History:
             self._writes.append(tuple(writes.counts))
 
     def read(self, writes: Histogram) -> dict[str, Any]:
-        """What the query answers. `fsync_ms`: the 99th percentile of each minute, the last one not
-        over; None without writes."""
+        """Return the answer to the query. `fsync_ms` has the 99th percentile of each minute
+        including the current one, or None for a minute without writes."""
         marks = [*self._writes, tuple(writes.counts)]
         minutes = [
             [now - before for now, before in zip(*pair, strict=True)]
@@ -148,7 +148,7 @@ class History:
 
 
 def _percentile_ms(counts: Sequence[int], bounds: Sequence[float]) -> float | None:
-    """The 99th percentile, interpolated between two bounds of a histogram."""
+    """Return the 99th percentile, interpolated between two bounds of a histogram."""
     left = 0.99 * sum(counts)
     if not left:
         return None

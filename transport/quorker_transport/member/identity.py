@@ -34,19 +34,19 @@ _VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # any client can wri
 
 
 def announcement(identity: Identity) -> SetRangeInHash:
-    """The command that records this member's directory."""
+    """Return the command that records this member's directory."""
     value = f"{identity.dir_uuid.hex()}:{identity.incarnation}"
     return SetRangeInHash(MEMBERS_KEY, ((str(identity.node_id), value),))
 
 
 def announced(cluster_id: bytes, store: JobStore) -> dict[NodeId, PeerIdentity]:
-    """The recorded identities of all members."""
+    """Return the recorded identities of all members."""
     fields = store.collections.hashes.entries(MEMBERS_KEY) or {}
     return {party.node_id: party for party in _parties(cluster_id, fields.items())}
 
 
 def last_announced(cluster_id: bytes, replica: Replica) -> dict[NodeId, PeerIdentity]:
-    """The same, including log entries that may not be committed.
+    """Return the recorded identities, including those in entries that may not be committed.
 
     After a start, a member does not know which ones are. But a member that connects with another
     directory than they record must not vote until this is known.
@@ -100,7 +100,7 @@ class Refusals:
         self._by_peer: dict[NodeId, Refusal] = {}
 
     def on_refused(self, peer: NodeId, refusal: Refusal, has_leader: bool) -> Refusal | None:
-        """The refusal to stop with, or None to keep trying, as always with a leader.
+        """Return the refusal to stop with, or None to keep trying, as always with a leader.
 
         A duplicate or rolled-back directory stops this node at once. Other refusals do so once the
         remaining members are no majority.

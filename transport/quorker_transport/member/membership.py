@@ -94,11 +94,12 @@ class Membership:
         return INT_MAX if alone else self._raft.config_index
 
     def _introduce(self) -> tuple[str, int]:
-        """This node's address, and the log index at which it is a member (0: none), for `Hello`."""
+        """Return this node's address, and the log index at which it is a member (0: none), for
+        `Hello`."""
         return self.address_of(self._own), self._raft.config_index if self._own in self.members else 0
 
     def address_of(self, node: NodeId) -> str:
-        """The "host:port" of this node, "" if unknown."""
+        """Return the "host:port" of this node, "" if unknown."""
         if node != self._own:
             return self._book.where(node, self._raft.config_index)
         bound = self.bound
@@ -121,7 +122,7 @@ class Membership:
             self._leave(f"node {self._own} was removed from this cluster; its members are {members}")
 
     def on_newer_address(self, node: NodeId, address: str, as_of: int) -> None:
-        """A member that is ahead of this node has connected."""
+        """Learn the address of a member whose configuration is newer than ours."""
         self._book.hear(node, address, as_of)
         self._connect()
 
@@ -223,12 +224,14 @@ class Membership:
             await self._driver.changed.wait()
 
     def _is_own_removal(self, asked: MemberChange) -> bool:
-        """Raises `Rejected` if it is impossible, before leadership is handed over for it."""
+        """Return whether the change removes this member. Raises `Rejected` if that is impossible,
+        before the leadership is handed over for it."""
         is_own = asked.action is Action.REMOVE and asked.node_id == self._own
         return is_own and bool(plan(self._view(), asked))
 
     async def _decide(self, asked: MemberChange, is_out: trio.Event) -> None:
-        """There is no await between judging a change and appending it, so it stays valid."""
+        """Check a change and append it, without an await in between, so that the check stays
+        valid."""
         driver, replica = self._driver, self._driver.replica
         await driver.wait(Wait(is_linearizable=True))  # then the leader knows all earlier changes
         if replica.is_changing_members:
@@ -249,7 +252,8 @@ class Membership:
             raise NotApplied("the leader changed meanwhile: nothing was changed, try again")
 
     def _check_reach(self, address: str) -> None:
-        """Members on loopback and members elsewhere could not connect to each other."""
+        """Refuse to mix loopback addresses with others, as such members could not reach each
+        other."""
         is_local = parse_endpoint(address).is_loopback
         for node in self.members:
             found = self.address_of(node)
@@ -289,7 +293,7 @@ class Membership:
 
     @property
     def awaiting_vote(self) -> tuple[NodeId, ...]:
-        """Learners that get a vote once they have caught up."""
+        """Return the learners that get a vote once they have caught up."""
         return awaiting_vote(self._raft.conf_state.learners, self._book.places)
 
     async def run(self) -> None:

@@ -1,4 +1,4 @@
-"""A job store in memory whose clock only moves when told, for tests of apps and storage users.
+"""A job store in memory with a manual clock, for tests of apps and storage users.
 
 Each command is packed, decoded and applied as one log entry, and due work is proposed as by a
 leader. There is no replication and no disk. Only timeouts of waiting calls use real time.
@@ -127,7 +127,7 @@ class MemoryStore:
         self.maintain()
 
     def next_due_lt(self) -> int | None:
-        """The log time at which the next work is due, or None."""
+        """Return the log time at which the next work is due, or None."""
         due_lt, due_wt = self.store.next_due()
         events: list[int] = []
         if due_lt is not None:
@@ -137,7 +137,7 @@ class MemoryStore:
         return min(events, default=None)
 
     def _next_event(self) -> int:
-        """The log time of the next renewal or due work."""
+        """Return the log time of the next renewal or due work."""
         due = self.next_due_lt()
         events = [connection.renewal_lt for connection in self._connections.values()]
         if due is not None:
@@ -150,7 +150,7 @@ class MemoryStore:
         self.store = JobStore.restore(view.chunks(), self.store.limits)
 
     def has_ended(self, job_id: str) -> bool:
-        """Whether the job is finished or unknown."""
+        """Return whether the job is finished or unknown."""
         state = self.store.jobs.state_of(job_id)
         return state is None or state in ENDED
 
@@ -200,7 +200,7 @@ class MemoryConnection:
             resolve(None, Rejected(reply[1], reply[2]))
 
     def knows(self, kind: type[Command]) -> bool:
-        """No: each command is applied at once, so none are gathered."""
+        """Return False: each command is applied at once, so none are coalesced."""
         return False
 
     @property
@@ -216,7 +216,7 @@ class MemoryConnection:
         return QueryResult(self.query_now(name, args), self._memory.store.applied_index, 0)
 
     def query_now(self, name: str, args: dict[str, Any]) -> Any:
-        """The value of `query`, for code without a trio loop."""
+        """Return the value of `query`, for code without a trio loop."""
         if name == FINDINGS_QUERY:
             return [*map(asdict, store_findings(self._memory.store, self._memory.wt))]
         return _codec.unpackb(_codec.packb(self._memory.store.query(name, args)))
@@ -279,7 +279,8 @@ class MemoryConnection:
         self._receiver = None
 
     def cut(self) -> None:
-        """Nothing is sent or heard until `mend`. The session expires if that takes too long."""
+        """Hold back all commands and notices until `mend`. The session expires if that takes too
+        long."""
         self._mended = self._mended or trio.Event()
 
     def mend(self) -> None:
@@ -317,7 +318,7 @@ class MemoryConnection:
 
     @property
     def renewal_lt(self) -> int:
-        """When to renew the session; during a cut never."""
+        """Return when to renew the session; during a cut never."""
         since = self._renewed_lt if self._mended is None else self._memory.lt
         return since + self._ttl_ms // 3
 
@@ -348,14 +349,14 @@ class MemoryConnection:
         return self._memory.apply(self._session_id, seq, seq, command)
 
     def next_seq(self) -> int:
-        """The number of a command, which also renews the session."""
+        """Return the number of a command, which also renews the session."""
         self._seq += 1
         self._renewed_lt = self._memory.lt
         return self._seq
 
 
 def _value(reply: Reply) -> Any:
-    """The value of a reply. Raises `Rejected`."""
+    """Return the value of a reply. Raises `Rejected`."""
     if reply[0] == 0:
         return reply[1]
     raise Rejected(reply[1], reply[2])

@@ -66,7 +66,7 @@ Copy = tuple[int, Iterator[bytes]]  # a log index, and the pieces that were not 
 
 
 class RequestHandler:
-    """The node's `ConnectionHandler` and `PeerEvents`. `mover` is set before anything runs."""
+    """Handles the events of all connections of a node. `mover` is set before anything runs."""
 
     def __init__(self, node: Node, start: Start, on_refused: Callable[[NodeId, Refusal], None]) -> None:
         self.mover: SnapshotMover
@@ -322,8 +322,8 @@ class ConnectedClient:
                     self._link.send(Failed(self._last_submit, Failure.UNKNOWN, ROUTE_CHANGED, "", 0, leader))
 
     def _keep_notice(self, notice: Notice) -> None:
-        """Grants share their arguments with the store, so here they need no memory, and the replies
-        that renew the session overtake them."""
+        """Queue a notice for a slow client. A queued grant shares its arguments with the store, and
+        the replies that renew the session overtake it."""
         if not self._notices:
             self._start(self._send_notices)
         self._notices.append(notice)

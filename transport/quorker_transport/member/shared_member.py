@@ -99,7 +99,7 @@ async def _inheriting(config: NodeConfig, taken: DirectoryInUse) -> AsyncGenerat
 
 
 async def _wait_for_member(client: Client) -> None:
-    """Only a member can release what this process holds."""
+    """Wait for a member, because only a member can release what this process holds."""
     with suppress(QuorkerError):
         await client.route.wait_up(SHUTDOWN_SECONDS)
 
@@ -185,7 +185,7 @@ class StandbyMember:
             self._share.became_member(node.address)
 
     async def _wait_for_chance(self) -> None:
-        """While the member answers, its lock is not free."""
+        """Wait until the lock may be free. It is not free while the member answers."""
         self._waiting = trio.CancelScope()
         with self._waiting:
             if self._client is not None:

@@ -22,7 +22,7 @@ UNKNOWN: Final = "unknown"
 
 
 def terms_of(config: NodeConfig) -> dict[str, Any]:
-    """The settings as JSON values."""
+    """Return the settings as JSON values."""
     tls = config.tls
     return {
         SHARED: config.shared,
@@ -38,14 +38,15 @@ def terms_of(config: NodeConfig) -> dict[str, Any]:
 
 
 def _name_of_profile(config: NodeConfig) -> str:
-    """With what it is changed by: 0.1.0 knows only the name."""
+    """Return the profile with its overrides. Without overrides it is the name that 0.1.0 writes."""
     changes = {"election timeout": config.election_timeout, "snapshot MiB": config.snapshot_mib}
     given = [f"{name} {value:g}" for name, value in changes.items() if value is not None]
     return ", ".join([config.profile, *given])
 
 
 def _name_of(secret: Secret | Path | None) -> str | None:
-    """The path of its file, as its content may change; otherwise a fingerprint."""
+    """Return the path of a secret file, whose content may change, or the fingerprint of a
+    secret."""
     if secret is None:
         return None
     if isinstance(secret, Path):
@@ -58,7 +59,7 @@ def write_terms(config: NodeConfig) -> str:
 
 
 def why_not_shared(line: str, config: NodeConfig) -> str:
-    """Why this process cannot share a directory whose owner left this line; "" if it can."""
+    """Return why this process cannot share a directory whose owner left this line; "" if it can."""
     theirs, ours = _read(line), terms_of(config)
     if not theirs.get(SHARED):
         return (

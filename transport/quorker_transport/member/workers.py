@@ -1,4 +1,4 @@
-"""What connected workers say of themselves: version and memory.
+"""Keeps the version and the memory that connected workers report.
 
 Their member keeps it outside the log, so that an idle worker writes nothing. It arrives as a query,
 which members of 0.1.0 refuse without harm.
@@ -16,13 +16,13 @@ VERSION_CHARS_MAX: Final = 64
 
 
 class Workers:
-    """By session: (version, memory in MiB)."""
+    """Stores the version and the memory in MiB of each worker, by session."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[str, float]] = {}
 
     def report(self, given: Mapping[str, Any], sessions: Container[int]) -> None:
-        """Raises `InvalidInput` for what no worker sends."""
+        """Store a worker's report. Raises `InvalidInput` if it is malformed."""
         match given:
             case {"session": int(session), "version": str(version), "memory_mib": int() | float() as memory}:
                 if session not in sessions or len(version) > VERSION_CHARS_MAX:
@@ -34,6 +34,6 @@ class Workers:
                 raise InvalidInput(f"{QUERY}: give session, version and memory_mib")
 
     def read(self, sessions: Container[int]) -> list[tuple[int, str, float]]:
-        """Forgets those whose session has ended."""
+        """Return all reports, and forget those whose session has ended."""
         self._known = {session: report for session, report in self._known.items() if session in sessions}
         return [(session, *report) for session, report in self._known.items()]

@@ -1,0 +1,147 @@
+"""The command `status`: one member, its cluster, the jobs, and the findings of all members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Final
+
+from quorker.admin import reads
+from quorker.admin.health import Finding, read_findings
+from quorker.admin.reads import run
+from quorker.admin.text import age_text
+from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.output import (
+    Fields,
+    print_fields,
+    print_json,
+    print_table,
+)
+from quorker.values.printable import printable
+from quorker_core.errors import (
+    EXIT_NO_QUORUM,
+    EXIT_OK,
+    NotApplied,
+)
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.member.findings import MEMBER_REJOINING, MEMBER_UNREACHABLE, NO_LEADER
+from quorker_core.member.restore import PLACEHOLDER_INDEX
+from quorker_core.raft.messages import NOBODY
+from quorker_transport.connection import Status
+from quorker_transport.network.reachability import out_of_reach
+
+COUNTS_SHOWN: Final = (
+    *("enqueued", "scheduled", "processing", "awaiting"),
+    *("failed", "quarantined", "succeeded", "deleted"),
+)
+
+
+status_program = client_program("status")
+
+
+@status_program.default
+async def status(*, client: ClientOptions = ClientOptions()) -> int:
+    """Show the member that answers, its cluster, the stored jobs, and what needs attention.
+
+    Exit code 4 means that this member knows no leader.
+    """
+    async with client.connect() as connection:
+        _require_restored_state(await connection.status())
+        counts = (await connection.query("statistics", {})).value
+        stored = (await connection.query("state_counts", {})).value
+        queues = (await connection.query("queues", {"count": 100, "first": 0})).value
+        untaken = {} if client.output == "table" else await run(connection, reads.untaken_tasks())
+        findings = await read_findings(connection, client)
+        found = await connection.status()
+    if client.output != "table":
+        document = {
+            "member": asdict(found),
+            "jobs": counts,
+            "queues": queues,
+            "untaken_tasks": untaken,
+            "stored_jobs": {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN},
+            "findings": [*map(asdict, findings)],
+        }
+        print_json(document, client.output)
+    else:
+        print_status(found, stored, queues, findings)
+    return EXIT_OK if found.leader != NOBODY else EXIT_NO_QUORUM
+
+
+def _require_restored_state(found: Status) -> None:
+    """Explain why a restored member answers no query before it has received the jobs."""
+    if found.applied_index == PLACEHOLDER_INDEX and found.node_id in found.learners:
+        raise NotApplied(
+            f"member {found.node_id} was restored and waits for the jobs, which member {min(found.members)} "
+            "holds: start that member and a majority of all members"
+        )
+
+
+def jobs_text(stored: Mapping[str, int]) -> str:
+    """Describe how many jobs are stored in each state, given the answer to `state_counts`."""
+    counts = {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN}
+    return ", ".join(f"{count} {name}" for name, count in counts.items() if count) or "none"
+
+
+def raise_text(found: Status) -> str:
+    """Return when the leader raises the level, or what that waits for; "" at the newest one."""
+    if found.raise_in_ms is not None:
+        return found.raise_waits_for or f"in {found.raise_in_ms // 1000} s"
+    supports = dict(found.supports).get(found.node_id, found.level)
+    if found.node_id != found.leader:
+        return "`quorker upgrade status` says when" if supports > found.level else ""
+    return f"waits for node {found.node_id}, the leader" if 0 < supports < NEWEST else ""
+
+
+def _spare_voters(found: Status, findings: Sequence[Finding]) -> int:
+    """Return how many more voters may fail before the cluster stops."""
+    if found.leader == NOBODY:
+        return 0
+    codes = (MEMBER_UNREACHABLE.code, MEMBER_REJOINING.code, NO_LEADER.code)
+    out = {each.subject for each in findings if each.code in codes}
+    return max(0, (len(found.members) - 1) // 2 - sum(str(node) in out for node in found.members))
+
+
+def print_status(
+    found: Status, stored: Mapping[str, int], queues: list[Fields], findings: Sequence[Finding]
+) -> None:
+    age_ms, spare = found.leader_contact_age_ms, _spare_voters(found, findings)
+    rejoining = (
+        found.rejoining and f", rejoins without a vote: may have lost its {found.rejoining.replace('_', ' ')}"
+    )
+    heard = "" if age_ms is None else f", heard {age_ms} ms ago"
+    behind = "unknown without a leader" if found.lag is None else found.lag
+    print_fields(
+        {
+            "member": f"{found.node_id} ({found.role}, term {found.term}){rejoining}"
+            + (found.faulted and f", {found.faulted}"),
+            "cluster": found.cluster_id,
+            "version": found.version and f"{found.version}, level {found.level}",
+            "upgrade": raise_text(found),
+            "leader": "none known" if found.leader == NOBODY else f"{found.leader}{heard}",
+            "members": f"{', '.join(map(str, found.members))}: {len(found.members)} vote, {spare} may fail",
+            "learners": ", ".join(map(str, found.learners)),
+            "missing": out_of_reach(found),
+            "log": f"applied {found.applied_index}, committed {found.commit_index}, last {found.last_index}, "
+            f"behind by {behind}",
+            "others": ", ".join(f"{node} behind by {lacks}" for node, lacks in found.followers),
+            "jobs": jobs_text(stored) + ("" if found.leader else " (may be out of date)"),
+        }
+    )
+    if queues:
+        print()
+        rows = [
+            (
+                row["name"],
+                row["length"],
+                age_text(row.get("waiting_since_wt")),
+                row["fetched"],
+                f"yes: {row['reason']}" if row["paused"] else "no",
+            )
+            for row in queues
+        ]
+        print_table(("QUEUE", "WAITING", "OLDEST", "RUNNING", "PAUSED"), rows)
+    if findings:
+        print()
+    for finding in findings:
+        print(printable(f"{finding.severity}: {finding}"))

@@ -149,7 +149,7 @@ async def list_jobs(
         print_note(f"more jobs match: continue with --after {rest}")
 
 
-def _print_details(found: JobDetailRow) -> None:
+def print_details(found: JobDetailRow) -> None:
     print_fields(detail_fields(found))
     print("history (newest first)")
     for entry in found.history:
@@ -186,7 +186,7 @@ def _line_text(line: LogLineRow) -> str:
 @job_program.command
 async def show(*ids: str, client: ClientOptions = ClientOptions()) -> None:
     """Show everything about jobs: call, history, worker, result or error, and log."""
-    await show_each(client, JOBS, ids, partial(reads.job, consistency="linearizable"), _print_details)
+    await show_each(client, JOBS, ids, partial(reads.job, consistency="linearizable"), print_details)
 
 
 @job_program.command(name="log")

@@ -14,9 +14,11 @@ from quorker import Retry
 from quorker.admin import events
 from quorker.admin.bulk import change_all, change_one
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, ChangeResult, JobVerb
+from quorker.admin.counts import count_jobs
 from quorker.admin.reads import run
 from quorker.admin.rows import JobRow, RetryRow
 from quorker.admin.search import JobSearch, search_page
+from quorker.admin.search_language import read_search
 from quorker.admin.text import retries_text
 from quorker.cli.jobs import EVERYTHING, Filters, SearchFilters
 from quorker.cli.tail import follow
@@ -396,3 +398,33 @@ class Counted(MemoryConnection):
 async def test_retry_rules_in_words(rule: Retry, text: str) -> None:
     assert retries_text(RetryRow.of(rule.policy()._asdict())) == text
     assert retries_text(None) == ""
+
+
+@pytest.mark.parametrize("limit", [1, 3, 50])
+@pytest.mark.parametrize(
+    ("text", "is_wanted"),
+    [
+        ("-queue:mail", lambda row: row.queue != "mail"),
+        ("queue:mail,sms -state:deleted", lambda row: row.queue == "mail" and row.state != "Deleted"),
+        ("task:se*,count -task:c*", lambda row: row.task == "send"),
+        ("state:deleted state:deleted -error:x", lambda row: row.state == "Deleted"),
+        ("-tag:t", lambda row: False),
+    ],
+)
+async def test_lists_and_exclusions_are_paged_and_counted(memory, text, is_wanted, limit):
+    connection, search = memory.connect(), read_search(text, NOW)
+    await some_jobs(memory, connection)
+    expected = [row.id for row in await everything(connection, JobSearch()) if is_wanted(row)]
+    pages = await ids_by_page(connection, search, limit)
+    assert pages == [expected[start : start + limit] for start in range(0, len(expected) or 1, limit)]
+    assert (await run(connection, count_jobs(search, lambda: False))).total == len(expected)
+
+
+async def test_excluded_jobs_do_not_cost_a_query_each(memory):
+    connection = Counted(memory, "test", LATER_MS)
+    connection.asked = []
+    ids = await connection.submit(
+        EnqueueJobs((NewJob("send", b""),) * 3 + (NewJob("send", b"", "mail"),) * 900)
+    )
+    assert await ids_by_page(connection, read_search("-queue:mail", NOW), 2) == [[ids[2], ids[1]], [ids[0]]]
+    assert len(connection.asked) < 20

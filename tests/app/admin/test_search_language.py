@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from quorker.admin.search_language import read_search, search_in_errors, value_of, with_term
+from quorker.admin.search_language import read_search, read_zone, search_in_errors, value_of, with_term
 from quorker_core.errors import InvalidInput
 
 NOW = 10_000_000
@@ -107,3 +107,19 @@ def test_one_term_is_replaced():
     assert with_term(text, "state", "") == 'error:"timed out"'
     assert value_of(text, "error") == "timed out"
     assert with_term("", "error", 'Bad"Name') == "error:Bad"
+
+
+@pytest.mark.parametrize(
+    ("text", "zone", "at"),
+    [
+        ("after:15:50", "America/New_York", "2026-11-01T20:50"),
+        ("after:21:30 tz:America/New_York", "UTC", "2026-11-01T01:30"),  # the day before had summer time
+        ("after:2026-07-01 tz:Europe/Berlin", "Asia/Tokyo", "2026-06-30T22:00"),
+        ("after:19:00-05:00", "Asia/Tokyo", "2026-11-02T00:00"),
+    ],
+)
+def test_times_are_read_in_the_zone_of_the_search(text, zone, at):
+    now_wt, at_wt = (
+        round(datetime.fromisoformat(f"{each}Z").timestamp() * 1000) for each in ("2026-11-02T01:00", at)
+    )
+    assert read_search(text, now_wt, read_zone(zone)).created_from == at_wt

@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Generator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, get_args
 
@@ -19,6 +20,7 @@ from quorker import App
 from quorker.cli import main
 from quorker.cli.program import EXIT_PIPE
 from quorker.cli.values import StateChoice
+from quorker.values.checks import author_or_default
 from quorker_core.errors import (
     EXIT_CORRUPT,
     EXIT_INTERRUPTED,
@@ -30,6 +32,7 @@ from quorker_core.errors import (
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 from quorker_jepsen_like.waiting import until
+from quorker_transport.client.client import Client
 
 TASKS = """
 from pathlib import Path
@@ -521,3 +524,41 @@ def test_zsh_completion_function_is_named_like_its_file(quorker: Quorker) -> Non
 
 def test_completed_states_are_all_states() -> None:
     assert [state.capitalize() for state in get_args(StateChoice)] == list(STATES)
+
+
+def test_changes_are_in_the_audit_under_the_name_of_the_user(quorker):
+    job_id = enqueue(quorker, "send", "1", "--delay", "1h", "--tag", "audited")
+    ok(quorker("job", "delete", "-q", "-queue:other state:scheduled", "--tag", "audited", "--yes"))
+    assert quorker("job", "delete", NOBODY).code != EXIT_OK
+    ran = quorker("audit", "--limit", "2", "-o", "json")
+    assert [(each["user"], each["what"]) for each in json.loads(ran.out)] == [
+        (author_or_default(None), "Delete: 1 job matching tag:audited -queue:other state:scheduled"),
+        (author_or_default(None), f"Enqueue: job {job_id} of send"),
+    ]
+    assert quorker("audit", "--limit", "1").err == "quorker: there may be more: continue with --after 1\n"
+
+
+@pytest.mark.parametrize("search", ["", "state:enqueued", "-state:failed", "-mail"])
+def test_search_cannot_widen_a_delete(quorker, search):
+    assert quorker("job", "delete", "--state", "failed", "--search", search, "--yes").code == EXIT_USAGE
+
+
+@pytest.mark.parametrize(
+    "group", ["job", "queue", "workers", "server", "cron", "batch", "task", "limit", "lock"]
+)
+def test_list_of_a_member_without_a_leader_says_so(quorker, monkeypatch, group):
+    status = Client.status
+
+    async def without_leader(client):
+        return replace(await status(client), leader=0)
+
+    monkeypatch.setattr(Client, "status", without_leader)
+    ran = quorker(group, "ls", "--limit", "1", "-o", "json")
+    assert len(json.loads(ran.out)) <= 1
+    assert "may be out of date, because member 1 has no leader" in ran.err
+
+
+def test_help_groups_the_commands(quorker):
+    assert re.search(
+        r"(?s)Run your app.* dev .* worker .*Inspect.* job .*Operate.* backup ", ok(quorker("--help"))
+    )

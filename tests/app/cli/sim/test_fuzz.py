@@ -118,7 +118,7 @@ def test_unwritable_output_is_refused_before_the_first_run(
     assert main(["sim", "fuzz", option, "file/x"]) == EXIT_USAGE
     told = capsys.readouterr()
     assert told.out == ""
-    assert re.fullmatch(rf"quorker: cannot write {option} file/x: .+: name another place\n", told.err)
+    assert re.fullmatch(rf"quorker: cannot write {option} file/x: .+: name another path\n", told.err)
     assert [each.name for each in elsewhere.iterdir()] == ["file"]
 
 

@@ -7,13 +7,14 @@ from typing import Final
 from cyclopts import App as Program
 
 from quorker.cli.sim import HELP
+from quorker.cli.sim.check import check
 from quorker.cli.sim.fuzz import fuzz
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
 
 VERBS: Final = (
     *(run, replay, shrink, explain, html),
-    *(replay_recording, check_determinism, fuzz, ls, keys, mutants),
+    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants),
 )
 
 sim_program = Program(name="sim", help=HELP, result_action="return_value")

@@ -1,0 +1,20 @@
+"""`quorker sim check`: its output and exit codes."""
+
+import pytest
+
+from quorker.cli import main
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "text"),
+    [
+        ("--voters 2 --crashes 0", 0, "states are safe"),
+        ("--voters 1 -o json", 0, '"is_complete": true'),
+        ("--max-states 10", 1, "Gave up after 10 safe states"),
+        ("--mutant commit-quorum-too-small", 1, "Violation of durability"),
+        ("--elections 0", 2, "--elections is 0: give a number from 1 to 7"),
+    ],
+)
+def test_outcome_is_printed(capsys, options, code, text):
+    assert main(["sim", "check", *options.split()]) == code
+    assert text in "".join(capsys.readouterr())

@@ -5,8 +5,9 @@ pytest loads this plugin in every project, so it imports quorker only when a tes
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -45,3 +46,10 @@ def quorker(quorker_app: App) -> Iterator[AppUnderTest]:
     """The app with an empty in-memory job store and a manual clock. See docs/testing.md."""
     with quorker_app.testing() as under_test:
         yield under_test
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """List the tests in which `@survives` skipped faults. Pytest hides the logs of passed tests."""
+    for report in terminalreporter.stats.get("passed", ()):
+        for warning in re.findall("single faults were skipped: .*", report.caplog):
+            terminalreporter.write_line(f"{report.nodeid}: {warning}", yellow=True)

@@ -9,9 +9,10 @@ import io
 import logging
 import random
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
+from itertools import chain, takewhile
 from typing import Any, Final, TypeAlias, overload
 
 from quorker.connection_context import Attachable
@@ -27,13 +28,20 @@ RUNS: Final = 300
 SECONDS: Final = 60.0
 WORKERS: Final = 2
 
+log = logging.getLogger("quorker.testing")
+
 
 @dataclass(frozen=True, slots=True)
 class Tried:
-    """What `try_faults` did. `runs`: all of them; `singles`: those with one fault."""
+    """Counts what `try_faults` did.
+
+    `runs` counts all runs, and `singles` those with one fault. `skipped` counts the single faults
+    in long loops for which no runs or seconds were left.
+    """
 
     runs: int
     singles: int
+    skipped: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,9 +65,12 @@ def try_faults(
     """Run the scenario without faults, then with each single fault, then with several. Raises its
     first error, with the story as a note.
 
-    All single faults are tried in any case. More follow until there were `runs`, or until `seconds`
-    of CPU time are over. `workers`: how many processes run jobs. `replay`: from a report, to run
-    only that.
+    Every line that calls the outside or the store is struck in any case, in a loop at four of its
+    iterations. The other iterations follow, and then combinations of faults, until there were
+    `runs` runs or `seconds` of CPU time are over. A warning is logged if single faults remain.
+
+    `workers` is the number of processes that run jobs. `replay` takes the value from a report, and
+    runs only those faults.
     """
     __tracebackhide__ = True
     explorer = Explorer(app, scenario, workers)
@@ -86,25 +97,38 @@ class Explorer:
         """Try all single faults, then some pairs, then more faults at a time."""
         __tracebackhide__ = True
         until = time.process_time() + seconds
-        calm = self.run({})
-        self.require(calm)
-        if not calm.simulation.points:
+        faultless = self.run({})
+        self.require(faultless)
+        if not faultless.simulation.points:
             raise ConfigurationError(
                 "no job or request has run: enqueue one in the test, then call world.run()"
             )
-        plans, singles = one_more_fault(calm), 0
+        sampled = one_more_fault(faultless, few_of_each_group(faultless.simulation.later))
+        rest = [plan for plan in one_more_fault(faultless, faultless.simulation.later) if plan not in sampled]
+
+        def has_budget(_: object) -> bool:
+            return self._runs < runs and time.process_time() <= until
+
+        plans = self._try_each(chain(sampled, takewhile(has_budget, rest)))
+        singles = self._runs - 1
         while plans:
-            further: list[Plan] = []
-            for plan in plans:
-                if singles and (self._runs >= runs or time.process_time() > until):
-                    return Tried(self._runs, singles)
-                ran = self.run(plan)
-                self.require(ran)
-                further += one_more_fault(ran)
-            singles = singles or len(plans)
-            self._draw.shuffle(further)
-            plans = further[: max(0, runs - self._runs)]
-        return Tried(self._runs, singles)
+            self._draw.shuffle(plans)
+            plans = self._try_each(takewhile(has_budget, plans))
+        if skipped := len(sampled) + len(rest) - singles:
+            log.warning(
+                "single faults were skipped: %d in loops; raise runs= and seconds= to try them", skipped
+            )
+        return Tried(self._runs, singles, skipped)
+
+    def _try_each(self, plans: Iterable[Plan]) -> list[Plan]:
+        """Run each plan, and return the plans that add one more fault to them."""
+        __tracebackhide__ = True
+        further: list[Plan] = []
+        for plan in plans:
+            ran = self.run(plan)
+            self.require(ran)
+            further += one_more_fault(ran, few_of_each_group(ran.simulation.later))
+        return further
 
     def run(self, plan: Plan) -> Ran:
         """Run the scenario under a plan, with its logs and output hidden."""
@@ -165,9 +189,8 @@ def report(ran: Ran, number: int, *, is_steady: bool) -> str:
     return "\n".join(lines)
 
 
-def one_more_fault(ran: Ran) -> list[Plan]:
-    """Return the plans that add one fault after the last fault of this run, the simplest first."""
-    points = few_of_each_group(ran.simulation.later)
+def one_more_fault(ran: Ran, points: Sequence[Point]) -> list[Plan]:
+    """Return the plans that add a fault at one of these points to the run, the simplest first."""
     return [
         {**ran.plan, point.name: fault}
         for fault, places in FAULTS.items()

@@ -24,7 +24,7 @@ from quorker.testing.faults.attempts import GreenletExecutor
 from quorker.testing.faults.caller import Caller, Died, Process, here
 from quorker.testing.faults.event_loops import replaced, virtual_time
 from quorker.testing.faults.plan import LEASE_SECONDS, Plan, Point, Subject, When, call_text, place_of
-from quorker.testing.faults.story import Story, is_called_by_user
+from quorker.testing.faults.story import Story, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.failure import sole_member
 from quorker.worker.worker import serve_jobs
@@ -100,7 +100,7 @@ class Simulation:
         name = f"{caller.label}: {when} {what}".rstrip()
         self._times_seen[name] += 1
         name += f" #{self._times_seen[name]}" if self._times_seen[name] > 1 else ""
-        group = f"{caller.task}: {when} {ARGUMENTS.sub('', what)}"
+        group = f"{caller.task}: {when} {ARGUMENTS.sub('', what)} {user_line()}"
         self.points.append(Point(name, group, place_of(when, subject), caller.has_process))
         if name not in self.unstruck:
             self.later.append(self.points[-1])

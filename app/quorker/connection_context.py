@@ -49,10 +49,14 @@ if TYPE_CHECKING:  # clients and worker processes do not need these
     from quorker.telemetry.monitor import Monitor
     from quorker.worker.worker import Worker
     from quorker_transport.client.client import Client
+    from quorker_transport.client.direct_sender import DirectSender
+    from quorker_transport.client.session_driver import SessionDriver
     from quorker_transport.member.config import NodeConfig
     from quorker_transport.network.tls import TlsPaths
 
 logger = logging.getLogger("quorker.worker")
+
+THREAD_NAME: Final = "quorker"
 
 
 class Attachable(ScheduleHost, Registry, AppOrigin, Protocol):
@@ -177,7 +181,15 @@ async def open_member(
 
     async with (
         open_share(config) as share,
-        attach(app, share.connection, plan, share.address, config.node_id, clients=clients) as opened,
+        attach(
+            app,
+            share.connection,
+            plan,
+            share.address,
+            config.node_id,
+            clients=clients,
+            driver=_driver_of(share.connection),
+        ) as opened,
         declaring(app, share.connection),
     ):
         share.tell_address(opened.set_address)
@@ -224,6 +236,7 @@ async def open_client_connection(
         default_timeout=timeout,
         wait=wait,
         tells=tells,
+        follows_leader=True,
     )
     pages = None if http is None else _monitor(http)
     async with (
@@ -231,12 +244,15 @@ async def open_client_connection(
         if pages is None
         else (pages.serve_when_free if shares_http else pages.serve)() as monitor,
         opening as connection,
+        _direct_sender(connection, plan) as direct,
         attach(
             app,
             connection,
             plan,
             clients=SameCluster(cluster, secret, tls),
             enqueue_seconds=enqueue_seconds,
+            driver=connection.driver,
+            direct=direct,
         ) as opened,
         declaring(app, connection) if plan.slots else nullcontext(),
     ):
@@ -244,6 +260,28 @@ async def open_client_connection(
             monitor.watch_client(connection)
             opened.report_to(monitor, plan)
         yield opened
+
+
+def _driver_of(connection: Connection) -> SessionDriver | None:
+    from quorker_transport.client.client import Client
+    from quorker_transport.member.node import Node
+
+    if isinstance(connection, Client):
+        return connection.driver
+    return connection.own if isinstance(connection, Node) else None
+
+
+@asynccontextmanager
+async def _direct_sender(client: Client, plan: WorkerSettings) -> AsyncGenerator[DirectSender | None]:
+    """Let sync callers send from their own thread, if the event loop runs only this client."""
+    from quorker_transport.client.direct_sender import DirectSender
+
+    if plan.slots or threading.current_thread().name != THREAD_NAME:
+        yield None
+        return
+    sender = DirectSender(client)
+    with sender.opened():
+        yield sender
 
 
 def _monitor(address: str) -> Monitor:
@@ -272,6 +310,8 @@ async def attach(
     *,
     clients: SameCluster = NO_MEMBERS,
     enqueue_seconds: float | None = None,
+    driver: SessionDriver | None = None,
+    direct: DirectSender | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """Connect the app while the block runs, and run jobs if the plan has slots. `enqueue_seconds`:
     see `LoopGateway`; that of the app overrides it."""
@@ -283,6 +323,8 @@ async def attach(
             clients,
             app.enqueue_seconds or enqueue_seconds,
             clients.cluster or app.identity.name,
+            driver=driver,
+            direct=direct,
         )
         app.add_gateway(gateway)
         try:
@@ -416,7 +458,7 @@ class LoopThread:
         self._stop = trio.Event()
         self._host: asyncio.AbstractEventLoop | None = None
         self._process = os.getpid()
-        self._thread = threading.Thread(target=self._run, name="quorker", daemon=True)
+        self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
 
     def start(self) -> OpenConnection:
         """Returns once it is open; raises what opening raises. If interrupted, leaves nothing
@@ -465,7 +507,7 @@ class LoopThread:
         try:
             self._thread.start()
         except RuntimeError:  # the system allows no more threads
-            self._tell_closed()
+            self._notify_closed()
             raise
 
     def _join(self) -> None:
@@ -497,7 +539,7 @@ class LoopThread:
             else:
                 self._opened.set_exception(sole_member(error))
         finally:
-            self._tell_closed()
+            self._notify_closed()
 
     async def _main(self) -> None:
         enter_internal_loop(self._host)
@@ -506,7 +548,7 @@ class LoopThread:
         with self._scope:
             await self._stay_open()
         if not self._opened.cancelled() and self._opened.result().running_tasks:
-            self._tell_closed()
+            self._notify_closed()
 
     async def _stay_open(self) -> None:
         try:
@@ -524,7 +566,7 @@ class LoopThread:
             self._run_there(self._stop.set)
             self._run_there(self._scope.cancel)
 
-    def _tell_closed(self) -> None:
+    def _notify_closed(self) -> None:
         if not self._closed.done():
             self._closed.set_result(None)
 

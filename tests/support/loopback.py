@@ -15,7 +15,7 @@ from quorker_core.wire.handshake import NONCE_BYTES, Dialler, Hello, PeerIdentit
 from quorker_core.wire.requests import ClientRequest, PeerMessage, Role
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.greeting import Credentials
+from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.listener import ClientLink, Listener
 from quorker_transport.network.tls import Tls
 

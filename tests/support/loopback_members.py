@@ -30,7 +30,7 @@ from quorker_core.wire.requests import (
 )
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.greeting import Credentials
+from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.listener import ClientLink, Listener
 from quorker_transport.network.sockets import open_tcp
 from tests.support.loopback import CLUSTER, Recorder, host_of_node, party_of

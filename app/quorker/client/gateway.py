@@ -11,17 +11,26 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from copy import copy
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.client.lock_requests import Held, Hold, LockRequest, hold_lock, take_lock, why_lost
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import in_trio_run, trio
-from quorker_core.errors import QuorkerError, Rejected, Unknown
+from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import Command, EnqueueBatch, EnqueueJobs, EnqueueUnique
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
+
+if TYPE_CHECKING:  # worker processes do not need these
+    import asyncio
+
+    from quorker_transport.client.coalescing import OnAnswer
+    from quorker_transport.client.direct_sender import DirectSender
+    from quorker_transport.client.session_driver import SessionDriver
 
 T = TypeVar("T")
 
@@ -95,7 +104,7 @@ class RunThere:
 KEEP_SLOT_SECONDS: Final = 1.0
 ENQUEUING: Final = frozenset({EnqueueJobs, EnqueueUnique, EnqueueBatch})
 Request: TypeAlias = Submit | SubmitEach | QueryRequest | WaitFinished | StatusRequest | TakeLock | HoldLock
-LoopAsk: TypeAlias = Request | RunThere
+LoopRequest: TypeAlias = Request | RunThere
 
 
 class Gateway(Protocol):
@@ -106,11 +115,11 @@ class Gateway(Protocol):
         """The name of the cluster that the requests go to."""
         ...
 
-    def request(self, ask: Request) -> Coroutine[Any, Any, Any]:
+    def request(self, request: Request, /) -> Coroutine[Any, Any, Any]:
         """For async code, on trio or asyncio."""
         ...
 
-    def request_blocking(self, ask: Request) -> Any:
+    def request_blocking(self, request: Request, /) -> Any:
         """For plain code. The caller checks that no event loop runs in this thread."""
         ...
 
@@ -123,9 +132,9 @@ class Gateway(Protocol):
         ...
 
 
-async def perform(connection: Connection, ask: LoopAsk) -> Any:
+async def perform(connection: Connection, request: LoopRequest) -> Any:
     """Carry out a request in the event loop of the connection."""
-    match ask:
+    match request:
         case Submit(command, timeout):
             return await connection.submit(command, timeout=timeout)
         case SubmitEach(commands):
@@ -134,7 +143,7 @@ async def perform(connection: Connection, ask: LoopAsk) -> Any:
             return (await connection.query(name, args, consistency=consistency)).value
         case WaitFinished(job_id, timeout):
             try:
-                return await _wait_finished(connection, ask)
+                return await _wait_finished(connection, request)
             except trio.TooSlowError:
                 raise JobPending(f"job {job_id} did not finish within {timeout:g} s") from None
         case StatusRequest():
@@ -167,15 +176,15 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
     return values
 
 
-async def _wait_finished(connection: Connection, ask: WaitFinished) -> None:
-    timeout = ask.timeout
-    if ask.slot_of and timeout > KEEP_SLOT_SECONDS:
+async def _wait_finished(connection: Connection, request: WaitFinished) -> None:
+    timeout = request.timeout
+    if request.slot_of and timeout > KEEP_SLOT_SECONDS:
         with suppress(trio.TooSlowError):
-            return await connection.wait_finished(ask.job_id, KEEP_SLOT_SECONDS)
+            return await connection.wait_finished(request.job_id, KEEP_SLOT_SECONDS)
         timeout -= KEEP_SLOT_SECONDS
-        with connection.lend_slot(ask.slot_of):
-            return await connection.wait_finished(ask.job_id, timeout)
-    return await connection.wait_finished(ask.job_id, timeout)
+        with connection.lend_slot(request.slot_of):
+            return await connection.wait_finished(request.job_id, timeout)
+    return await connection.wait_finished(request.job_id, timeout)
 
 
 class InheritedGateways(Protocol):
@@ -208,22 +217,22 @@ def inherited_gateways() -> InheritedGateways | None:
     return _inherited[0] if _inherited else None
 
 
-_is_plain: ContextVar[bool] = ContextVar("quorker_plain_code", default=False)
+_is_sync_code: ContextVar[bool] = ContextVar("quorker_plain_code", default=False)
 
 
 @contextmanager
 def plain_code() -> Generator[None]:
     """Code in the block may stop the trio loop of this thread, because nothing else uses it."""
-    before = _is_plain.set(True)
+    before = _is_sync_code.set(True)
     try:
         yield
     finally:
-        _is_plain.reset(before)
+        _is_sync_code.reset(before)
 
 
 def async_library() -> str | None:
     """The event loop that runs in this thread: "trio", "asyncio" or None."""
-    if not _is_plain.get() and in_trio_run():
+    if not _is_sync_code.get() and in_trio_run():
         return "trio"
     # Another thread may be importing asyncio at this moment. Then no loop runs here.
     running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
@@ -245,11 +254,34 @@ class OpensClients(Protocol):
     def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]: ...
 
 
-class LoopGateway:
-    """The gateway of a connection in this trio loop. Create it in that loop.
+class _Call:
+    """A request from another thread. `on_answer` is called once, in the loop of the connection.
 
-    `enqueue_seconds`: how long new jobs may wait for the cluster unless their call says so. None
-    for the default of the connection. `clients` reach the other members of the cluster.
+    Commands have no cancel scope: a command is applied even if its caller stops waiting.
+    """
+
+    __slots__ = ("on_answer", "request", "scope")
+
+    def __init__(self, request: LoopRequest, on_answer: OnAnswer) -> None:
+        self.request = request
+        self.on_answer = on_answer
+        self.scope = None if type(request) is Submit else trio.CancelScope()
+
+
+_Answered: TypeAlias = "tuple[asyncio.Future[Any], Any, Exception | None]"
+_NOT_SENT: Final = "the connection was closed before the request was sent"
+_NOT_ANSWERED: Final = "the connection was closed before the answer arrived"
+
+
+class LoopGateway:
+    """The gateway of a connection that runs in a trio loop. Create it in that loop.
+
+    Waking another thread costs more than a request. So the requests of one turn of an asyncio loop
+    cross together, and so do their answers. With the `driver` of the connection's session, commands
+    need no trio task. With `direct`, sync callers send their commands themselves.
+
+    `enqueue_seconds` is how long new jobs may wait for the cluster unless their call has a timeout;
+    None means the default of the connection. `clients` reach the other members of the cluster.
     """
 
     def __init__(
@@ -259,48 +291,57 @@ class LoopGateway:
         clients: OpensClients,
         enqueue_seconds: float | None = None,
         cluster: str = "",
+        *,
+        driver: SessionDriver | None = None,
+        direct: DirectSender | None = None,
     ) -> None:
         self.cluster = cluster
         self.connection = connection
         self.clients = clients
+        self.token = trio.lowlevel.current_trio_token()
         self._enqueue_seconds = enqueue_seconds
         self._nursery = nursery
-        self.token = trio.lowlevel.current_trio_token()
+        self._driver = driver
+        self._direct = direct
+        self._unsent: dict[asyncio.AbstractEventLoop, list[tuple[_Call, asyncio.Future[Any]]]] = {}
+        # Only the loop of the connection uses these two:
+        self._running: set[_Call] = set()
+        self._answered: dict[asyncio.AbstractEventLoop, list[_Answered]] = {}
+        if driver is not None:
+            nursery.start_soon(self._fail_calls_at_close)
 
-    def request(self, ask: LoopAsk) -> Coroutine[Any, Any, Any]:
+    # ---------------------------------------- in the caller's thread
+
+    def request(self, request: LoopRequest) -> Coroutine[Any, Any, Any]:
         if not self.is_loop_of_caller():
-            return self._cross(ask)
-        if type(ask) is Submit:  # each coroutine in between would cost as much as the encoding of the command
-            timeout = ask.timeout if self._enqueue_seconds is None else self._timeout_of(ask)
-            return self.connection.submit(ask.command, timeout=timeout)
-        return perform(self.connection, ask)
+            return self._from_asyncio(request) if async_library() == "asyncio" else self._from_trio(request)
+        if type(request) is Submit:  # each coroutine in between would cost as much as encoding the command
+            timeout = request.timeout if self._enqueue_seconds is None else self._timeout_of(request)
+            return self.connection.submit(request.command, timeout=timeout)
+        return perform(self.connection, request)
 
-    def _timeout_of(self, ask: Submit) -> float | None:
-        is_plain = ask.timeout is None and type(ask.command) in ENQUEUING
-        return self._enqueue_seconds if is_plain else ask.timeout
+    def request_blocking(self, request: LoopRequest) -> Any:
+        if self._direct is not None and type(request) is Submit:
+            answer = self._direct.submit(request.command, self._timeout_of(request))
+            if answer is not None and answer[1] is None:
+                return answer[0]
+            if answer is not None and answer[1] is not None:
+                raise self._explained(request.command, answer[1])
+        return self._from_thread(request)
+
+    def start(self, request: LoopRequest) -> CrossLoopRequest:
+        """Start a request in the event loop of the connection, from any code. Cancel its future to
+        cancel the request."""
+        future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        call = _Call(request, partial(_settle_future, future))
+        scope = call.scope  # the callback must not hold the future: see `wait_for`
+        future.add_done_callback(lambda done: self._cancel(scope if done.cancelled() else None))
+        _run_in_loop(self.token, self._start_calls, [call])
+        return CrossLoopRequest(future, self.token)
 
     def is_loop_of_caller(self) -> bool:
-        """Whether the connection lives in the event loop that runs this."""
-        try:
-            return trio.lowlevel.current_trio_token() is self.token
-        except RuntimeError:  # no trio loop at all
-            return False
-
-    async def _cross(self, ask: LoopAsk) -> Any:
-        future = self.start(ask).future
-        try:
-            return await wait_for(future)
-        finally:
-            future.cancel()
-            del future  # see `wait_for`
-
-    def request_blocking(self, ask: LoopAsk) -> Any:
-        future = self.start(ask).future
-        try:
-            return future.result()
-        finally:
-            future.cancel()
-            del future  # see `wait_for`
+        """Return whether the caller runs in the event loop of the connection."""
+        return trio.lowlevel.in_trio_run() and trio.lowlevel.current_trio_token() is self.token
 
     def now_wt(self) -> int:
         return wall_ms()
@@ -308,65 +349,170 @@ class LoopGateway:
     def why_lost(self, resource: str, held: Held) -> str:
         return why_lost(self.connection, held)
 
-    def start(self, ask: LoopAsk) -> CrossLoopRequest:
-        """Start a request in the event loop of the connection, from any code. Cancel its future to
-        cancel the request."""
-        if isinstance(ask, Submit):
-            ask = Submit(ask.command, self._timeout_of(ask))
-        crossing = CrossLoopRequest(self.connection, ask, self.token)
-        _run_in_loop(self.token, crossing.start, self._nursery)
-        return crossing
+    def _timeout_of(self, request: Submit) -> float | None:
+        uses_default = request.timeout is None and type(request.command) in ENQUEUING
+        return self._enqueue_seconds if uses_default else request.timeout
+
+    def _explained(self, command: Command, error: QuorkerError) -> QuorkerError:
+        """Return a copy of the error with its cause, or without if the connection closes."""
+        if (driver := self._driver) is not None:
+            with suppress(NotConnected, Unknown):
+                error = self._from_thread(RunThere(partial(driver.explain, command, error)))
+        return copy(error)  # the caller's frame holds the original: see `wait_for`
+
+    def _from_thread(self, request: LoopRequest) -> Any:
+        future = self.start(request).future
+        try:
+            return future.result()
+        finally:
+            future.cancel()
+            del future  # see `wait_for`
+
+    async def _from_trio(self, request: LoopRequest) -> Any:
+        future = self.start(request).future
+        try:
+            return await wait_for(future)
+        finally:
+            future.cancel()
+            del future  # see `wait_for`
+
+    async def _from_asyncio(self, request: LoopRequest) -> Any:
+        loop: asyncio.AbstractEventLoop = sys.modules["asyncio"].get_running_loop()
+        future = loop.create_future()
+        call = _Call(request, partial(self._answer_asyncio, loop, future))
+        if loop not in self._unsent:
+            self._unsent[loop] = []
+            loop.call_soon(self._send_turn, loop)
+        self._unsent[loop].append((call, future))
+        try:
+            return await future
+        finally:
+            if future.cancelled():
+                self._cancel(call.scope)
+            del future, call  # see `wait_for`
+
+    def _send_turn(self, loop: asyncio.AbstractEventLoop) -> None:
+        turn = self._unsent.pop(loop)
+        try:
+            _run_in_loop(self.token, self._start_calls, [call for call, _ in turn])
+        except NotConnected as error:
+            _settle_on_asyncio([(future, None, copy(error)) for _, future in turn])
+
+    def _cancel(self, scope: trio.CancelScope | None) -> None:
+        if scope is not None:
+            _run_in_loop_if_any(self.token, scope.cancel)
+
+    # ---------------------------------------- in the loop of the connection
+
+    def _start_calls(self, calls: list[_Call]) -> None:
+        self._running.update(calls)
+        for call in calls:
+            try:
+                self._start_call(call)
+            except Exception as error:  # noqa: BLE001  # raised in the caller; here it would end the loop
+                self._finish(call, None, error)
+
+    def _start_call(self, call: _Call) -> None:
+        request = call.request
+        if type(request) is Submit and self._driver is not None:
+            on_answer = partial(self._on_command_answer, call, request.command)
+            self._driver.start(request.command, self._timeout_of(request), on_answer)
+            return
+        try:
+            self._nursery.start_soon(self._perform, call)
+        except RuntimeError:
+            raise NotConnected(_NOT_SENT) from None
+
+    async def _perform(self, call: _Call) -> None:
+        try:
+            with call.scope or trio.CancelScope() as scope:
+                self._finish(call, await self.request(call.request), None)
+            if scope.cancelled_caught:
+                self._finish(call, None, Unknown("the caller gave up before the answer arrived"))
+        except Exception as error:  # noqa: BLE001  # raised again where the caller waits
+            self._finish(call, None, error)
+        except trio.Cancelled:
+            self._finish(call, None, Unknown(_NOT_ANSWERED))
+            raise
+
+    def _on_command_answer(self, call: _Call, command: Command, value: Any, error: Exception | None) -> None:
+        if isinstance(error, (NotApplied, Rejected)) and self._driver is not None:
+            self._nursery.start_soon(self._explain, self._driver, call, command, error)
+        else:
+            self._finish(call, value, error)
+
+    async def _explain(
+        self, driver: SessionDriver, call: _Call, command: Command, error: QuorkerError
+    ) -> None:
+        with suppress(QuorkerError):
+            error = await driver.explain(command, error)
+        self._finish(call, None, error)
+
+    async def _fail_calls_at_close(self) -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._driver = self._direct = None
+            for call in [call for call in self._running if type(call.request) is Submit]:
+                self._finish(call, None, Unknown(_NOT_ANSWERED))
+
+    def _finish(self, call: _Call, value: Any, error: Exception | None) -> None:
+        if call in self._running:
+            self._running.remove(call)
+            call.on_answer(value, error)
+            del call.on_answer  # it holds the future: see `wait_for`
+
+    def _answer_asyncio(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        future: asyncio.Future[Any],
+        value: Any,
+        error: Exception | None,
+    ) -> None:
+        """Collect an answer. It is delivered in the next turn, or at once if no other is due."""
+        is_first = not self._answered
+        self._answered.setdefault(loop, []).append((future, value, error))
+        if not self._running:
+            self._deliver_answers()
+        elif is_first:
+            _run_in_loop_if_any(self.token, self._deliver_answers)
+
+    def _deliver_answers(self) -> None:
+        while self._answered:
+            loop, answers = self._answered.popitem()
+            with suppress(RuntimeError):  # the loop is closed, so nobody waits
+                loop.call_soon_threadsafe(_settle_on_asyncio, answers)
 
 
+@record
 class CrossLoopRequest:
     """A request that runs in another event loop. Cancelling its future cancels it there."""
 
-    def __init__(self, connection: Connection, ask: LoopAsk, token: trio.lowlevel.TrioToken) -> None:
-        self.future: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        self._connection = connection
-        self._ask = ask
-        self._token = token
-        scope = self._scope = trio.CancelScope()
-
-        def on_done(future: concurrent.futures.Future[Any]) -> None:
-            if future.cancelled():
-                _run_in_loop_if_any(token, scope.cancel)
-
-        self.future.add_done_callback(on_done)  # which must not hold the future: see `wait_for`
-
-    def start(self, nursery: trio.Nursery) -> None:
-        """Runs in the event loop of the connection. An error would end that loop, so a closed
-        nursery must not raise."""
-        try:
-            nursery.start_soon(self._answer)
-        except RuntimeError:
-            self._settle(None, NotConnected("the connection was closed before the request was sent"))
+    future: concurrent.futures.Future[Any]
+    token: trio.lowlevel.TrioToken
 
     def run_there(self, act: Callable[[], object]) -> None:
         """Run `act` in the event loop of the connection, unless that has ended."""
-        _run_in_loop_if_any(self._token, act)
+        _run_in_loop_if_any(self.token, act)
 
-    async def _answer(self) -> None:
-        try:
-            with self._scope:
-                self._settle(await perform(self._connection, self._ask), None)
-            if self._scope.cancelled_caught:
-                self._settle(None, Unknown("the caller gave up before the answer arrived"))
-        except Exception as raised:  # noqa: BLE001  # raised again where the caller waits
-            self._settle(None, raised)
-        except trio.Cancelled:
-            self._settle(None, Unknown("the connection was closed before the answer arrived"))
-            raise
-        finally:
-            del self  # see `wait_for`
 
-    def _settle(self, value: Any, error: Exception | None) -> None:
-        if not self.future.set_running_or_notify_cancel():
-            return
+def _settle_future(future: concurrent.futures.Future[Any], value: Any, error: Exception | None) -> None:
+    if not future.set_running_or_notify_cancel():
+        return
+    if error is None:
+        future.set_result(value)
+    else:
+        future.set_exception(error)
+
+
+def _settle_on_asyncio(answers: list[_Answered]) -> None:
+    for future, value, error in answers:
+        if future.cancelled():
+            continue
         if error is None:
-            self.future.set_result(value)
+            future.set_result(value)
         else:
-            self.future.set_exception(error)
+            future.set_exception(error)
 
 
 async def wait_for(future: concurrent.futures.Future[T]) -> T:

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorker.telemetry.metrics import Metric, Sample
 from quorker.worker.worker import WorkerCounts
-from quorker_transport.client.gathering import SendCounts
+from quorker_transport.client.coalescing import SendCounts
 
 _COMMON: Final = ("messaging_system", "messaging_operation_name")
 _QUEUE: Final = (*_COMMON, "messaging_destination_name")

@@ -137,7 +137,7 @@ async def test_closing_ends_the_session() -> None:
 
 
 async def test_closing_does_not_wait_for_a_silent_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_module, "GOODBYE_SECONDS", 0.01)
+    monkeypatch.setattr(client_module, "CLOSE_SECONDS", 0.01)
     async with cluster(1) as members, attached(members):
         members.all[0].mood = Mood.DEAF
 

@@ -70,8 +70,8 @@ async def test_caller_does_not_outwait_the_client(tmp_path, monkeypatch):
 
 
 async def test_client_moves_to_the_leader_unless_it_listens(tmp_path, monkeypatch):
-    monkeypatch.setattr(following, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(following, "NEWS_SECONDS", 0.05)
+    monkeypatch.setattr(following, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(following, "REFRESH_SECONDS", 0.05)
     async with local_cluster(tmp_path) as cluster:
         addresses = [node.address for node in cluster.nodes]
         async with open_client(addresses) as client, open_client(addresses) as listener:

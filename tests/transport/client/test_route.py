@@ -16,10 +16,13 @@ from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import Role
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client import following
+from quorker_transport.client import route as route_module
 from quorker_transport.client.client import open_client
 from quorker_transport.client.route import Route
+from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.start import open_node
 from quorker_transport.network.endpoint import parse_addresses
-from quorker_transport.network.greeting import Credentials
+from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.tls import Tls, TlsPaths
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
@@ -112,7 +115,7 @@ async def test_loopback_addresses_of_other_machines_are_not_learned(given: str, 
 async def test_client_follows_members_that_moved_away_from_every_given_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(following, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(following, "POLL_SECONDS", 0.01)
     async with local_cluster(tmp_path) as members:
         given = members.configs[1].listen
         async with open_client([given]) as caller:
@@ -121,3 +124,23 @@ async def test_client_follows_members_that_moved_away_from_every_given_address(
             await members.stop(1)
             assert (await caller.status()).node_id in (2, 3)
             assert await enqueue(caller)
+
+
+async def test_client_that_is_locked_out_warns_with_the_reason(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(route_module, "WARN_SECONDS", 0)
+    monkeypatch.setattr(route_module, "WARN_AGAIN_SECONDS", 0)
+    key = tmp_path / "key"
+    key.write_text("the first secret of this cluster")
+
+    def has_warned():
+        warnings = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+        return any("cannot reconnect" in text and "secret" in text for text in warnings)
+
+    async with (
+        open_node(NodeConfig(data_dir=tmp_path / "data", secret=key)) as node,
+        open_client([node.address] * 2, secret=key.read_bytes()) as caller,
+    ):
+        key.write_text("the second secret of this cluster")
+        caller.route.give_up()
+        await wait_until(has_warned, "it has warned")
+        assert not caller.route.is_up

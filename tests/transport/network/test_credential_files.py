@@ -1,5 +1,7 @@
 """Secrets in files that change while they are in use."""
 
+from pathlib import Path
+
 import pytest
 
 from quorker_core.errors import ConfigurationError
@@ -70,3 +72,16 @@ def test_broken_file_keeps_the_secret_and_warns_once(file, caplog, damage, said)
     file.with_name("key.next").unlink(missing_ok=True)
     file.write_bytes(NEW)
     assert secrets.value == (NEW,)
+
+
+def test_failed_read_is_repeated_although_the_files_have_not_changed(file, monkeypatch, caplog):
+    def refuse(path):
+        raise PermissionError(13, "Permission denied", str(path))
+
+    secrets = open_secrets(file)
+    file.with_name("key.next").write_bytes(NEW)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "read_bytes", refuse)
+        assert [secrets.value, secrets.value] == [(OLD,), (OLD,)]
+    assert secrets.value == (OLD, NEW)
+    assert caplog.text.count("Permission denied") == 1

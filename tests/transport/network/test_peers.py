@@ -27,7 +27,7 @@ from quorker_core.wire.records import pack
 from quorker_core.wire.requests import Propose, Role, SnapshotChunk
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.greeting import Credentials
+from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.peers import PAUSE_MAX, PAUSE_MIN, PROPOSE_BYTES, Backoff, PeerLinks
 from quorker_transport.network.sockets import dial_tcp, open_tcp
 from tests.support.loopback import SECRET, ListeningNode, MemoryNetwork, Recorder, party_of

@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.testing
 import trustme
+from cryptography.hazmat.primitives import serialization
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import Heartbeat
@@ -17,7 +18,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Reason
 from quorker_core.wire.requests import Role
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.greeting import (
+from quorker_transport.network.handshake import (
     ConnectionRefused,
     Credentials,
     CutShort,
@@ -25,8 +26,8 @@ from quorker_transport.network.greeting import (
     greet_dialled,
 )
 from quorker_transport.network.peers import PeerLinks
-from quorker_transport.network.stream import ConnectionLost, FrameStream
-from quorker_transport.network.tls import Tls, TlsPaths, certificate_names, names_node
+from quorker_transport.network.stream import ConnectionLost, FrameStream, pipe_over
+from quorker_transport.network.tls import Tls, TlsPaths, TlsPipe, certificate_names, names_node
 from tests.support.loopback import CLUSTER, SECRET, ListeningNode, Recorder, host_of_node, party_of
 
 
@@ -97,6 +98,7 @@ async def assert_serves(server: ListeningNode, authority: Authority) -> None:
     [
         (host_of_node(2),),
         ("NODE2.example.org",),
+        ("*.example.org",),
         ("other.example.org", host_of_node(2)),
         ("quorker-node-2",),
         ("10.0.0.7", "quorker-node-2", "quorker-node-5"),
@@ -157,7 +159,9 @@ async def test_messages_travel_in_both_directions_of_dialling(
         ("quorker-node-3", host_of_node(2)),
         ("quorker-node-22",),
         ("sub.node2.example.org",),
-        ("*.example.org",),
+        ("*.org",),
+        ("*.node2.example.org",),
+        ("quorker-node-3", "*.example.org"),
     ],
     ids="+".join,
 )
@@ -359,3 +363,53 @@ def test_names_in_a_certificate() -> None:
 )
 def test_node_is_named_by_its_host(host: str | None, named: bool) -> None:
     assert names_node(CERTIFICATE, 2, host) is named
+
+
+def test_encrypted_key_is_refused_without_a_prompt(authority, caplog):
+    paths = authority.paths("node1.example.org")
+    tls = Tls(paths)
+    before = tls.server
+    key = serialization.load_pem_private_key(paths.key.read_bytes(), None)
+    encryption = serialization.BestAvailableEncryption(b"password")
+    paths.key.write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
+    with pytest.raises(ConfigurationError, match=r"is encrypted.*openssl pkey"):
+        Tls(paths)
+    assert tls.server is before
+    assert "is encrypted" in caplog.text
+
+
+@pytest.fixture
+async def pair(authority):
+    """A `TlsPipe`, and at its other end the stream that released versions use."""
+    near, far = trio.testing.memory_stream_pair()
+    tls = authority.tls("node1.example.org")
+    pipe = TlsPipe(pipe_over(near), tls)
+    stream = trio.SSLStream(far, tls.client, server_hostname="node1.example.org")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pipe.handshake)
+        await stream.do_handshake()
+    return pipe, stream
+
+
+@pytest.mark.trio
+async def test_data_of_many_records_arrives_whole_in_both_directions(pair):
+    pipe, stream = pair
+    data, there, back = bytes(range(251)) * 3000, b"", b""
+    await pipe.write_all(pipe.encode(data))
+    while len(there) < len(data):
+        there += await stream.receive_some()
+    await stream.send_all(there)
+    await stream.aclose()
+    while chunk := await pipe.receive():
+        back += chunk
+    assert back == data
+
+
+@pytest.mark.trio
+async def test_damaged_record_ends_the_connection(pair):
+    pipe, stream = pair
+    await stream.transport_stream.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
+    with pytest.raises(ConnectionLost, match="bad record mac"):
+        await pipe.receive()

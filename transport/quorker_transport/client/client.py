@@ -62,25 +62,25 @@ from quorker_core.wire.requests import (
     Wait,
 )
 from quorker_transport.client.answers import error_of_read, grant_in, status_in
-from quorker_transport.client.following import follow_members
+from quorker_transport.client.following import follow_members, start_at_leader
 from quorker_transport.client.route import Route
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_addresses
-from quorker_transport.network.greeting import Credentials
+from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.reachability import naming_this_side, out_of_reach
 from quorker_transport.network.tls import Tls, TlsPaths
 
 log = logging.getLogger("quorker.transport.client")
 
-GOODBYE_SECONDS: Final = 1.0
+CLOSE_SECONDS: Final = 1.0
 MEMBER_SHARE_MS: Final = 900  # per second of timeout: the member gives up first, and says why
 REASON_SECONDS: Final = 0.5  # for a member to name those that it cannot reach
 IDLE_SECONDS: Final = 30.0  # then the session is closed, because each renewal is an entry of the log
 STUCK_MS: Final = 3_000  # without an answer to an open request: try another member
-DOZE_MS: Final = 1_000  # without a question or an answer
+PAUSE_TIMER_MS: Final = 1_000  # without a question or an answer
 TICK_MS_MIN: Final = 5
 TICK_MS_MAX: Final = 250
 RETRY_TICK_MS: Final = 20
@@ -91,7 +91,7 @@ Hear: TypeAlias = Callable[[str, bytes], None]
 
 
 @dataclass(slots=True, eq=False)
-class _Asked:
+class _OpenRequest:
     """An unanswered read, or a change of the members, which is never repeated."""
 
     record: ClientRequest
@@ -112,7 +112,7 @@ class Client:
     def __init__(self, session: SessionConfig, default_timeout: float, *, observer: bool = False) -> None:
         self.default_timeout = default_timeout
         self.driver = SessionDriver(
-            session, self._wake, default_timeout, self._ask_who_is_missing, lambda: self.route.level
+            session, self._wake, default_timeout, self._unreachable_members, lambda: self.route.level
         )
         self._observes = observer
         self.route: Route
@@ -122,10 +122,10 @@ class Client:
         self._woken = trio.Event()
         self._rearmed = trio.Event()  # a deadline moved forward
         self._next_request = 1
-        self._asked: dict[int, _Asked] = {}
+        self._requests: dict[int, _OpenRequest] = {}
         self._listening: dict[Hear, tuple[str, ...]] = {}  # to these prefixes of topics
-        self._heard_ms = 0
-        self._dozes = False  # nothing is due until somebody asks
+        self._received_ms = 0
+        self._is_timer_paused = False  # nothing is due until somebody asks
 
     # ------------------------------------------------------------------ Connection
 
@@ -153,9 +153,9 @@ class Client:
         session = self.driver.session
         if session.state is not SessionState.OPEN or self._is_waiting or not self.route.is_up:
             return False
-        now = self._heard_ms = monotonic_ms()
+        now = self._received_ms = monotonic_ms()
         seconds = self.default_timeout if timeout is None else timeout
-        session.submit(command, now, now + int(seconds * 1000), resolve)
+        session.submit(command, now, now + int(seconds * 1000), self.driver.counted(command, resolve))
         if group := session.take_group():  # else the timer sends it
             self._next_request += 1
             self.route.send_from_thread(Submit(self._next_request - 1, group), loop)
@@ -174,16 +174,16 @@ class Client:
         def query(number: int) -> Query:
             return Query(number, name, packed, linearizable, self.seen_index, int(seconds * MEMBER_SHARE_MS))
 
-        answer = await self._ask(query, seconds)
+        answer = await self._read(query, seconds)
         value = unpack(answer.value, elements_max=VALUE_ELEMENTS_MAX, finite=False)
         age_ms = UNKNOWN if answer.age_ms == AGE_UNKNOWN else answer.age_ms
         return QueryResult(value, answer.applied_index, age_ms)
 
     async def status(self) -> Status:
         """The status of the member that this client is connected to."""
-        return status_in(await self._ask(StatusRequest, self.default_timeout))
+        return status_in(await self._read(StatusRequest, self.default_timeout))
 
-    async def _ask_who_is_missing(self) -> str:
+    async def _unreachable_members(self) -> str:
         """Ask the connected member, briefly, which members it cannot reach."""
         if not self.route.is_up:
             return f"no member can be reached ({self.route.tried})"
@@ -192,7 +192,7 @@ class Client:
             self._missing_until = now + REASON_SECONDS
             self._missing, self._missing_known = "", trio.Event()
             try:
-                result = await self._ask_for(StatusRequest, REASON_SECONDS)
+                result = await self._request(StatusRequest, REASON_SECONDS)
                 if isinstance(result, requests.Answer):
                     self._missing = out_of_reach(status_in(result))
             finally:
@@ -209,27 +209,27 @@ class Client:
         """
         begins, linearizable = True, consistency == "linearizable"
 
-        def ask(number: int) -> CopyStore:
+        def make(number: int) -> CopyStore:
             return CopyStore(number, begins, linearizable, int(self.default_timeout * MEMBER_SHARE_MS))
 
-        while (piece := await self._ask(ask, self.default_timeout)).value:
+        while (chunk := await self._read(make, self.default_timeout)).value:
             begins = False
-            yield piece
+            yield chunk
 
     async def copy_log_tail(self) -> AsyncIterator[requests.Answer]:
         """Yield in pieces the log entries that the member had not applied when `copy_store` began.
 
         Raises `Rejected` if the connection has ended since, or if the member is too old.
         """
-        while (piece := await self._ask(CopyLogTail, self.default_timeout)).value:
-            yield piece
+        while (chunk := await self._read(CopyLogTail, self.default_timeout)).value:
+            yield chunk
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:
         def wait(number: int) -> Wait:
             return Wait(number, job_id, int(timeout * 1000), self.seen_index)
 
         with trio.fail_after(timeout):
-            await self._ask(wait, timeout + self.default_timeout)
+            await self._read(wait, timeout + self.default_timeout)
 
     async def change_member(self, change: MemberChange, *, timeout: float | None = None) -> None:
         """Change the members of the cluster. Returns once the change is in force.
@@ -241,11 +241,11 @@ class Client:
         seconds = self.default_timeout if timeout is None else timeout
         share_ms = int(seconds * MEMBER_SHARE_MS)
 
-        def ask(number: int) -> ChangeMember:
+        def make(number: int) -> ChangeMember:
             options = change.address, change.stays_learner, change.force
             return ChangeMember(number, int(change.action), change.node_id, *options, share_ms)
 
-        result = await self._ask_for(ask, seconds)
+        result = await self._request(make, seconds)
         if isinstance(result, Failed):
             raise result.to_error()
         if isinstance(result, requests.Answer):
@@ -277,14 +277,14 @@ class Client:
                 f"{BROADCAST_BYTES_MAX} and {requests.TEXT_MAX}: store large data elsewhere and pass its key"
             )
         share_ms = int(self.default_timeout * MEMBER_SHARE_MS)
-        await self._ask(lambda number: Broadcast(number, topic, data, share_ms), self.default_timeout)
+        await self._read(lambda number: Broadcast(number, topic, data, share_ms), self.default_timeout)
 
-    async def listen(self, hear: Hear, prefixes: Sequence[str]) -> None:
-        """From now on, `hear` gets the broadcasts whose topic starts with one of `prefixes`, and
+    async def listen(self, listener: Hear, prefixes: Sequence[str]) -> None:
+        """From now on `listener` gets the broadcasts whose topic starts with one of `prefixes`, and
         no others. Waits for the member only if there are new ones."""
-        before = self._listening.pop(hear, ())
+        before = self._listening.pop(listener, ())
         if prefixes:
-            self._listening[hear] = tuple(prefixes)
+            self._listening[listener] = tuple(prefixes)
         self._send_listen()
         if not set(prefixes) <= set(before):
             await self.query("clock", {})  # a member takes requests in their order
@@ -292,51 +292,51 @@ class Client:
     def _send_listen(self) -> None:
         self.route.send(Listen(tuple({prefix for each in self._listening.values() for prefix in each})))
 
-    def _on_heard(self, heard: Heard) -> None:
-        for hear, prefixes in self._listening.items():
-            if heard.topic.startswith(prefixes):
-                hear(heard.topic, heard.data)
+    def _on_broadcast(self, received: Heard) -> None:
+        for listener, prefixes in self._listening.items():
+            if received.topic.startswith(prefixes):
+                listener(received.topic, received.data)
 
     # ------------------------------------------------------------------ reads
 
-    async def _ask(self, make: Callable[[int], ClientRequest], seconds: float) -> requests.Answer:
-        result = await self._ask_for(make, seconds)
+    async def _read(self, make: Callable[[int], ClientRequest], seconds: float) -> requests.Answer:
+        result = await self._request(make, seconds)
         if isinstance(result, requests.Answer):
             return result
         if result is None and not self.route.is_up:
             raise NotApplied(f"no member answered within {seconds:g} s ({self.route.tried})")
         raise error_of_read(result, seconds)
 
-    async def _ask_for(
+    async def _request(
         self, make: Callable[[int], ClientRequest], seconds: float
     ) -> requests.Answer | Failed | None:
         number = self._next_request
         self._next_request += 1
-        self._note_asking()
-        asked = self._asked[number] = _Asked(make(number))
-        self._send(asked)
+        self._start_silence_timer()
+        pending = self._requests[number] = _OpenRequest(make(number))
+        self._send(pending)
         try:
             with trio.move_on_after(seconds):
-                await asked.done.wait()
+                await pending.done.wait()
         finally:
-            del self._asked[number]
-            if asked.result is None:
+            del self._requests[number]
+            if pending.result is None:
                 self.route.send(Cancel(number))
-        return asked.result
+        return pending.result
 
-    def _send(self, asked: _Asked) -> None:
-        if asked.is_sent and isinstance(asked.record, ChangeMember):
+    def _send(self, pending: _OpenRequest) -> None:
+        if pending.is_sent and isinstance(pending.record, ChangeMember):
             why = "the connection ended before the answer: check the members before you repeat it"
-            asked.result = Failed(asked.record.request, Failure.UNKNOWN, "no answer", why, 0, 0)
-            asked.done.set()
+            pending.result = Failed(pending.record.request, Failure.UNKNOWN, "no answer", why, 0, 0)
+            pending.done.set()
             return
-        asked.is_sent = self.route.send(asked.record) or asked.is_sent
+        pending.is_sent = self.route.send(pending.record) or pending.is_sent
 
-    def _note_asking(self) -> None:
+    def _start_silence_timer(self) -> None:
         """Start to measure how long the member is silent."""
         if not self._is_waiting:
-            self._heard_ms = monotonic_ms()
-            if self._dozes:
+            self._received_ms = monotonic_ms()
+            if self._is_timer_paused:
                 self._rearmed.set()
 
     @property
@@ -345,7 +345,7 @@ class Client:
         session = self.driver.session
         if session.unanswered or session.state is SessionState.OPENING:
             return True
-        return any(not isinstance(asked.record, Wait | ChangeMember) for asked in self._asked.values())
+        return any(not isinstance(pending.record, Wait | ChangeMember) for pending in self._requests.values())
 
     # ------------------------------------------------------------------ tasks
 
@@ -360,26 +360,28 @@ class Client:
         """Raises what `open_client` raises. `who`: this side, for errors."""
         with naming_this_side(who):
             await self.route.wait_up(self.default_timeout, no_listener_seconds)
+        if self._wants_leader() and not self.session_id:
+            await start_at_leader(self.route, self._status_if_any)
 
     async def close(self) -> None:
         """Close the session, which releases its leases and locks at once."""
         if self.driver.session.state is not SessionState.OPEN or not self.route.is_up:
             return
-        with trio.move_on_after(GOODBYE_SECONDS, shield=True):
+        with trio.move_on_after(CLOSE_SECONDS, shield=True):
             try:
-                await self.driver.submit(CloseSession(), GOODBYE_SECONDS)
+                await self.driver.submit(CloseSession(), CLOSE_SECONDS)
             except OperationError as error:
                 log.info("the session could not be closed, it will expire: %s", error)
 
     async def _status_if_any(self) -> Status | None:
-        answer = await self._ask_for(StatusRequest, self.default_timeout)
+        answer = await self._request(StatusRequest, self.default_timeout)
         return status_in(answer) if isinstance(answer, requests.Answer) else None
 
     def _wants_leader(self) -> bool:
         return self.follows_leader and not self._listening
 
     def _wake(self) -> None:
-        self._note_asking()
+        self._start_silence_timer()
         self._woken.set()
 
     async def _run_pump(self) -> None:
@@ -397,7 +399,7 @@ class Client:
         self._flush(SubmitLater)
 
     def _flush(self, kind: type[Submit] = Submit) -> None:
-        self.driver.end_gathering()
+        self.driver.flush_coalesced()
         session = self.driver.session
         while self.route.has_capacity and (group := session.take_group()):
             self.route.send(kind(self._next_request, group))
@@ -409,18 +411,18 @@ class Client:
             now = monotonic_ms()
             wait_ms = min(max(session.next_deadline() - now, TICK_MS_MIN), TICK_MS_MAX)
             is_idle = session.state is SessionState.CLOSED and not self._is_waiting
-            self._dozes = is_idle and now > self._heard_ms + DOZE_MS
+            self._is_timer_paused = is_idle and now > self._received_ms + PAUSE_TIMER_MS
             seconds = (min(wait_ms, RETRY_TICK_MS) if session.has_unsent else wait_ms) / 1000
-            with trio.move_on_after(math.inf if self._dozes else seconds):
+            with trio.move_on_after(math.inf if self._is_timer_paused else seconds):
                 await self._rearmed.wait()
                 self._rearmed = trio.Event()
                 await trio.sleep(TICK_MS_MIN / 1000)
             now = monotonic_ms()
-            self._note_asking()
+            self._start_silence_timer()
             self.driver.tick(now)
             self._flush()
-            if self._is_waiting and now - self._heard_ms >= STUCK_MS:
-                self._heard_ms = now
+            if self._is_waiting and now - self._received_ms >= STUCK_MS:
+                self._received_ms = now
                 self.route.give_up()
 
     # ------------------------------------------------------------------ from the route
@@ -429,15 +431,15 @@ class Client:
         """Repeat all unanswered requests on a new connection."""
         session = self.driver.session
         self._forget_former_cluster()
-        self._heard_ms = monotonic_ms()
-        session.now_ms = self._heard_ms
+        self._received_ms = monotonic_ms()
+        session.now_ms = self._received_ms
         session.on_route_changed()
         if session.state is SessionState.OPEN:
             self.route.send(Attach(session.session_id))
         if self._listening:
             self._send_listen()
-        for asked in self._asked.values():
-            self._send(asked)
+        for pending in self._requests.values():
+            self._send(pending)
         self._flush()
 
     def _forget_former_cluster(self) -> None:
@@ -465,7 +467,7 @@ class Client:
                 case Notice():
                     grants += self._on_notice(record)
                 case Heard():
-                    self._on_heard(record)
+                    self._on_broadcast(record)
                 case _:
                     raise ProtocolError(f"a member sent {type(record).__name__}, which answers nothing")
         if grants:
@@ -473,7 +475,7 @@ class Client:
 
     def _saw(self, index: int) -> None:
         self.seen_index = max(self.seen_index, index)
-        self._heard_ms = monotonic_ms()
+        self._received_ms = monotonic_ms()
 
     def _on_reply(self, reply: Reply) -> None:
         self._saw(reply.applied_index)
@@ -496,14 +498,14 @@ class Client:
             self.driver.on_opened(reply[1])
 
     def _on_result(self, result: requests.Answer | Failed) -> None:
-        asked = self._asked.get(result.request)
-        if asked is not None:
-            asked.result = result
-            asked.done.set()
+        pending = self._requests.get(result.request)
+        if pending is not None:
+            pending.result = result
+            pending.done.set()
 
     def _on_failed(self, failed: Failed) -> None:
         """A read failed, or a group of commands, which is sent again after the member's delay."""
-        if failed.request in self._asked:
+        if failed.request in self._requests:
             self._on_result(failed)
             return
         session = self.driver.session
@@ -515,8 +517,8 @@ class Client:
 
     def _on_unsupported(self, kind: int) -> None:
         why = "this member runs an older version of quorker, which cannot do this: ask another member"
-        for number, asked in self._asked.items():
-            if requests.encode(asked.record)[0] == kind:
+        for number, pending in self._requests.items():
+            if requests.encode(pending.record)[0] == kind:
                 self._on_result(Failed(number, Failure.REJECTED, "unsupported", why, 0, 0))
 
     def _on_refused(self, refused: ProposeRefused) -> None:
@@ -547,7 +549,7 @@ class Client:
         return []
 
 
-async def _tell_if_it_fails(connecting: Callable[[], Awaitable[None]]) -> None:
+async def _warn_if_it_fails(connecting: Callable[[], Awaitable[None]]) -> None:
     try:
         await connecting()
     except QuorkerError as error:
@@ -568,6 +570,7 @@ async def open_client(
     no_listener_seconds: float = math.inf,
     wait: bool = True,
     tells: bool = True,
+    follows_leader: bool = False,
 ) -> AsyncGenerator[Client]:
     """Connect to a member at one of these addresses: "host:port", or "unix:PATH" on this machine.
 
@@ -575,7 +578,7 @@ async def open_client(
     releases what a silent client holds. The first command opens the session, also after idle times.
     `observer`: only read; opens no session and needs no leader. `wait`: return once it is
     connected; otherwise calls wait for that, at most as long as they may. `tells`: then log why it
-    is not connected after `default_timeout`.
+    is not connected after `default_timeout`. `follows_leader`: see `Client`.
 
     Raises `InvalidInput` or `ConfigurationError` for wrong arguments, the members' reason if all of
     them refuse, and `NotApplied` if none answers within `default_timeout` seconds, or within
@@ -588,6 +591,7 @@ async def open_client(
     party = PeerIdentity(cluster_id=b"" if cluster is None else cluster_id_of(cluster))
     session = SessionConfig(name, int(session_ttl * 1000), idle_ms=int(IDLE_SECONDS * 1000))
     client = Client(session, default_timeout, observer=observer)
+    client.follows_leader = follows_leader
     role = Role.OBSERVER if observer else Role.CLIENT
     client.route = Route(parsed, credentials, role, party, name, client.on_records, client.on_up)
     failure: Exception | None = None
@@ -598,7 +602,7 @@ async def open_client(
             if wait:
                 await connecting()
             elif tells:
-                nursery.start_soon(_tell_if_it_fails, connecting)
+                nursery.start_soon(_warn_if_it_fails, connecting)
             yield client
             await client.close()
         except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping

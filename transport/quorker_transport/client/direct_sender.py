@@ -29,7 +29,7 @@ class DirectSender(trio.abc.Instrument):
         self._client = client
         self._token = trio.lowlevel.current_trio_token()
         self._turn = threading.Lock()
-        self._turn.acquire()
+        self._is_open = False
         self._waiting: set[SimpleQueue[Answer]] = set()
 
     def before_io_wait(self, timeout: float) -> None:
@@ -41,11 +41,15 @@ class DirectSender(trio.abc.Instrument):
     @contextmanager
     def opened(self) -> Generator[None]:
         """Use it in the event loop. Afterwards no command is sent, and none waits."""
+        self._turn.acquire()
+        self._is_open = True
         trio.lowlevel.add_instrument(self)
         try:
             yield
         finally:
             trio.lowlevel.remove_instrument(self)
+            self._is_open = False
+            self._turn.release()
             for answers in self._waiting.copy():
                 answers.put((None, Unknown("the connection was closed before the answer arrived")))
 
@@ -61,12 +65,10 @@ class DirectSender(trio.abc.Instrument):
             self._waiting.discard(answers)
 
     def _send(self, command: Command, timeout: float | None, answers: SimpleQueue[Answer]) -> bool:
-        if not self._turn.acquire(blocking=False):
+        if self._turn.locked():
             return False
-        try:
+        with self._turn:  # after a bare `acquire`, Ctrl-C could leave the lock held
             self._waiting.add(answers)
-            return self._client.submit_from_thread(
+            return self._is_open and self._client.submit_from_thread(
                 command, timeout, lambda value, error: answers.put((value, error)), self._token
             )
-        finally:
-            self._turn.release()

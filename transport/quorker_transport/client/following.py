@@ -11,28 +11,40 @@ from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.route import Route
 from quorker_transport.connection import Status
 
-LOOK_SECONDS: Final = 2.0  # for a new connection, whose member may know others
-NEWS_SECONDS: Final = 60.0
+POLL_SECONDS: Final = 2.0  # for a new connection, whose member may know other members
+REFRESH_SECONDS: Final = 60.0
+FIRST_MOVE_SECONDS: Final = 1.0  # the most by which the move to the leader delays connecting
+
+ReadStatus = Callable[[], Awaitable[Status | None]]
 
 
-async def follow_members(
-    route: Route, ask_status: Callable[[], Awaitable[Status | None]], wants_leader: Callable[[], bool]
-) -> None:
-    """Members may move one after the other until none is at an address that was given."""
-    asked_of, since = 0, 0.0
+async def follow_members(route: Route, read_status: ReadStatus, wants_leader: Callable[[], bool]) -> None:
+    """Learn the members' addresses until cancelled. Members may move one after the other, until
+    none is at an address that was given."""
+    checked_connection, since = 0, 0.0
     while True:
-        await trio.sleep(LOOK_SECONDS)
-        if route.connections == asked_of and trio.current_time() < since + NEWS_SECONDS:
+        await trio.sleep(POLL_SECONDS)
+        if route.connections == checked_connection and trio.current_time() < since + REFRESH_SECONDS:
             continue
-        asked_of, since = route.connections, trio.current_time()
-        status = await ask_status()
+        checked_connection, since = route.connections, trio.current_time()
+        status = await read_status()
         if status is None:
             continue
-        addresses = dict(status.addresses)
-        route.learn(addresses.values())
-        if not wants_leader():
-            continue
-        if status.leader == NOBODY:
-            asked_of = 0  # ask again soon
-        elif status.leader != status.node_id and addresses.get(status.leader):
-            await route.move_to(addresses[status.leader])
+        route.learn(dict(status.addresses).values())
+        if wants_leader() and status.leader == NOBODY:
+            checked_connection = 0  # check again soon
+        elif wants_leader():
+            await _move_to_leader(route, status)
+
+
+async def start_at_leader(route: Route, read_status: ReadStatus) -> None:
+    """Move a new client to the leader before its first command, if that can be done quickly."""
+    with trio.move_on_after(FIRST_MOVE_SECONDS):
+        if len(route.addresses) > 1 and (status := await read_status()) is not None:
+            await _move_to_leader(route, status)
+
+
+async def _move_to_leader(route: Route, status: Status) -> None:
+    address = dict(status.addresses).get(status.leader)
+    if address and status.leader != status.node_id:
+        await route.move_to(address)

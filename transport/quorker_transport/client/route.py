@@ -26,7 +26,7 @@ from quorker_core.wire.requests import (
     Speech,
 )
 from quorker_transport.network.endpoint import LOCALHOST, UNIX_PREFIX, Endpoint, parse_endpoint
-from quorker_transport.network.greeting import (
+from quorker_transport.network.handshake import (
     ConnectionRefused,
     Credentials,
     CutShort,
@@ -41,6 +41,8 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream
 log = logging.getLogger("quorker.transport.client")
 
 STABLE_SECONDS: Final = 10.0  # a connection that lasted so long was a good one
+WARN_SECONDS: Final = 10.0  # without a connection; a restart or an election takes less
+WARN_AGAIN_SECONDS: Final = 300.0
 NEAR_PAUSE_MAX: Final = 0.1  # seconds between attempts where all addresses are on this machine
 
 REFUSED: Final = reason_of(ConnectionRefusedError(errno.ECONNREFUSED, ""))
@@ -82,7 +84,9 @@ class Route:
         self._on_up = on_up
         self._encoder = Encoder()
         self._stream: FrameStream | None = None
+        self._address: Endpoint | Path | None = None  # was dialled last
         self._wanted: Endpoint | None = None  # is dialled next
+        self._warn_at = math.inf  # `wait_up` reports on the first connection
         self.connections = 0  # so far
         self._errors: dict[str, QuorkerError] = {}  # of the last attempt at each address
         self._changed = trio.Event()  # replaced after each connection and each attempt
@@ -119,18 +123,20 @@ class Route:
             self._stream.close()
 
     async def move_to(self, member: str) -> None:
-        """Connect to this address instead, if it was given and answers."""
+        """Connect to this address instead, if it was given and answers. A unix socket is kept."""
         address = parse_endpoint(member)
-        if address not in self._given:
+        if len(self._given) < 2 or address not in self._given or isinstance(self._address, Path):
             return
         try:
-            async with self._greeted(address) as framed:
+            async with self._connected(address) as framed:
                 framed.close()
         except (OSError, ConnectionLost, ConnectionRefused, ProtocolError) as error:
             log.info("%s: %s", address, error)
         else:
-            self._wanted = address
+            self._wanted, before = address, self.connections
             self.give_up()
+            while self.connections == before:
+                await self._changed.wait()
 
     async def wait_up(self, seconds: float, no_listener_seconds: float = math.inf) -> None:
         """Wait for the first connection, at most `no_listener_seconds` if nothing listens at any
@@ -211,7 +217,14 @@ class Route:
                 if trio.current_time() > began + STABLE_SECONDS:
                     backoff.reset()
                 self._notify()
-                await trio.sleep(backoff.next_pause())
+                self._warn_if_cut_off()
+                await trio.sleep(0 if self._wanted else backoff.next_pause())
+
+    def _warn_if_cut_off(self) -> None:
+        """Log why reconnecting fails. An idle worker makes no call that could raise the error."""
+        if trio.current_time() >= self._warn_at:
+            self._warn_at = trio.current_time() + WARN_AGAIN_SECONDS
+            log.warning("this process cannot reconnect to the cluster, and keeps trying (%s)", self.tried)
 
     def _notify(self) -> None:
         changed, self._changed = self._changed, trio.Event()
@@ -219,10 +232,10 @@ class Route:
 
     async def _attempt(self, address: Endpoint | Path) -> None:
         """One connection, from dial to end. Records its error."""
-        text = text_of(address)
+        self._address, text = address, text_of(address)
         before = str(self._errors.get(text, ""))
         try:
-            async with self._greeted(address) as framed:
+            async with self._connected(address) as framed:
                 await self._use(framed)
         except ConnectionRefused as error:
             self._errors[text] = error.refusal.to_error(text)
@@ -250,7 +263,7 @@ class Route:
         return f": {WANTS_TLS if self._credentials.tls is None else WANTS_NO_TLS}"
 
     @asynccontextmanager
-    async def _greeted(self, address: Endpoint | Path) -> AsyncGenerator[FrameStream]:
+    async def _connected(self, address: Endpoint | Path) -> AsyncGenerator[FrameStream]:
         private = isinstance(address, Path)
         host = LOCALHOST if isinstance(address, Path) else address.host
         hello = Hello(self._role, self._party, name=self._name)
@@ -267,6 +280,7 @@ class Route:
         finally:
             framed.close()
             self._stream = self.remote = None
+            self._warn_at = trio.current_time() + WARN_SECONDS
 
     def _on_frames(self, frames: list[Frame]) -> None:
         records: list[Speech] = []

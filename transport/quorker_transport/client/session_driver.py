@@ -16,7 +16,7 @@ from time import perf_counter
 from typing import Any, Final
 
 import trio
-from outcome import Outcome
+from outcome import Error, Outcome, Value
 
 from quorker_core.errors import ConfigurationError, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX, BadCommand
@@ -24,21 +24,18 @@ from quorker_core.jobs.commands.catalogue import (
     STRICT_ORDER,
     CloseSession,
     Command,
-    EnqueueJobs,
     FailJob,
     JobGrant,
-    NewJob,
     ReleaseJob,
     SlotAllocation,
     Subscribe,
     decode,
     encode,
-    is_plain,
 )
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.worker import Worker
-from quorker_transport.client.gathering import Caller, Completions, Enqueues, SendCounts, answer
+from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
 from quorker_transport.network.reachability import explained
@@ -65,11 +62,16 @@ def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
     return True
 
 
-def _plain_job_of(command: Command) -> NewJob | None:
-    """If it enqueues one plain job."""
-    if type(command) is EnqueueJobs and len(command.jobs) == 1 and is_plain(command.jobs[0]):
-        return command.jobs[0]
-    return None
+def _wake_task(
+    task: trio.lowlevel.Task, early: list[Outcome[Any]], value: Any, error: Exception | None
+) -> None:
+    """Give a task its answer. It waits for this answer as long as `early` is its sleep data;
+    otherwise it does not wait yet or was cancelled, and the answer is put into `early`."""
+    answer = Value(value) if error is None else Error(error)
+    if task.custom_sleep_data is early:
+        trio.lowlevel.reschedule(task, answer)
+    else:
+        early.append(answer)
 
 
 def _stop_waiting(_: object) -> trio.lowlevel.Abort:
@@ -82,7 +84,7 @@ class SessionDriver:
 
     `wake` is called when `session` has commands to send. `out_of_reach` names the members that
     cannot be reached, for the error of a command that found no leader. `level`: one that the
-    cluster has reached. Call `end_gathering` before taking a group of `session`.
+    cluster has reached. Call `flush_coalesced` before taking a group of `session`.
     """
 
     def __init__(
@@ -99,7 +101,7 @@ class SessionDriver:
         self.sent = SendCounts()
         self.on_alone: Callable[[], None] | None = None  # instead of `wake`, for a caller's lone command
         self.wake = wake
-        self.gathering: list[Callable[[], None]] = []  # what `end_gathering` calls
+        self.coalescing: list[Callable[[], None]] = []  # what `flush_coalesced` calls
         self._out_of_reach = out_of_reach
         self._level = level
         self._enqueues = Enqueues(self, self.sent)
@@ -116,47 +118,55 @@ class SessionDriver:
 
     def close(self) -> None:
         """Close the session, and open no other."""
-        self.end_gathering()
+        self.flush_coalesced()
         self._closing = True
         self.session.close(monotonic_ms())
         self.wake()
 
     async def submit(self, command: Command, timeout: float | None = None) -> Any:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
-        task, limit = trio.lowlevel.current_task(), self.default_timeout if timeout is None else timeout
-        job = _plain_job_of(command) if self.session.unanswered else None
-        caller = task, job or command
+        task = trio.lowlevel.current_task()
+        early: list[Outcome[Any]] = []
         try:
-            if job is not None:
-                self._enqueues.add(caller, limit)
-            elif answered := self._submit_alone(caller, limit):
-                return await self._let_others_run(answered)
-            task.custom_sleep_data = caller
+            self.start(command, timeout, partial(_wake_task, task, early), may_pump=not self._was_alone)
+            if early:
+                return await self._let_others_run(early)
+            task.custom_sleep_data = early
             return await trio.lowlevel.wait_task_rescheduled(_stop_waiting)
         except (NotApplied, Rejected) as error:
             raise await self.explain(command, error) from None
 
-    def _submit_alone(self, caller: Caller, timeout: float) -> list[Outcome[Any]]:
-        """Holds the answer if that is known at once."""
-        command, since = caller[1], perf_counter()
-        answered: list[Outcome[Any]] = []
+    def start(
+        self, command: Command, timeout: float | None, on_answer: OnAnswer, *, may_pump: bool = False
+    ) -> None:
+        """Submit a caller's command without a task that waits. Pass its error through `explain`.
+
+        With `may_pump`, an idle member handles the command before this returns. Raises
+        `InvalidInput` for a command that is too large.
+        """
+        session, seconds = self.session, self.default_timeout if timeout is None else timeout
+        is_busy = self.coalescing or session.unanswered
+        if is_busy and self._enqueues.add(command, seconds, on_answer):
+            return
         if type(command) is CloseSession:
             self._closing = True
+        resolve = self.counted(command, on_answer)
+        if self.on_alone is None or is_busy or not may_pump or session.state is not _OPEN:
+            self.submit_nowait(command, resolve, int(seconds * 1000))
+        else:
+            now = monotonic_ms()
+            session.submit(command, now, now + int(seconds * 1000), resolve)
+            self.on_alone()
+
+    def counted(self, command: Command, on_answer: Callable[[Any, QuorkerError | None], object]) -> Resolve:
+        """Return a callback that records the answer in `sent`, and passes it on."""
+        since = perf_counter()
 
         def resolve(value: Any, error: QuorkerError | None) -> None:
             self.sent.on_answer(command, since, error)
-            if early := answer(caller, value, error):
-                answered.append(early)
+            on_answer(value, error)
 
-        session = self.session
-        is_busy = self._was_alone or self.gathering or session.unanswered
-        if self.on_alone is None or is_busy or session.state is not _OPEN:
-            self.submit_nowait(command, resolve, int(timeout * 1000))
-        else:
-            now = monotonic_ms()
-            session.submit(command, now, now + int(timeout * 1000), resolve)
-            self.on_alone()
-        return answered
+        return resolve
 
     async def _let_others_run(self, answered: list[Outcome[Any]]) -> Any:
         """After an answer at once. The next callers of this turn must share an entry."""
@@ -178,25 +188,25 @@ class SessionDriver:
     def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = OUTCOME_DEADLINE_MS) -> int:
         """Returns its sequence number."""
         self.wake()  # first, so that the owner sees whether anything waited before
-        if self.gathering:
-            self.end_gathering()
+        if self.coalescing:
+            self.flush_coalesced()
         if self.session.state is _CLOSED and not self._closing:
             self.open()
         now = monotonic_ms()
         return self.session.submit(command, now, now + timeout_ms, resolve)
 
     def before_next(self, send: Callable[[], None]) -> None:
-        """See `gathering.Sender`."""
+        """See `coalescing.Sender`."""
         self.wake()
-        self.gathering.append(send)
+        self.coalescing.append(send)
 
-    def end_gathering(self) -> None:
-        gathering, self.gathering = self.gathering, []
-        for send in gathering:
+    def flush_coalesced(self) -> None:
+        coalescing, self.coalescing = self.coalescing, []
+        for send in coalescing:
             send()
 
     def knows(self, kind: type[Command]) -> bool:
-        """See `gathering.Sender`."""
+        """See `coalescing.Sender`."""
         return self._level() >= kind.LEVEL
 
     @property
@@ -236,7 +246,7 @@ class SessionDriver:
             self.worker.on_cancel_notice(token, reason)
 
     def tick(self, now_ms: int) -> None:
-        self.end_gathering()
+        self.flush_coalesced()
         self.session.tick(now_ms)
         if self.worker is not None and now_ms >= self.session.lease_deadline_ms:
             self.worker.on_lost("the lease could not be renewed in time")

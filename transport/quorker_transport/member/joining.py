@@ -16,7 +16,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
 from quorker_core.wire.requests import Role
 from quorker_transport.member.identity import with_advice
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.greeting import ConnectionRefused, Credentials, greet_dialled
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, greet_dialled
 from quorker_transport.network.peers import dialled
 from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost

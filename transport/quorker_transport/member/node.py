@@ -293,8 +293,8 @@ class Node:
 
     def flush(self) -> None:
         session = self.own.session
-        if self.own.gathering:
-            self.own.end_gathering()
+        if self.own.coalescing:
+            self.own.flush_coalesced()
         while session.has_unsent and (group := session.take_group()):
             self.member.submit(self, group)
 

@@ -59,7 +59,7 @@ from quorker_transport.network.endpoint import (
     parse_address,
     parse_endpoint,
 )
-from quorker_transport.network.greeting import INSTANCE, Credentials
+from quorker_transport.network.handshake import INSTANCE, Credentials
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import naming_this_side

@@ -39,21 +39,28 @@ class FromFiles(Generic[T]):
         self._what = what
         self._paths = paths
         self._read = read
-        self._versions = self._find_versions()
+        self._versions = self._failed_versions = self._find_versions()
         self._value = read()
 
     @property
     def value(self) -> T:
         versions = self._find_versions()
         if versions != self._versions:
-            self._versions = versions  # of before the read, so that a change meanwhile is found later
-            try:
-                self._value = self._read()
-            except ConfigurationError as error:
-                log.warning("%s; the %s read before stays in use", error, self._what)
-            else:
-                log.info("%s was read again: %s has changed", self._what, self._paths[0])
+            self._reload(versions)
         return self._value
+
+    def _reload(self, versions: list[tuple[int, int, int] | None]) -> None:
+        """Read the files again. A failed read is repeated at the next use, because its cause may
+        lie outside the files, such as a lack of file descriptors."""
+        try:
+            self._value = self._read()
+        except ConfigurationError as error:
+            if versions != self._failed_versions:
+                log.warning("%s; the %s read before stays in use", error, self._what)
+            self._failed_versions = versions
+        else:
+            self._versions = versions  # from before the read, so that a change meanwhile is found later
+            log.info("%s was read again: %s has changed", self._what, self._paths[0])
 
     def _find_versions(self) -> list[tuple[int, int, int] | None]:
         return [_version_of(path) for path in self._paths]
@@ -64,7 +71,7 @@ def _version_of(path: Path) -> tuple[int, int, int] | None:
         found = path.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_size, found.st_mtime_ns
+    return found.st_ino, found.st_size, found.st_ctime_ns  # `cp -p` keeps the modification time
 
 
 Secrets: TypeAlias = tuple[bytes, ...] | FromFiles[tuple[bytes, ...]]

@@ -46,7 +46,7 @@ from quorker_core.wire.requests import (
 )
 from quorker_core.wire.roster import Roster
 from quorker_transport.descriptors import PatientListener
-from quorker_transport.network.greeting import ConnectionRefused, Credentials, greet_accepted
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, greet_accepted
 from quorker_transport.network.sockets import keep_from_children
 from quorker_transport.network.stream import ConnectionLost, FrameStream
 

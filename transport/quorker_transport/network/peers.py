@@ -28,7 +28,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
 from quorker_core.wire.requests import RAFT, Encoder, PeerMessage, Propose, Role
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.greeting import ConnectionRefused, Credentials, greet_dialled
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, greet_dialled
 from quorker_transport.network.reachability import reason_of
 from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost, FrameStream

@@ -1,14 +1,13 @@
 """Sends and receives frames on an authenticated connection, over a socket, TLS or memory.
 
-Sending never blocks. On a plain socket it is one system call; what the kernel does not take, and
-all data for TLS, waits in a bounded queue for the writer task. Pings keep a quiet connection alive.
+Sending never blocks. On a socket it is one system call, with or without TLS. What the kernel does
+not take waits in a bounded queue for the writer task. Pings keep a quiet connection alive.
 """
 
 from __future__ import annotations
 
 import os
 import socket
-import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -43,7 +42,11 @@ class Pipe(Protocol):
         ...
 
     def read_some(self) -> bytes:
-        """Read without waiting. The end and errors are left to `receive`."""
+        """Read without waiting. The end of the stream is left to `receive`."""
+        ...
+
+    def encode(self, data: bytes) -> bytes:
+        """Return the bytes to write for `data`. They must be written in the order of the calls."""
         ...
 
     def write_some(self, data: bytes) -> int:
@@ -82,6 +85,9 @@ class SocketPipe:
         except OSError:
             return b""
 
+    def encode(self, data: bytes) -> bytes:
+        return data
+
     def write_some(self, data: bytes) -> int:
         if self._raw is None:
             # A second object for the same descriptor sends without a task switch.
@@ -116,11 +122,14 @@ class StreamPipe:
     async def receive(self) -> bytes:
         try:
             return bytes(await self._stream.receive_some(READ_BYTES))
-        except (trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError, OSError) as error:
+        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             raise ConnectionLost(innermost(error)) from error
 
     def read_some(self) -> bytes:
         return b""
+
+    def encode(self, data: bytes) -> bytes:
+        return data
 
     def write_some(self, data: bytes) -> int:
         return 0
@@ -128,7 +137,7 @@ class StreamPipe:
     async def write_all(self, data: bytes) -> None:
         try:
             await self._stream.send_all(data)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError, OSError) as error:
+        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             raise ConnectionLost(innermost(error)) from error
 
     def release(self) -> None:
@@ -176,12 +185,12 @@ class FrameStream:
         self._rest = b""
         self._queue: deque[Outgoing] = deque()
         self._queued_bytes = 0
-        self._heard_at = 0.0
+        self._received_at = 0.0
         self._now = trio.current_time
         self._on_frames: Callable[[list[Frame]], None] | None = None
         self._latest: dict[int, Outgoing] = {}
         self._wake = trio.Event()
-        self._room = trio.Event()
+        self._drained = trio.Event()
         self._scope = trio.CancelScope()
         self._closed = False
         self._failure: Exception | None = None
@@ -196,7 +205,7 @@ class FrameStream:
                 return False
         if self._blocked:
             return self._enqueue(frames)
-        data = self._writer.join(frames)
+        data = self._pipe.encode(self._writer.join(frames))
         try:
             sent = self._pipe.write_some(data)
         except ConnectionLost as error:
@@ -212,7 +221,7 @@ class FrameStream:
         if self._closed or self._blocked:
             self.send((frame,))  # it only queues or drops
             return
-        data, sent = self._writer.join((frame,)), 0
+        data, sent = self._pipe.encode(self._writer.join((frame,))), 0
         try:
             sent = self._pipe.write_some(data)
         except ConnectionLost:
@@ -259,7 +268,7 @@ class FrameStream:
     async def wait_capacity(self) -> bool:
         """Wait until the kernel has taken all data; False if the connection is closed."""
         while self._blocked and not self._closed:
-            await self._room.wait()
+            await self._drained.wait()
         await trio.lowlevel.checkpoint()
         return not self._closed
 
@@ -281,7 +290,7 @@ class FrameStream:
     async def _run_tasks(self, on_frames: Callable[[list[Frame]], None]) -> None:
         async with trio.open_nursery() as nursery:
             self._now = trio.lowlevel.current_clock().current_time  # in a third of the time
-            self._heard_at = self._now()
+            self._received_at = self._now()
             nursery.start_soon(self._watch)
             nursery.start_soon(self._write)
             if self._config.pings:
@@ -297,7 +306,7 @@ class FrameStream:
         if not self._closed:
             self._closed = True
             self._pipe.release()
-        self._room.set()
+        self._drained.set()
 
     def _fail(self, error: Exception) -> None:
         if self._failure is None and not self._closed:
@@ -320,15 +329,16 @@ class FrameStream:
             data = await self._pipe.receive()
             if not data:
                 return
-            self._heard_at = self._now()
+            self._received_at = self._now()
 
     def read_now(self) -> None:
         """Deliver what has arrived, a round of the event loop sooner."""
-        if self._on_frames is None or self._closed or not (data := self._pipe.read_some()):
+        if self._on_frames is None or self._closed:
             return
-        self._heard_at = self._now()
         try:
-            self._deliver(self._on_frames, data)
+            if data := self._pipe.read_some():
+                self._received_at = self._now()
+                self._deliver(self._on_frames, data)
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self._fail(error)
 
@@ -342,10 +352,10 @@ class FrameStream:
     async def _watch(self) -> None:
         """End a silent connection. A deadline moved by each packet would cost too much."""
         idle_seconds = self._config.limits.read_idle_ms / 1000
-        heard_at = -1.0
-        while heard_at != self._heard_at:
-            heard_at = self._heard_at
-            await trio.sleep_until(heard_at + idle_seconds)
+        received_at = -1.0
+        while received_at != self._received_at:
+            received_at = self._received_at
+            await trio.sleep_until(received_at + idle_seconds)
         self._fail(ConnectionLost(f"nothing was heard for {self._config.limits.read_idle_ms} ms"))
 
     async def _write(self) -> None:
@@ -363,8 +373,8 @@ class FrameStream:
                 self._fail(ConnectionLost(f"the other side took nothing for {stall_ms} ms"))
             if not self._rest and not self._queue and not self._latest:
                 self._blocked = False
-                self._room.set()
-                self._room = trio.Event()
+                self._drained.set()
+                self._drained = trio.Event()
 
     def _take(self) -> bytes:
         """The next piece for the writer task, heartbeats first."""
@@ -379,7 +389,7 @@ class FrameStream:
             frames.append(frame)
             size += len(frame[1])
         self._queued_bytes -= size
-        self._rest = self._writer.join(frames)
+        self._rest = self._pipe.encode(self._writer.join(frames))
         data, self._rest = self._rest[:WRITE_BYTES], self._rest[WRITE_BYTES:]
         return data
 

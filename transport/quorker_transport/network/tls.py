@@ -9,18 +9,19 @@ from __future__ import annotations
 import re
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final, cast
-
-import trio
+from typing import Any, Final, NoReturn
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import NodeId
 from quorker_transport.network.credential_files import FromFiles
+from quorker_transport.network.stream import WRITE_BYTES, ConnectionLost, Pipe
 
+RECORD_BYTES: Final = 16 << 10  # the most data in one TLS record
 NODE_NAME: Final = "quorker-node-"
 _ABOUT_CERTIFICATES: Final = re.compile("ALERT_.*(CERTIFICATE|UNKNOWN_CA)")  # what OpenSSL calls such alerts
 
@@ -64,10 +65,14 @@ def _make_contexts(paths: TlsPaths) -> tuple[ssl.SSLContext, ssl.SSLContext]:
 
 def _load(context: ssl.SSLContext, paths: TlsPaths) -> None:
     for path in (paths.certificate, paths.key, paths.authority):
-        if not path.is_file():
+        try:
+            is_file = path.is_file()
+        except OSError as error:
+            raise ConfigurationError(f"tls file {path} cannot be read: {error}") from error
+        if not is_file:
             raise ConfigurationError(f"tls file {path} does not exist")
     try:
-        context.load_cert_chain(paths.certificate, paths.key)
+        context.load_cert_chain(paths.certificate, paths.key, partial(_refuse_password, paths.key))
     except (OSError, ValueError) as error:  # SSLError is an OSError
         text = f"tls certificate {paths.certificate} with key {paths.key} cannot be used: {error}"
         raise ConfigurationError(text) from error
@@ -77,34 +82,97 @@ def _load(context: ssl.SSLContext, paths: TlsPaths) -> None:
         raise ConfigurationError(f"tls authority {paths.authority} cannot be used: {error}") from error
 
 
-class AlertKeeper:
-    """Replaces the ssl context of one accepted connection, to keep the alert of a failed handshake.
+def _refuse_password(key: Path) -> NoReturn:
+    """Keep OpenSSL from prompting on the terminal, which would block the event loop."""
+    raise ConfigurationError(
+        f"tls key {key} is encrypted, and quorker takes no password: decrypt it with "
+        f"`openssl pkey -in {key} -out FILE`, and let only this user read that file"
+    )
 
-    trio drops it, and the other side would not learn what is wrong with its certificate.
+
+class TlsPipe:
+    """Encrypts another `Pipe`.
+
+    `trio.SSLStream` can send only from a task, which costs several turns of the event loop for each
+    message. This class encrypts in memory, so that a message is sent at once, as without TLS.
     """
 
-    def __init__(self, tls: Tls) -> None:
-        self._context = tls.server
-        self._outgoing: ssl.MemoryBIO | None = None
+    def __init__(self, inner: Pipe, tls: Tls, host: str | None = None) -> None:
+        """The dialling side passes the `host` that the other side's certificate must name."""
+        self._inner = inner
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        context = tls.server if host is None else tls.client
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, host is None, host)
 
-    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **options: Any) -> ssl.SSLObject:
-        self._outgoing = outgoing
-        return self._context.wrap_bio(incoming, outgoing, **options)
+    async def handshake(self) -> None:
+        """Run the TLS handshake. Raises `ConnectionLost`."""
+        try:
+            while not await self._advance_handshake():
+                if data := await self._inner.receive():
+                    self._incoming.write(data)
+                else:
+                    self._incoming.write_eof()
+        except (ssl.SSLError, ConnectionLost) as error:
+            raise ConnectionLost(f"tls: {error}") from error
 
-    def alert(self) -> bytes:
-        """The alert, empty if the other side does not use TLS."""
-        return b"" if self._outgoing is None else self._outgoing.read()
+    async def _advance_handshake(self) -> bool:
+        """Answer what has arrived, and return whether the handshake is complete."""
+        is_complete = False
+        with suppress(ssl.SSLWantReadError):
+            self._ssl.do_handshake()
+            is_complete = True
+        if self._outgoing.pending:
+            await self._inner.write_all(self._outgoing.read())
+        return is_complete
 
+    def take_alert(self) -> bytes:
+        """Return the alert of a failed handshake. It is empty if the other side uses no TLS."""
+        return self._outgoing.read()
 
-def wrap_accepted(stream: trio.abc.Stream, keeper: AlertKeeper) -> trio.SSLStream[trio.abc.Stream]:
-    """The accepting side, before its handshake."""
-    context = cast("ssl.SSLContext", keeper)  # trio only calls `wrap_bio`
-    return trio.SSLStream(stream, context, server_side=True, https_compatible=True)
+    def peer_certificate(self) -> Mapping[str, Any]:
+        return self._ssl.getpeercert() or {}
 
+    async def receive(self) -> bytes:
+        data = self._decrypt(b"") if self._incoming.pending else b""  # it came with the handshake
+        while not data and (encrypted := await self._inner.receive()):
+            data = self._decrypt(encrypted)
+        return data
 
-def wrap_dialled(stream: trio.abc.Stream, tls: Tls, host: str) -> trio.SSLStream[trio.abc.Stream]:
-    """The dialling side, before its handshake. The other certificate must name `host`."""
-    return trio.SSLStream(stream, tls.client, server_hostname=host, https_compatible=True)
+    def read_some(self) -> bytes:
+        return self._decrypt(self._inner.read_some())
+
+    def _decrypt(self, encrypted: bytes) -> bytes:
+        """Return the data of all complete records."""
+        self._incoming.write(encrypted)
+        records: list[bytes] = []
+        try:
+            while self._incoming.pending and (data := self._ssl.read(RECORD_BYTES)):
+                records.append(data)
+        except ssl.SSLWantReadError:
+            pass  # the rest of the record has not arrived yet
+        except ssl.SSLError as error:
+            raise ConnectionLost(str(error)) from error
+        if self._incoming.pending:
+            raise ConnectionLost("the other side sent data after it closed the TLS session")
+        return b"".join(records)
+
+    def encode(self, data: bytes) -> bytes:
+        chunks: list[bytes] = []
+        done = 0
+        with suppress(ssl.SSLError):  # only after a failed read, which ends the connection
+            while done < len(data):  # in chunks, because OpenSSL's buffer never shrinks
+                done += self._ssl.write(data[done : done + WRITE_BYTES])
+                chunks.append(self._outgoing.read())
+        return b"".join(chunks)
+
+    def write_some(self, data: bytes) -> int:
+        return self._inner.write_some(data)
+
+    async def write_all(self, data: bytes) -> None:
+        await self._inner.write_all(data)
+
+    def release(self) -> None:
+        self._inner.release()
 
 
 def distrust_in(error: BaseException) -> str:
@@ -140,11 +208,17 @@ def names_node(certificate: Mapping[str, Any], node: NodeId, host: str | None) -
     numbered = [name for name in names if name.startswith(NODE_NAME)]
     if numbered:
         return f"{NODE_NAME}{node}" in numbered
-    return host is not None and _canonical(host) in names
+    return host is not None and not _names_for(host).isdisjoint(names)
 
 
-def _canonical(host: str) -> str:
-    try:
-        return str(ip_address(host))
-    except ValueError:
-        return host.lower().rstrip(".")
+def _names_for(host: str) -> set[str]:
+    """Return the names in a certificate that match a host.
+
+    A wildcard stands for exactly the first label (RFC 9525, 6.3). As in OpenSSL, at least two
+    labels must follow it.
+    """
+    with suppress(ValueError):
+        return {str(ip_address(host))}
+    name = host.lower().rstrip(".")
+    label, _, domain = name.partition(".")
+    return {name, f"*.{domain}"} if label and "." in domain else {name}

@@ -34,17 +34,14 @@ from quorker_transport.network.stream import (
     FrameStream,
     Pipe,
     StreamConfig,
-    innermost,
     pipe_over,
 )
 from quorker_transport.network.tls import (
-    AlertKeeper,
     Tls,
+    TlsPipe,
     certificate_names,
     distrust_in,
     names_node,
-    wrap_accepted,
-    wrap_dialled,
 )
 
 INSTANCE: Final = token_bytes(INSTANCE_BYTES)
@@ -116,12 +113,13 @@ async def greet_dialled(
     tls = credentials.tls
     hello = replace(hello, nonce=token_bytes(NONCE_BYTES))
     machine = Dialler(hello, credentials.valid_secrets, tags=tls is None, admit=admit)
-    with _deadline(limits), _told_apart():
-        if tls is not None:
-            stream = await _tls_handshake(wrap_dialled(stream, tls, host))
+    with _deadline(limits), _classifying_errors():
         pipe = pipe_over(stream)
+        if tls is not None:
+            pipe = encrypted = TlsPipe(pipe, tls, host)
+            await encrypted.handshake()
         reader = FrameReader(limits.frame_unauthenticated_bytes)
-        await _converse(pipe, reader, limits, machine, machine.start())
+        await _exchange_frames(pipe, reader, limits, machine, machine.start())
     established = machine.established
     assert established is not None
     is_peer = hello.role is Role.PEER
@@ -142,9 +140,11 @@ async def greet_accepted(
     """The accepting side; raises as above. `host_of` returns the host of a member."""
     limits = credentials.limits
     with _deadline(limits):
+        pipe = pipe_over(stream)
         if credentials.tls is not None:
-            stream = await _accept_tls(stream, credentials)
-            admit = _certified(admit, stream, host_of)
+            pipe = encrypted = TlsPipe(pipe, credentials.tls)
+            await _accept_tls(encrypted, limits)
+            admit = _certified(admit, encrypted.peer_certificate(), host_of)
         nonce = token_bytes(NONCE_BYTES)
         machine = Acceptor(
             party,
@@ -155,9 +155,8 @@ async def greet_accepted(
             tags=credentials.tls is None,
             cluster=credentials.cluster,
         )
-        pipe = pipe_over(stream)
         reader = FrameReader(limits.frame_unauthenticated_bytes)
-        await _converse(pipe, reader, limits, machine, None)
+        await _exchange_frames(pipe, reader, limits, machine, None)
     established = machine.established
     assert established is not None
     if established.role is Role.PEER:
@@ -180,7 +179,7 @@ def _deadline(limits: WireLimits) -> Generator[None]:
 
 
 @contextmanager
-def _told_apart() -> Generator[None]:
+def _classifying_errors() -> Generator[None]:
     """Tell a rejected certificate from another early end."""
     try:
         yield
@@ -189,39 +188,29 @@ def _told_apart() -> Generator[None]:
         raise (Distrusted(f"{distrust}: {error}") if distrust else CutShort(str(error))) from error
 
 
-async def _accept_tls(stream: trio.abc.Stream, credentials: Credentials) -> trio.abc.Stream:
-    """The TLS handshake. A refused client gets an alert, or the reason in the clear."""
-    assert credentials.tls is not None
-    keeper = AlertKeeper(credentials.tls)
+async def _accept_tls(pipe: TlsPipe, limits: WireLimits) -> None:
+    """Run the TLS handshake. A refused client gets an alert, or the reason in the clear."""
     try:
-        return await _tls_handshake(wrap_accepted(stream, keeper))
+        await pipe.handshake()
     except ConnectionLost:
-        in_the_clear = FrameWriter(credentials.limits.frame_unauthenticated_bytes).frame(*_NO_TLS.to_frame())
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            await stream.send_all(keeper.alert() or in_the_clear)
+        in_the_clear = FrameWriter(limits.frame_unauthenticated_bytes).frame(*_NO_TLS.to_frame())
+        with suppress(ConnectionLost):
+            await pipe.write_all(pipe.take_alert() or in_the_clear)
         raise
 
 
-async def _tls_handshake(stream: trio.SSLStream[trio.abc.Stream]) -> trio.abc.Stream:
-    try:
-        await stream.do_handshake()
-    except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:  # SSLError is an OSError
-        raise ConnectionLost(f"tls: {innermost(error)}") from error
-    return stream
-
-
-async def _converse(
+async def _exchange_frames(
     pipe: Pipe, reader: FrameReader, limits: WireLimits, machine: _Machine, first: Outgoing | None
 ) -> None:
     """Exchange frames until the handshake is over. Later bytes stay in `reader`."""
     writer = FrameWriter(limits.frame_unauthenticated_bytes)
     if first is not None:
-        await pipe.write_all(writer.frame(*first))
+        await pipe.write_all(pipe.encode(writer.frame(*first)))
     while not machine.is_over:
         kind, payload = await _next_frame(pipe, reader)
         answer = machine.receive(kind, payload)
         if answer is not None:
-            await pipe.write_all(writer.frame(*answer))
+            await pipe.write_all(pipe.encode(writer.frame(*answer)))
     if machine.refusal is not None:
         raise ConnectionRefused(machine.refusal)
 
@@ -235,13 +224,12 @@ async def _next_frame(pipe: Pipe, reader: FrameReader) -> Frame:
     return frame
 
 
-def _certified(admit: Admit, stream: trio.abc.Stream, host_of: Callable[[NodeId], str | None]) -> Admit:
+def _certified(
+    admit: Admit, certificate: Mapping[str, Any], host_of: Callable[[NodeId], str | None]
+) -> Admit:
     """`admit`, after a check that a member's certificate names it."""
 
-    shown: Any = stream  # trio forwards calls of the ssl module, without types
-
     def judge(hello: Hello) -> Refusal | None:
-        certificate: Mapping[str, Any] = shown.getpeercert() or {}
         node = hello.party.node_id
         if hello.role is Role.PEER and not names_node(certificate, node, host_of(node)):
             names = ", ".join(certificate_names(certificate)) or "nothing"

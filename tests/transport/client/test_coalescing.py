@@ -15,6 +15,7 @@ from quorker_core.jobs.commands.catalogue import (
     CompleteJobs,
     DeleteJob,
     EnqueueJobs,
+    EnqueueUnique,
     KeepAlive,
     NewJob,
     decode,
@@ -23,7 +24,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.session import SessionConfig
-from quorker_transport.client import gathering
+from quorker_transport.client import coalescing
 from quorker_transport.client.session_driver import SessionDriver
 from quorker_transport.clock import monotonic_ms
 from tests.support.lone_store import LoneStore
@@ -33,7 +34,7 @@ pytestmark = pytest.mark.trio
 
 @pytest.fixture(autouse=True)
 def _turns_may_be_slow(monkeypatch):
-    monkeypatch.setattr(gathering, "APART_SECONDS", 1000)
+    monkeypatch.setattr(coalescing, "APART_SECONDS", 1000)
 
 
 class Line:
@@ -67,7 +68,7 @@ class Line:
         await trio.testing.wait_all_tasks_blocked()
 
     def deliver(self):
-        self.driver.end_gathering()
+        self.driver.flush_coalesced()
         while group := self.driver.session.take_group():
             self.sent += [decode(wire) for _, wire in decode_group(group).commands]
             for _, seq, reply in self.lone.apply(encode_entry(0, 0, [group])).replies:
@@ -81,35 +82,66 @@ class Line:
         return [self.answers[number] for number in range(len(jobs))]
 
 
-def plain(count, size=1):
+def some_jobs(count, size=1):
     return [NewJob("send", b"%d" % number * size) for number in range(count)]
 
 
 @pytest.mark.parametrize("level", [FIRST_LEVEL, NEWEST])
 async def test_each_caller_gets_the_id_of_its_own_job(level):
-    line, jobs = Line(level=level), plain(300)
+    line, jobs = Line(level=level), some_jobs(300)
     ids = await line.enqueue(jobs)
     assert [line.lone.job(job_id).spec for job_id in ids] == jobs
     assert [len(command.jobs) for command in line.sent] == [256, 44]
     assert (line.driver.sent.jobs, sum(line.driver.sent.seconds[""].counts)) == ({"default": 300}, 300)
 
 
-async def test_large_jobs_and_jobs_with_options_travel_alone():
+async def test_large_jobs_travel_alone():
     line = Line()
-    await line.enqueue([*plain(3, 40_000), *[NewJob("send", b"x", priority=1)] * 2])
+    headers = tuple((f"h{number}", "x" * 2000) for number in range(20))
+    await line.enqueue([*some_jobs(3, 40_000), *[NewJob("send", b"x", headers=headers)] * 2])
     assert [len(command.jobs) for command in line.sent] == [1] * 5
+
+
+async def test_jobs_with_options_share_a_command():
+    line = Line()
+    jobs = [NewJob("send", b"x", priority=n, timeout_ms=5000, headers=(("a", str(n)),)) for n in range(5)]
+    assert [line.lone.job(job_id).spec for job_id in await line.enqueue(jobs)] == jobs
+    assert [len(command.jobs) for command in line.sent] == [5]
+
+
+@pytest.mark.parametrize("parent", ["#0", "999-0"])
+async def test_a_missing_parent_fails_only_its_caller(parent):
+    line, errors = Line(), {}
+    for job in (NewJob("first"), NewJob("orphan", parent_id=parent), NewJob("last")):
+        line.driver.start(
+            EnqueueJobs((job,)), None, lambda _, error, job=job: errors.update({job.task: error})
+        )
+    line.deliver()
+    assert (errors["first"], errors["orphan"].reason, errors["last"]) == (None, "not_found", None)
+
+
+async def test_each_caller_learns_whether_its_unique_job_existed():
+    line, values = Line(), []
+    for key in "aba":
+        line.driver.start(
+            EnqueueUnique((NewJob("send", unique_key=key),)), None, lambda value, _: values.append(value)
+        )
+    line.deliver()
+    first, second = line.lone.store.jobs
+    assert [(*ids, *existed) for ids, existed in values] == [(first, False), (second, False), (first, True)]
+    assert len(line.sent) == 1
 
 
 async def test_a_nearly_full_store_takes_as_many_as_fit():
     line = Line(Limits(max_jobs=3))
-    answers = await line.enqueue(plain(5))
+    answers = await line.enqueue(some_jobs(5))
     assert sorted(getattr(each, "reason", "") for each in answers) == ["", "", "", "store_full", "store_full"]
     assert len(line.lone.store.jobs) == 3
 
 
 async def test_a_job_that_cannot_be_encoded_fails_only_its_caller():
     line = Line()
-    one, bad, other = await line.enqueue([*plain(1), NewJob("\ud800", b"x"), *plain(1)])
+    one, bad, other = await line.enqueue([*some_jobs(1), NewJob("\ud800", b"x"), *some_jobs(1)])
     assert isinstance(bad, UnicodeEncodeError)
     assert {one, other} == set(line.lone.store.jobs)
 
@@ -136,9 +168,9 @@ async def test_a_caller_that_was_cancelled_gets_the_answer_to_its_next_call():
 async def test_each_caller_keeps_its_timeout():
     line = Line()
     async with trio.open_nursery() as nursery:
-        await line.call_all(nursery, plain(1))
+        await line.call_all(nursery, some_jobs(1))
         for number in (1, 2):
-            nursery.start_soon(line.call, number, *plain(1), 10)
+            nursery.start_soon(line.call, number, *some_jobs(1), 10)
         await trio.testing.wait_all_tasks_blocked()
         line.driver.tick(monotonic_ms() + 10_001)
         await trio.testing.wait_all_tasks_blocked()
@@ -148,11 +180,11 @@ async def test_each_caller_keeps_its_timeout():
 
 
 async def test_a_call_after_a_pause_does_not_get_the_deadline_of_those_before(monkeypatch):
-    monkeypatch.setattr(gathering, "APART_SECONDS", 0.001)
+    monkeypatch.setattr(coalescing, "APART_SECONDS", 0.001)
     line = Line()
     async with trio.open_nursery() as nursery:
         for _ in range(2):
-            await line.call_all(nursery, plain(1))
+            await line.call_all(nursery, some_jobs(1))
             time.sleep(0.002)  # noqa: ASYNC251
         line.deliver()
     assert [len(command.jobs) for command in line.sent] == [1, 1]
@@ -161,8 +193,8 @@ async def test_a_call_after_a_pause_does_not_get_the_deadline_of_those_before(mo
 async def test_callers_of_a_lost_session_each_get_an_error_of_their_own():
     line = Line()
     async with trio.open_nursery() as nursery:
-        await line.call_all(nursery, plain(2))
-        line.driver.end_gathering()
+        await line.call_all(nursery, some_jobs(2))
+        line.driver.flush_coalesced()
         line.driver.session.take_group()
         line.driver.on_lost("expired")
     one, other = line.answers.values()
@@ -172,7 +204,7 @@ async def test_callers_of_a_lost_session_each_get_an_error_of_their_own():
 
 async def complete(line, results, deleted=()):
     """The ids of the jobs, and the refusals by id."""
-    ids, refused = line.lone.enqueue(*plain(len(results))), {}
+    ids, refused = line.lone.enqueue(*some_jobs(len(results))), {}
     async with line.driver.work(["default"], 10, lambda *_: None) as worker:
         line.deliver()
         line.sent.clear()

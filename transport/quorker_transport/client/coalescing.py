@@ -8,13 +8,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from copy import copy
+from dataclasses import dataclass, replace
 from functools import partial
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
-
-from outcome import Error, Outcome, Value
-from trio.lowlevel import Task, reschedule
 
 from quorker_core.counts import FAST, Histograms, Labels
 from quorker_core.errors import QuorkerError, Rejected
@@ -25,7 +23,9 @@ from quorker_core.jobs.commands.catalogue import (
     CompleteJobs,
     EnqueueBatch,
     EnqueueJobs,
+    EnqueueUnique,
     JobGrant,
+    NewJob,
 )
 from quorker_core.session_terms import Resolve
 from quorker_transport.connection import OnRefused
@@ -33,15 +33,14 @@ from quorker_transport.connection import OnRefused
 PARTS_MAX: Final = 256
 BYTES_MAX: Final = RESULT_BYTES_MAX  # of the arguments or results in one command
 APART_SECONDS: Final = 0.005  # calls share the deadline of the first one
-Caller: TypeAlias = tuple[Task, Any]
-"""A task and what it asks for. It waits as long as this tuple is its `custom_sleep_data`."""
+OnAnswer: TypeAlias = Callable[[Any, Exception | None], object]
+"""Receives the value of a command and None, or None and its error."""
 Completed: TypeAlias = tuple[JobGrant, bytes, OnRefused | None]
-_ASKED: Final = itemgetter(1)
 _TOKEN: Final = attrgetter("token")
 
 
 class Sender(Protocol):
-    """The parts of a session that gathering needs."""
+    """The parts of a session that coalescing needs."""
 
     def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = ...) -> object: ...
 
@@ -71,68 +70,98 @@ class SendCounts:
             self.jobs[self._queues[job.queue]] += 1
 
 
-def answer(caller: Caller, value: Any, error: Exception | None) -> Outcome[Any] | None:
-    """Wake the caller. If it does not wait, returns what it would have got."""
-    task, given = caller[0], Value(value) if error is None else Error(error)
-    if task.custom_sleep_data is not caller:
-        return given
-    reschedule(task, given)
-    return None
+def _is_independent(job: NewJob) -> bool:
+    """Return whether the store treats a job the same whichever jobs share its command.
+
+    A parent `#k` is a position in the command. The unique key of a batch member is checked before
+    any job of the command exists.
+    """
+    return job.parent_id[:1] != "#" and not (job.batch_id and job.unique_key)
+
+
+def _size_of(job: NewJob) -> int:
+    """Return the approximate bytes of the fields that can be large."""
+    size = len(job.args)
+    for name, value in job.headers:
+        size += len(name) + len(value)
+    return size + sum(map(len, job.tags)) if job.tags else size
+
+
+@dataclass(slots=True)
+class _Calls:
+    """Calls that share a command. The first one was made at `since`."""
+
+    kind: type[EnqueueJobs]
+    timeout: float
+    since: float
+    jobs: list[NewJob]
+    callers: list[OnAnswer]
+    size: int = 0
 
 
 class Enqueues:
-    """Callers that each enqueue one plain job, with the same timeout."""
+    """Joins consecutive calls that each enqueue one job, and have the same timeout."""
 
     def __init__(self, sender: Sender, sent: SendCounts) -> None:
         self._sender = sender
         self._sent = sent
-        self._callers: list[Caller] = []
-        self._since = 0.0
-        self._timeout: float = 0.0
-        self._bytes = 0
+        self._open: _Calls | None = None
 
-    def add(self, caller: Caller, timeout: float) -> None:
-        """It asks for a `NewJob`."""
-        now, size = perf_counter(), len(caller[1].args)
-        self._bytes += size
+    def add(self, command: Command, timeout: float, on_answer: OnAnswer) -> bool:
+        """Take a command for sending. Return False if it must be sent alone."""
+        if not isinstance(command, EnqueueJobs) or len(command.jobs) != 1:
+            return False
+        kind, job = type(command), command.jobs[0]
+        if not _is_independent(job) or not (kind is EnqueueJobs or self._sender.knows(kind)):
+            return False
+        calls, now, size = self._open, perf_counter(), _size_of(job)
         if (
-            not 0 < len(self._callers) < PARTS_MAX
-            or self._bytes > BYTES_MAX
-            or timeout != self._timeout
-            or now > self._since + APART_SECONDS
+            calls is None
+            or (kind, timeout) != (calls.kind, calls.timeout)
+            or len(calls.jobs) >= PARTS_MAX
+            or calls.size + size > BYTES_MAX
+            or now > calls.since + APART_SECONDS
         ):
             self._send()
-            self._since, self._timeout, self._bytes = now, timeout, size
             self._sender.before_next(self._send)
-        self._callers.append(caller)
+            calls = self._open = _Calls(kind, timeout, now, [], [])
+        calls.size += size
+        calls.jobs.append(job)
+        calls.callers.append(on_answer)
+        return True
 
     def _send(self) -> None:
-        callers, self._callers = self._callers, []
-        if callers:
-            self._submit(callers, self._since, self._timeout)
+        calls, self._open = self._open, None
+        if calls is not None:
+            self._submit(calls)
 
-    def _submit(self, callers: list[Caller], since: float, timeout: float) -> None:
-        command = EnqueueJobs(tuple(map(_ASKED, callers)))
-
-        def on_answer(ids: Any, error: QuorkerError | None) -> None:
-            if len(callers) > 1 and isinstance(error, Rejected):
-                return send_apart()
-            self._sent.on_answer(command, since, error, len(callers))
-            for place, caller in enumerate(callers):
-                answer(caller, None if error else ids[place : place + 1], error and copy(error))
-            return None
-
-        def send_apart() -> None:
-            for caller in callers:
-                self._submit([caller], since, timeout)
-
+    def _submit(self, calls: _Calls) -> None:
+        command = calls.kind(tuple(calls.jobs))
+        left_ms = int((calls.since + calls.timeout - perf_counter()) * 1000)
         try:
-            self._sender.submit_nowait(command, on_answer, int((since + timeout - perf_counter()) * 1000))
+            self._sender.submit_nowait(command, partial(self._on_answer, calls, command), left_ms)
         except Exception as error:  # noqa: BLE001  # raised again in the caller whose job cannot be encoded
-            if len(callers) > 1:
-                send_apart()
+            if len(calls.jobs) > 1:
+                self._submit_each(calls)
             else:
-                answer(callers[0], None, error)
+                calls.callers[0](None, error)
+
+    def _submit_each(self, calls: _Calls) -> None:
+        for job, caller in zip(calls.jobs, calls.callers, strict=True):
+            self._submit(replace(calls, jobs=[job], callers=[caller]))
+
+    def _on_answer(self, calls: _Calls, command: Command, value: Any, error: QuorkerError | None) -> None:
+        if len(calls.jobs) > 1 and isinstance(error, Rejected):
+            self._submit_each(calls)
+            return
+        self._sent.on_answer(command, calls.since, error, len(calls.jobs))
+        for index, caller in enumerate(calls.callers):
+            if error is not None:
+                caller(None, copy(error))
+            elif calls.kind is EnqueueUnique:  # the ids, and whether each job existed
+                caller([column[index : index + 1] for column in value], None)
+            else:
+                caller(value[index : index + 1], None)
 
 
 class Completions:

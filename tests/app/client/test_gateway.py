@@ -1,0 +1,151 @@
+"""Requests from asyncio and from sync code reach the connection's thread cheaply, and end."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import trio
+
+from quorker import App, Retry
+from quorker.client.gateway import RunThere, Submit
+from quorker.errors import JobNotFound, NotConnected
+from quorker_core.errors import InvalidInput, NotApplied, Unknown
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_jepsen_like.waiting import until
+from quorker_transport.client import following
+from tests.support.local_cluster import local_cluster
+
+app = App("crossing")
+
+
+@app.task(timeout=30, retry=Retry(max=2))
+def send(number): ...
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    with App("crossing").node(tmp_path_factory.mktemp("member"), workers=0) as node:
+        yield node.address
+
+
+@pytest.fixture
+def client(address):
+    with app.connect(address) as opened:
+        send.enqueue(0)
+        yield opened.connection
+
+
+def together(calls):
+    async def gather():
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    return asyncio.run(gather())
+
+
+def recorded(monkeypatch, owner, name):
+    """Return a list that gets the arguments of each call of a method."""
+    calls, method = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args: (calls.append(args), method(*args))[1])
+    return calls
+
+
+def lose_commands(monkeypatch, client):
+    monkeypatch.setattr(client.route, "send", lambda *_: True)
+    monkeypatch.setattr(client.route, "send_from_thread", lambda *_: None)
+
+
+def test_calls_of_one_asyncio_turn_cross_together(client, monkeypatch):
+    crossings = recorded(monkeypatch, app.gateway(), "_start_calls")
+    jobs = together([send.aenqueue(number) for number in range(64)])
+    assert [len(calls) for (calls,) in crossings] == [64]
+    assert [list(info.args) for info in together([job.ainfo() for job in jobs])] == [[n] for n in range(64)]
+    assert len(crossings) == 2
+
+
+def test_an_error_reaches_only_its_own_caller(client):
+    async def too_large():
+        return await app.gateway().request(Submit(EnqueueJobs((NewJob("send", bytes(3 << 20)),))))
+
+    orphan = send.using(after="999999-0")
+    answers = together([too_large(), send.aenqueue(1), orphan.aenqueue(2), send.aenqueue(3)])
+    assert [type(answers[0]), type(answers[2])] == [InvalidInput, JobNotFound]
+    assert [list(job.info().args) for job in answers[1::2]] == [[1], [3]]
+
+
+def test_cancelling_a_caller_stops_its_request_and_no_other(client):
+    gateway, stopped = app.gateway(), threading.Event()
+
+    async def wait():
+        try:
+            await trio.sleep_forever()
+        finally:
+            stopped.set()
+
+    async def main():
+        calls = gateway.request(RunThere(wait)), send.aenqueue(1), send.aenqueue(2)
+        waiting, cancelled, kept = map(asyncio.create_task, calls)
+        await asyncio.sleep(0)
+        waiting.cancel()
+        cancelled.cancel()
+        return await kept
+
+    assert list(asyncio.run(main()).info().args) == [2]
+    assert stopped.wait(60)
+
+
+def test_unanswered_command_ends_at_its_timeout_as_unknown(client, monkeypatch):
+    lose_commands(monkeypatch, client)
+    hurried = send.using(enqueue_timeout=0.3)
+    with pytest.raises(Unknown):
+        hurried.enqueue(1)
+    assert [*map(type, together([hurried.aenqueue(1), hurried.aenqueue(2)]))] == [Unknown] * 2
+
+
+def test_unsent_command_says_why(tmp_path):
+    with app.connect(f"unix:{tmp_path}", wait=False):
+        errors = together([send.using(enqueue_timeout=0.05).aenqueue(number) for number in range(3)])
+    assert [(type(error), "no member can be reached" in str(error)) for error in errors] == [
+        (NotApplied, True)
+    ] * 3
+
+
+def test_no_caller_outwaits_the_connection(tmp_path):
+    async def main():
+        async with app.connect(f"unix:{tmp_path}", wait=False):
+            gateway = app.gateway()
+            waiting = asyncio.create_task(send.using(enqueue_timeout=600).aenqueue(1))
+            await asyncio.create_task(gateway.request(RunThere(trio.lowlevel.checkpoint)))
+        late = gateway.request(Submit(EnqueueJobs((NewJob("send"),))))
+        return await asyncio.gather(waiting, late, return_exceptions=True)
+
+    assert [*map(type, asyncio.run(main()))] == [Unknown, NotConnected]
+
+
+def test_sync_caller_sends_from_its_own_thread_and_is_counted(client, monkeypatch):
+    sent, jobs = recorded(monkeypatch, client.route, "send_from_thread"), []
+    until(lambda: jobs.append(send.enqueue(1)) or sent, "a call finds the connection idle")
+    assert client.driver.sent.jobs == {"default": 1 + len(jobs)}
+    with pytest.raises(JobNotFound):
+        send.using(after="999999-0").enqueue(1)
+
+
+def test_threads_and_several_event_loops_share_a_connection(client):
+    def enqueue(number):
+        return send.enqueue(number) if number % 2 else asyncio.run(send.aenqueue(number))
+
+    with ThreadPoolExecutor(6) as pool:
+        assert [job.info().args[0] for job in pool.map(enqueue, range(60))] == list(range(60))
+
+
+@pytest.mark.trio
+async def test_client_starts_at_the_leader_if_it_was_given_its_address(tmp_path, monkeypatch):
+    monkeypatch.setattr(following, "FIRST_MOVE_SECONDS", 60)
+    monkeypatch.setattr("quorker_transport.client.route._in_order_of_trial", lambda given, _: list(given))
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(3)
+        await cluster[1].query("clock", {}, consistency="linearizable")  # it knows the leader
+        addresses = [cluster[number].address for number in (1, 2, 3)]
+        for given, member in ((addresses, 3), (addresses[:2], 1)):
+            async with app.connect(*given, cluster=cluster.configs[1].cluster) as opened:
+                assert (await opened.astatus()).node_id == member

@@ -49,7 +49,7 @@ from quorker.retry import NO_RETRY, Retry
 from quorker.runtime import former_names
 from quorker.schedules import Schedules
 from quorker.task_groups import TaskGroup
-from quorker.tasks import AsyncTask, PlainTask, Task
+from quorker.tasks import AsyncTask, PlainTask, SyncTask, Task
 from quorker.values.failure import Failure
 from quorker_core.errors import Busy, InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 
@@ -109,6 +109,7 @@ __all__ = [
     "ServerNotFound",
     "Servers",
     "Succeed",
+    "SyncTask",
     "Task",
     "TaskGroup",
     "Unknown",

@@ -65,9 +65,9 @@ from quorker.tasks import (
     BESIDE_LOOPS,
     ON_LOOPS,
     AsyncTask,
-    PlainTask,
     RecurringDecorator,
     RegisteredTask,
+    SyncTask,
     Task,
     TaskDecorator,
     own_name,
@@ -375,7 +375,7 @@ class App(WorkerHooks):
         self, function: Callable[P, Coroutine[Any, Any, R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
-    def task(self, function: Callable[P, R], /) -> PlainTask[P, R]: ...
+    def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
     def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
@@ -423,7 +423,7 @@ class App(WorkerHooks):
         runs_in = place_of(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
         fields = (self, name, function, runs_in, options, inspect.signature(function), tuple(filters))
-        task: RegisteredTask = PlainTask(*fields) if runs_in in BESIDE_LOOPS else AsyncTask(*fields)
+        task: RegisteredTask = SyncTask(*fields) if runs_in in BESIDE_LOOPS else AsyncTask(*fields)
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task

@@ -162,17 +162,16 @@ _BRACES: Final = re.compile(
 _UNFIT: Final = re.compile(r"\.__|:.*\d{4}")
 
 
-@record
 class KeyMaker:
     """Makes the key of each call. `what`: its name in errors. Raises `InvalidInput` for a format
     string with an unknown argument."""
 
-    what: str
-    task: str
-    key: ArgumentKey
-    signature: inspect.Signature
-
-    def __post_init__(self) -> None:
+    def __init__(self, what: str, task: str, key: ArgumentKey, signature: inspect.Signature) -> None:
+        self.what, self.task, self.key, self.signature = what, task, key, signature
+        parameters = signature.parameters.values()
+        self._positional = [each.name for each in positional(signature)]
+        self._defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
+        self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters)
         if callable(self.key):
             return
         if not _is_text(self.key):
@@ -181,13 +180,11 @@ class KeyMaker:
             )
         self._check_template(self.key)
 
-    def words(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    def key_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
         """The key of a valid call. Raises `InvalidInput` if it cannot be made of the arguments."""
         try:
             if isinstance(self.key, str):
-                bound = self.signature.bind(*args, **kwargs)
-                bound.apply_defaults()
-                return self.key.format_map(_with_keywords(bound, self.signature))
+                return self.key.format_map(self._by_name(args, kwargs))
             made = self.key(*args, **kwargs)
         except Exception as error:
             raise InvalidInput(
@@ -199,24 +196,31 @@ class KeyMaker:
             )
         return str(made)
 
+    def _by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        if not self._is_variadic:  # `bind` is slow
+            return {**self._defaults, **dict(zip(self._positional, args, strict=False)), **kwargs}
+        bound = self.signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return _with_keywords(bound, self.signature)
+
     def _check_template(self, template: str) -> None:
-        said = f"task {self.task}: the {self.what} {template!r}"
+        subject = f"task {self.task}: the {self.what} {template!r}"
         try:
             fields = [(name, form) for _, name, form, _ in Formatter().parse(template) if name is not None]
         except ValueError as error:
-            raise InvalidInput(f"{said} is no format string: {error}") from None
+            raise InvalidInput(f"{subject} is no format string: {error}") from None
         names = [re.split(r"[.\[]", field, maxsplit=1)[0] for field, _ in fields]
         known = self.signature.parameters
         takes_any = any(each.kind is each.VAR_KEYWORD for each in known.values())
         unknown = [name for name in names if name not in known and (not takes_any or not name)]
         if unknown:
             raise InvalidInput(
-                f"{said} names {unknown[0]!r}, which is no argument of {self.task}{self.signature}; if the braces belong "
+                f"{subject} names {unknown[0]!r}, which is no argument of {self.task}{self.signature}; if the braces belong "
                 f"to the key, write {{{{{unknown[0]}}}}}"
             )
         unfit = [field for name, form in fields if _UNFIT.search(field := f"{name}:{form}")]
         if unfit:
-            raise InvalidInput(f"{said}: {{{unfit[0]}}} is no field for a key")
+            raise InvalidInput(f"{subject}: {{{unfit[0]}}} is no field for a key")
 
 
 def _is_text(key: object) -> bool:
@@ -237,7 +241,7 @@ def template_of(text: str, signature: inspect.Signature) -> str | None:
 
     A name in braces is a field; doubled braces stand for single ones. All other braces are text.
     """
-    if not _is_text(text):
+    if not _is_text(text) or "{" not in text:
         return None
     is_template = False
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
+from operator import attrgetter
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
 from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
@@ -50,9 +50,12 @@ class Collector(Protocol):
     def collect(self, job: NewJob) -> Any: ...
 
 
-@dataclass(frozen=True, slots=True)
-class JobSettings:
-    """How jobs of a task are enqueued: fields of a `NewJob`, and how some of them are made."""
+class JobSettings(NamedTuple):
+    """The checked options of a task. A field that `NewJob` has too is copied to each job.
+
+    To add an option, declare it in `task_options.py`, and add its field here and its reader to
+    `_READERS`.
+    """
 
     queue: str = "default"
     priority: int = 0
@@ -81,13 +84,14 @@ class JobSettings:
 
     def new_job(self, task: str, args: bytes) -> NewJob:
         """The job of an encoded call."""
-        fields: dict[str, Any] = {name: getattr(self, name) for name in _SHARED}
+        fields: dict[str, Any] = dict(zip(_SHARED, _shared_values(self), strict=True))
         hidden = ((HIDDEN_HEADER, " ".join(self.hide)),) if self.hide else ()
         fields["headers"] = self.retry_headers + hidden + self.headers
         return NewJob(task, args, **fields)
 
 
-_SHARED: Final = NewJob._fields[2:-1]
+_SHARED: Final = tuple(name for name in JobSettings._fields if name in NewJob._fields)
+_shared_values: Final = attrgetter(*_SHARED)
 _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
     "timeout": {"timeout_ms": 0},
     "unique": {"unique_key": "", "unique_of": None, "is_key_removed": True},
@@ -255,10 +259,10 @@ def _read_unique_while(value: UniqueWhile) -> dict[str, Any]:
 
 
 def _read_priority(value: int) -> dict[str, Any]:
-    limit = bounds.PRIORITY_MAX
-    return {"priority": checked_option("priority", value, bounds.whole("priority", -limit, limit))}
+    return {"priority": checked_option("priority", value, _PRIORITY)}
 
 
+_PRIORITY: Final = bounds.whole("priority", -bounds.PRIORITY_MAX, bounds.PRIORITY_MAX)
 _WINDOWS: Final[Mapping[str, int]] = {"incomplete": 0, "queued": bounds.UNTIL_START}
 _OWN_HEADERS: Final = bounds.many(
     "headers", bounds.HEADER, 0, bounds.HEADERS_MAX - len((RETRY_ON, RETRY_NOT_ON, RETRIES_ASKED_FOR))

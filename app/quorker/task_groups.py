@@ -19,7 +19,7 @@ from quorker.options import known_options
 from quorker.runtime.django_support import is_django_task
 from quorker.runtime.loop_choice import Loop
 from quorker.task_options import JobOptions, RecurringOptions, TaskOptions
-from quorker.tasks import AsyncTask, PlainTask, RecurringDecorator, Task, TaskDecorator, own_name
+from quorker.tasks import AsyncTask, RecurringDecorator, SyncTask, Task, TaskDecorator, own_name
 from quorker.values.checks import checked_option
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands import bounds
@@ -57,7 +57,7 @@ class TaskGroup:
         self, function: Callable[P, Coroutine[Any, Any, R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
-    def task(self, function: Callable[P, R], /) -> PlainTask[P, R]: ...
+    def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
     def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:

@@ -4,8 +4,8 @@ job for a worker."""
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass, field
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -22,31 +22,18 @@ from typing import (
 
 from quorker.calls import Call, CallHost
 from quorker.client.gateway import Submit
+from quorker.client.job_maker import JobMaker
 from quorker.client.operations import JobHost, Operation, make_jobs, run_async, run_sync, why_not_made
-from quorker.client.unique_jobs import warn_about_missing_key
-from quorker.errors import BadPayload
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import with_job_hooks
 from quorker.jobs import JobHandle
-from quorker.limits import KeyMaker, StartPlan, positional, start_plan
-from quorker.options import ELSEWHERE, JobSettings, RunsIn, known_options, read_options
+from quorker.options import JobSettings, RunsIn, known_options, read_options
 from quorker.retry import Retry, require_own
 from quorker.runtime.app_origin import require_same_cluster
 from quorker.runtime.hints import no_attribute
 from quorker.runtime.loop_choice import Loop
 from quorker.task_options import UsingOptions
-from quorker.values.checks import checked_option
-from quorker.values.hidden import places_of
-from quorker.values.payload import decode_call, encode_call
-from quorker.values.typed_values import (
-    plain_arguments,
-    require_storable_result,
-    takes_objects,
-    typed_arguments,
-)
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
-from quorker_core.frozen import new_tuple
-from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 
 P = ParamSpec("P")
@@ -77,12 +64,7 @@ class Task(Generic[P, R]):
     options: JobSettings
     signature: inspect.Signature = field(repr=False)
     filters: tuple[Filter, ...] = field(repr=False)
-    # Prepared once for `new_job`:
-    _arities: range = field(init=False, repr=False)
-    _fields: tuple[Any, ...] = field(init=False, repr=False)  # of a `NewJob`, behind its arguments
-    _keyed: StartPlan | None = field(init=False, repr=False)  # if arguments are part of the limit key
-    _unique: KeyMaker | None = field(init=False, repr=False)  # if arguments are part of the unique key
-    _is_plain: bool = field(init=False, repr=False)  # takes only plain data
+    _maker: JobMaker = field(init=False, repr=False)
     _copies: dict[object, Any] = field(init=False, repr=False)
 
     def __init__(
@@ -94,12 +76,8 @@ class Task(Generic[P, R]):
         options: JobSettings,
         signature: inspect.Signature,
         filters: tuple[Filter, ...] = (),
+        maker: JobMaker | None = None,
     ) -> None:
-        option = replace(options, hide=places_of(options.hide, signature))
-        limits = option.concurrency, option.rate, option.expires_ms, option.expires_wt
-        operation = start_plan(name, signature, *limits)
-        start = None if operation is None else operation.fixed
-        key = None if option.unique_key else option.unique_of
         made: dict[str, Any] = {
             "host": host,
             "name": name,
@@ -108,11 +86,7 @@ class Task(Generic[P, R]):
             "options": options,
             "signature": signature,
             "filters": filters,
-            "_arities": arities(signature),
-            "_fields": option.new_job("", b"")._replace(start=start)[2:],
-            "_keyed": operation if start is None else None,
-            "_unique": None if key is None else KeyMaker("unique key", name, key, signature),
-            "_is_plain": False,
+            "_maker": maker or JobMaker(name, function, signature, options),
             "_copies": {},
         }
         for attribute, value in made.items():
@@ -202,7 +176,10 @@ class Task(Generic[P, R]):
             return known
         changes = read_options(known_options("Task.using", options, UsingOptions), self.signature)
         for name in ("after", "batch"):  # an id of one cluster may mean another job in another cluster
-            require_same_cluster(self.host, getattr(options.get(name), "host", None), f"the value of {name}=")
+            if name in options:
+                require_same_cluster(
+                    self.host, getattr(options.get(name), "host", None), f"the value of {name}="
+                )
         if (retry := options.get("retry")) is not None:
             self.require_own_delays(retry)
         made = self.with_options(changes)
@@ -214,9 +191,10 @@ class Task(Generic[P, R]):
 
     def with_options(self, changes: dict[str, Any]) -> Self:
         """A copy with other `JobSettings`."""
-        options = replace(self.options, **changes)
+        options = self.options._replace(**changes)
+        maker = JobMaker(self.name, self.function, self.signature, options, like=self._maker)
         return type(self)(
-            self.host, self.name, self.function, self._runs_in, options, self.signature, self.filters
+            self.host, self.name, self.function, self._runs_in, options, self.signature, self.filters, maker
         )
 
     def require_own_delays(self, retry: Retry) -> None:
@@ -226,34 +204,9 @@ class Task(Generic[P, R]):
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """The job that `enqueue` would make. Raises `BadPayload` for wrong arguments."""
-        if kwargs or len(args) not in self._arities:
-            self._require_call(args, kwargs)
         if self.options.parent_id and self.options.parent_id.startswith("#"):
             self._require_block()
-        if self._is_plain:
-            packed = encode_call(args, kwargs, bytes_max=self.host.payload_bytes_max)
-        else:
-            packed = self._encoded(args, kwargs)
-        job: NewJob = new_tuple(NewJob, (self.name, packed) + self._fields)  # noqa: RUF005  # in half the time
-        if self._keyed is not None:
-            job = job._replace(start=self._keyed.rules_of(args, kwargs))
-        if self._unique is not None:
-            key = checked_option("unique", self._unique.words(args, kwargs), bounds.KEY)
-            job = job._replace(unique_key=key)
-        elif job.unique_ms and not job.unique_key and not self.options.is_key_removed:
-            warn_about_missing_key(self.name)
-        return job
-
-    def _require_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-        try:
-            self.signature.bind(*args, **kwargs)
-        except TypeError as error:
-            advice = "".join(
-                [_option_advice(name) for name in kwargs if name not in self.signature.parameters][:1]
-            )
-            raise BadPayload(
-                f"{self.name}{self.signature} cannot be called like this: {error}{advice}"
-            ) from None
+        return self._maker.make(args, kwargs, self.host.payload_bytes_max)
 
     def _require_block(self) -> None:
         """The job to wait for is collected by a batch, so only that batch can contain this one."""
@@ -263,18 +216,6 @@ class Task(Generic[P, R]):
                 "the job that this one waits for does not exist yet: its batch enqueues it at the end of the block. Add "
                 "this one with using(batch=...) too, or enqueue it after the block"
             )
-
-    def _encoded(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        require_storable_result(self.function)
-        bytes_max = self.host.payload_bytes_max
-        if not takes_objects(self.function):  # not earlier: the types may be defined below the task
-            object.__setattr__(self, "_is_plain", True)
-            return encode_call(args, kwargs, bytes_max=bytes_max)
-        packed = encode_call(*plain_arguments(self.function, args, kwargs), bytes_max=bytes_max)
-        typed_arguments(
-            self.function, *decode_call(packed)
-        )  # a conversion error on the worker would be retried for hours
-        return packed
 
 
 RegisteredTask: TypeAlias = Task[..., Any]
@@ -288,7 +229,7 @@ class Registry(JobHost, Protocol):
     def loop_of(self, function: Callable[..., Any]) -> Loop: ...
 
 
-class PlainTask(Task[P, R]):
+class SyncTask(Task[P, R]):
     """A task with a plain function."""
 
     __slots__ = ()
@@ -297,6 +238,10 @@ class PlainTask(Task[P, R]):
         """Call the function here, without a job."""
         result: R = self.function(*args, **kwargs)
         return result
+
+
+PlainTask = SyncTask
+"""This is the former name of `SyncTask`."""
 
 
 class AsyncTask(Task[P, R]):
@@ -308,16 +253,6 @@ class AsyncTask(Task[P, R]):
         """Call the function here, without a job. Await the returned coroutine."""
         coroutine: Coroutine[Any, Any, R] = self.function(*args, **kwargs)
         return coroutine
-
-
-def arities(signature: inspect.Signature) -> range:
-    """Numbers of positional arguments that the signature surely accepts. Binding it takes much
-    longer."""
-    parameters = signature.parameters.values()
-    if any(each.kind is each.KEYWORD_ONLY and each.default is each.empty for each in parameters):
-        return range(0)
-    places = positional(signature)
-    return range(sum(each.default is each.empty for each in places), len(places) + 1)
 
 
 _ENQUEUE: Final = "{task}.enqueue(...), or with options {task}.using(delay=60).enqueue(...)"
@@ -349,7 +284,7 @@ class TaskDecorator(Protocol):
         self, function: Callable[P, Coroutine[Any, Any, R]]
     ) -> AsyncTask[P, R]: ...
     @overload
-    def __call__(self, function: Callable[P, R]) -> PlainTask[P, R]: ...
+    def __call__(self, function: Callable[P, R]) -> SyncTask[P, R]: ...
 
 
 class DjangoTask(Protocol):
@@ -375,7 +310,7 @@ class RecurringDecorator(Protocol):
         self, target: Callable[P, Coroutine[Any, Any, R]]
     ) -> AsyncTask[P, R]: ...
     @overload
-    def __call__(self, target: Callable[P, R]) -> PlainTask[P, R]: ...
+    def __call__(self, target: Callable[P, R]) -> SyncTask[P, R]: ...
 
 
 ON_LOOPS: Final = ("trio", "asyncio")
@@ -391,13 +326,6 @@ def own_name(function: Callable[..., Any]) -> str:
             f"make that the task"
         )
     return function.__name__
-
-
-def _option_advice(name: str) -> str:
-    """For an option that was given to `enqueue` like an argument of the task."""
-    if name in ELSEWHERE:
-        return f": {ELSEWHERE[name]}"
-    return f": write using({name}=...).enqueue(...)" if name in UsingOptions.__optional_keys__ else ""
 
 
 def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn | None) -> None:

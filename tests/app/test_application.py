@@ -14,7 +14,7 @@ from typing import Any, ParamSpec, TypeVar
 
 import pytest
 
-from quorker import NO_RETRY, App, AsyncTask, BadPayload, JobFailed, NotConnected, PlainTask, Retry
+from quorker import NO_RETRY, App, AsyncTask, BadPayload, JobFailed, NotConnected, Retry, SyncTask
 from quorker.testing import AppUnderTest
 from quorker.values.payload import encode_call
 from quorker_core.errors import ConfigurationError, InvalidInput
@@ -35,7 +35,7 @@ def plain_sample(x: int, y: int = 0) -> int:
 def test_task_has_name_kind_and_defaults(app: App) -> None:
     one, two = app.task(sample), app.task(name="other", runs_in="thread")(plain_sample)
     assert isinstance(one, AsyncTask)
-    assert isinstance(two, PlainTask)
+    assert isinstance(two, SyncTask)
     assert dict(app.tasks) == {"sample": one, "other": two}
     assert (one.name, one.runs_in, one.options.queue) == ("sample", "asyncio", "default")
     assert app.task(plain_sample).runs_in == "process"

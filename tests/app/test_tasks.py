@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable
-from typing import Any
+from itertools import product
 
 import pytest
 
-from quorker.tasks import arities
+from quorker import App, BadPayload, Limit, PlainTask, SyncTask
 
 
 def nothing() -> None: ...
@@ -29,19 +27,37 @@ def many(x: int, *rest: int, **more: int) -> None: ...
 def keyword(x: int, *, z: int) -> None: ...
 
 
-SAMPLES: list[tuple[Callable[..., Any], list[int]]] = [
-    (nothing, [0]),
-    (two, [2]),
-    (some, [1, 2]),
-    (positional, [1, 2]),
-    (many, [1]),
-    (keyword, []),
-]
+def accepts(function, error, count, names):
+    try:
+        function(*range(count), **dict.fromkeys(names, 1))
+    except error:
+        return False
+    return True
 
 
-@pytest.mark.parametrize(("function", "sure"), SAMPLES, ids=lambda each: getattr(each, "__name__", None))
-def test_sure_arities_bind(function: Callable[..., Any], sure: list[int]) -> None:
-    signature = inspect.signature(function)
-    assert list(arities(signature)) == sure
-    for count in sure:
-        signature.bind(*range(count))
+@pytest.mark.parametrize("function", [nothing, two, some, positional, many, keyword])
+def test_task_accepts_the_calls_that_python_accepts_also_when_repeated(function):
+    task = App("calls").task(function)
+    for variant, count, names in product(
+        (task, task.using(delay=1)), range(4), ("", "x", "y", "z", "xy", "zy")
+    ):
+        assert accepts(variant.new_job, BadPayload, count, names) == accepts(
+            function, TypeError, count, names
+        )
+
+
+def test_copy_keeps_only_the_keys_that_its_options_leave_unchanged():
+    task = App("copies").task(unique="{x}-{y}-{z}", concurrency=Limit(2, key="{x}"))(some)
+
+    def keys(**options):
+        job = task.using(**options).new_job(1, z=3)
+        return job.unique_key, job.start and (job.start.key, job.start.limit)
+
+    assert keys(delay=5) == ("1-0-3", ("some/1", 2))
+    assert keys(unique="own", concurrency=7) == ("own", ("some", 7))
+    assert keys(unique="{z}", concurrency=None) == ("3", None)
+    assert keys(unique=None) == ("", ("some/1", 2))
+
+
+def test_former_name_of_sync_task():
+    assert PlainTask is SyncTask

@@ -1,0 +1,126 @@
+"""Turns the arguments of a call into a job.
+
+This runs for every enqueue, so whatever does not depend on the arguments is done once for a task.
+`task.using(...)` often runs for every enqueue too, so the copy reuses what its options leave
+unchanged.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
+from typing import Any, Final
+
+from quorker.client.unique_jobs import warn_about_missing_key
+from quorker.errors import BadPayload
+from quorker.limits import KeyMaker, StartPlan, start_plan
+from quorker.options import ELSEWHERE, JobSettings
+from quorker.task_options import UsingOptions
+from quorker.values.checks import checked_option
+from quorker.values.hidden import places_of
+from quorker.values.payload import decode_call, encode_call
+from quorker.values.typed_values import (
+    plain_arguments,
+    require_storable_result,
+    takes_objects,
+    typed_arguments,
+)
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.catalogue import NewJob
+
+SHAPES_MAX: Final = 256  # a task with `**kwargs` can be called in any number of ways
+_limits_of: Final = attrgetter("concurrency", "rate", "expires_ms", "expires_wt")
+
+
+class ArgumentEncoder:
+    """Checks and encodes the arguments of calls of one function."""
+
+    def __init__(self, task: str, function: Callable[..., Any], signature: inspect.Signature) -> None:
+        self._task = task
+        self._function = function
+        self._signature = signature
+        self._valid_shapes: set[tuple[int | str, ...]] = set()  # number of positional arguments, keywords
+        self._takes_objects: bool | None = (
+            None  # known at the first call: types may be defined below the task
+        )
+
+    def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int) -> bytes:
+        """Return the arguments as they are stored. Raises `BadPayload`."""
+        shape = (len(args), *kwargs)
+        if shape not in self._valid_shapes:
+            self._require_call(args, kwargs)
+            if len(self._valid_shapes) < SHAPES_MAX:
+                self._valid_shapes.add(shape)
+        if self._takes_objects is None:
+            require_storable_result(self._function)
+            self._takes_objects = takes_objects(self._function)
+        if not self._takes_objects:
+            return encode_call(args, kwargs, bytes_max=bytes_max)
+        packed = encode_call(*plain_arguments(self._function, args, kwargs), bytes_max=bytes_max)
+        # A conversion that fails only on the worker would be retried for hours.
+        typed_arguments(self._function, *decode_call(packed))
+        return packed
+
+    def _require_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        try:
+            self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            unknown = next((name for name in kwargs if name not in self._signature.parameters), "")
+            raise BadPayload(
+                f"{self._task}{self._signature} cannot be called like this: {error}{_option_advice(unknown)}"
+            ) from None
+
+
+def _option_advice(name: str) -> str:
+    """Return the remedy for an option that was given to `enqueue` like an argument of the task."""
+    if name in ELSEWHERE:
+        return f": {ELSEWHERE[name]}"
+    return f": write using({name}=...).enqueue(...)" if name in UsingOptions.__optional_keys__ else ""
+
+
+class JobMaker:
+    """Makes the jobs of a task with fixed options."""
+
+    _encoder: ArgumentEncoder
+    _options: JobSettings
+    _start: StartPlan | None
+    _unique: KeyMaker | None
+
+    def __init__(
+        self,
+        task: str,
+        function: Callable[..., Any],
+        signature: inspect.Signature,
+        options: JobSettings,
+        like: JobMaker | None = None,
+    ) -> None:
+        """`like` is a maker of the same task with other options. Raises `InvalidInput`."""
+        self._options = options
+        self._encoder = like._encoder if like else ArgumentEncoder(task, function, signature)
+        if like and _limits_of(like._options) == _limits_of(options):
+            self._start = like._start
+        else:
+            self._start = start_plan(task, signature, *_limits_of(options))
+        key = None if options.unique_key else options.unique_of
+        if like and like._unique and like._unique.key == key:
+            self._unique = like._unique
+        else:
+            self._unique = None if key is None else KeyMaker("unique key", task, key, signature)
+        if options.hide:
+            options = options._replace(hide=places_of(options.hide, signature))
+        self._template = options.new_job(task, b"")
+        if self._start is not None:
+            self._template = self._template._replace(start=self._start.fixed)
+
+    def make(self, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int) -> NewJob:
+        """Return the job of a call. Raises `BadPayload`, or `InvalidInput` for a wrong key."""
+        template = self._template
+        own: dict[str, Any] = {"args": self._encoder.encode(args, kwargs, bytes_max)}
+        if self._start is not None and template.start is None:
+            own["start"] = self._start.rules_of(args, kwargs)
+        if self._unique is not None:
+            own["unique_key"] = checked_option("unique", self._unique.key_of(args, kwargs), bounds.KEY)
+        elif template.unique_ms and not template.unique_key and not self._options.is_key_removed:
+            warn_about_missing_key(template.task)
+        return template._replace(**own)

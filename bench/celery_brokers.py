@@ -18,9 +18,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from compare_peers import CannotInstall, install_redis, redis
 from member_protocol import Member
 from rounds import in_turns, parser_of, spread
+from servers import CannotInstall, install_program, redis
 
 from quorker.members.loopback_addresses import free_addresses
 
@@ -60,12 +60,12 @@ def project(url: str, socket: Path) -> Generator[Member]:
         sender.process.communicate()  # the end of its stdin stops it and its worker
 
 
-def measure(program: str, folder: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
+def measure(folder: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
     """By figure and broker, what each turn measured."""
     found: dict[str, dict[str, list[float]]] = {}
     with ExitStack() as running:
         urls = {
-            REDIS: running.enter_context(redis(program, folder))[1],
+            REDIS: running.enter_context(redis(folder)).url,
             "one member": running.enter_context(members(1, folder)),
             "three members": running.enter_context(members(3, folder)),
         }
@@ -84,12 +84,12 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=10)
     given = parser.parse_args()
     try:
-        program = install_redis()
+        install_program("redis-server", "redis-server")
     except CannotInstall as reason:
         print(f"skipped: {reason}")
         return
     with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
-        found = measure(program, Path(folder), given.rounds)
+        found = measure(Path(folder), given.rounds)
     for what, brokers in found.items():
         for name, turns in brokers.items():
             ratios = [own / other for own, other in zip(turns, brokers[REDIS], strict=True)]

@@ -1,6 +1,6 @@
 """A quorker member that measures the tasks that it enqueues with `.aenqueue()`.
 
-It imports the names of 0.1.0, so that it runs on that version, too.
+It imports the names of 0.1.0, so that it runs on every release.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import sys
 import time
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,18 +18,15 @@ from member_protocol import commands
 from sampling import Sampler
 
 from quorker.app import App
-from quorker.core.errors import NotApplied
-from quorker.core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
+from quorker.core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker.transport.connection import Connection
 from quorker.transport.memory_pauses import calm_collector
 
 PAYLOAD = b"x" * 200
 WORKER_SLOTS = 128
 BULK = 250
-SEGMENT_BYTES = 16 << 20
-CALLERS_MAX = 256
 
-app = App("bench", runs_in="trio")
+app = App("bench")
 sampler = Sampler()
 own_queue = "work"  # each member runs its own jobs, so it sees them finish
 started_at: dict[int, float] = {}
@@ -44,7 +40,7 @@ async def parked(payload: bytes) -> None:
     """Never runs: no worker takes jobs from its queue."""
 
 
-@app.task
+@app.task(runs_in="trio")
 async def noop(number: int, payload: bytes) -> None:
     global done
     if number in started_at:
@@ -54,9 +50,8 @@ async def noop(number: int, payload: bytes) -> None:
         all_done.set()
 
 
-async def submitters(concurrency: int, count: int, whole: bool, results: bool = False) -> dict[str, float]:
-    """Enqueues with `concurrency` calls at a time. `whole`: waits until all jobs have run.
-    `results`: each caller waits for its job."""
+async def submitters(concurrency: int, count: int, whole: bool) -> dict[str, float]:
+    """Enqueues with `concurrency` calls at a time. `whole`: waits until all jobs have run."""
     global done, wanted, all_done
     done, wanted, all_done = 0, count, trio.Event()
     times: list[float] = []
@@ -69,9 +64,7 @@ async def submitters(concurrency: int, count: int, whole: bool, results: bool = 
             left -= 1
             start = time.perf_counter()
             if whole:
-                job = await own_noop.aenqueue(-1, PAYLOAD)
-                if results:
-                    await job.aresult()
+                await own_noop.aenqueue(-1, PAYLOAD)
             else:
                 await parked.aenqueue(PAYLOAD)
             times.append(time.perf_counter() - start)
@@ -108,50 +101,10 @@ async def fill(connection: Connection, count: int) -> dict[str, float]:
     return {"per_second": count / (time.perf_counter() - start)}
 
 
-async def until_saved(node: Any) -> dict[str, float]:
-    while node.replica.saving is not None:  # noqa: ASYNC110  # no event tells its end
-        await trio.sleep(0.02)
-    return {}
-
-
-async def snapshot_share(node: Any, per_second: float) -> dict[str, float]:
-    """Bytes of a snapshot for each byte of log until the next one begins. Whole jobs come
-    steadily, and are kept for a second."""
-    replica, disk, own_noop = node.replica, node.driver.disk, noop.using(queue=own_queue)
-    limits = replace(replica.store.limits, max_jobs=2_000_000, max_state_bytes=2**32, succeeded_ttl_ms=1000)
-    await node.submit(SetLimits(limits.values()))
-    await until_saved(node)
-    replica.request_snapshot()
-    begun: dict[object, int] = {}  # where the log was
-    sent, start = 0, time.perf_counter()
-    async with trio.open_nursery() as nursery:
-        while len(begun) < 2:
-            if replica.saving is not None:
-                begun.setdefault(
-                    replica.saving, disk.segment * SEGMENT_BYTES + disk.log_bytes % SEGMENT_BYTES
-                )
-            due = int((time.perf_counter() - start) * per_second)
-            for _ in range(min(due - sent, CALLERS_MAX - len(nursery.child_tasks))):
-                nursery.start_soon(own_noop.aenqueue, -1, PAYLOAD)
-            sent = due
-            await trio.sleep(0.001)
-        nursery.cancel_scope.cancel()
-    first, second = begun.values()
-    return {"share": disk.snapshots[-1].size / (second - first)}
-
-
 async def until_written(connection: Connection) -> dict[str, float]:
     """The time of the next successful write, on the clock that all processes share."""
     await connection.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),)), timeout=30)
     return {"at": time.monotonic()}
-
-
-async def has_caught_up(connection: Connection) -> bool:
-    try:
-        await connection.query("clock", {}, consistency="linearizable")
-    except NotApplied:  # it still applies its log
-        return False
-    return True
 
 
 async def main() -> None:
@@ -169,8 +122,7 @@ async def main() -> None:
         workers=WORKER_SLOTS,
         queues=[own_queue],
     ) as attached:
-        if config["tuned"]:
-            calm_collector()
+        calm_collector()
         connection = attached.connection
         async for command in commands():
             cpu = process.cpu_times()
@@ -187,22 +139,12 @@ async def perform(command: dict[str, Any], connection: Connection) -> dict[str, 
             return {"leader": status.leader, "own": status.node_id}
         case "enqueue" | "whole":
             return await submitters(command["concurrency"], command["count"], command["do"] == "whole")
-        case "results":
-            return await submitters(command["concurrency"], command["count"], whole=True, results=True)
         case "idle":
             return await idle_latency(command["count"])
         case "fill":
             return await fill(connection, command["count"])
-        case "snapshot_share":
-            return await snapshot_share(connection, command["per_second"])
         case "until_written":
             return await until_written(connection)
-        case "caught_up":
-            while not await has_caught_up(connection):
-                pass
-            return {}
-        case "until_saved":
-            return await until_saved(connection)
         case "cpu":
             return {"cpu": time.process_time()}
         case "memory":

@@ -16,7 +16,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -34,14 +34,10 @@ Figures = dict[str, float]
 
 
 @contextmanager
-def quorker_cluster(
-    folder: Path, python: str = sys.executable, known: Sequence[str] = (), *, tuned: bool = True
-) -> Generator[list[Member]]:
-    """`known`: the addresses of a cluster that starts again. `tuned`: as `quorker node` is."""
-    addresses = dict(enumerate(known or free_addresses(MEMBERS), 1))
+def quorker_cluster(folder: Path, python: str = sys.executable) -> Generator[list[Member]]:
+    addresses = dict(enumerate(free_addresses(MEMBERS), 1))
     configs = [
-        {"node_id": node, "members": addresses, "data_dir": str(folder / f"n{node}"), "tuned": tuned}
-        for node in addresses
+        {"node_id": node, "members": addresses, "data_dir": str(folder / f"n{node}")} for node in addresses
     ]
     with running("quorker_member.py", [[json.dumps(config)] for config in configs], python) as members:
         yield members

@@ -97,15 +97,22 @@ def test_exceeded_budget_fails_the_count(load: Load, capsys: pytest.CaptureFixtu
     assert exceeded == [["1", "leader", "fsyncs", "3.0", "2", "2", "EXCEEDED"]]
 
 
-def test_comparison_with_peers_is_skipped_without_redis(
-    load: Load, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    compare_peers = load("compare_peers")
-    monkeypatch.setattr(compare_peers, "INSTALLED", tmp_path)
-    monkeypatch.setattr(compare_peers, "install_peers", lambda: Path(sys.executable))
-    monkeypatch.setattr(sys, "argv", ["compare_peers.py"])
+def test_missing_redis_is_reported_with_its_remedy(load, monkeypatch, tmp_path):
+    servers = load("servers")
+    monkeypatch.setattr(servers, "INSTALLED", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
-    compare_peers.main()
-    assert capsys.readouterr().out == (
-        "skipped: there is no redis-server: install your system's package, or micromamba\n"
-    )
+    with pytest.raises(
+        servers.CannotInstall, match="there is no redis-server: install your system's package"
+    ):
+        servers.install_program("redis-server", "redis-server")
+
+
+def test_goals_are_judged_against_the_best_peer_of_the_same_round(load, capsys):
+    def figures(per_second, p50_ms):
+        return {"drain": {"per_second": per_second}, "enqueue": {"p50_ms": p50_ms}}
+
+    report, peers = load("report").report, {"celery": figures(100, 2), "huey": figures(200, 1)}
+    assert report([peers | {"quorker-1": figures(300, 1.5)}])
+    assert not report([peers | {"quorker-1": figures(300, 1.7)}])
+    assert not report([peers | {"quorker-1": figures(280, 1.5)}])
+    assert "fastest peer, one member | 1.40 | at least 1.5 | no |" in capsys.readouterr().out

@@ -23,7 +23,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1] / "bench"))
 
 from celery_brokers import members
-from compare_peers import install_redis, redis
+from servers import redis
 
 REASONS = tomllib.loads((HERE / "reasons.toml").read_text())
 NEEDS_REDIS = re.compile(r"""(if not \S*result_backend\.startswith\()(['"]redis['"]|\('redis', 'rpc'\))\)""")
@@ -102,12 +102,12 @@ def compare(project, chosen):
     options, everything = SUITES[project](home)
     with (
         tempfile.TemporaryDirectory(prefix="quorker-suite-") as folder,
-        redis(install_redis(), Path(folder)) as (_, redis_url),
+        redis(Path(folder)) as server,
         members(3, Path(folder)) as url,
     ):
-        own = run(home, url, redis_url, options + (chosen or everything))
+        own = run(home, url, server.url, options + (chosen or everything))
         others = [name for name, outcome in own.items() if outcome != "passed"]
-        on_redis = run(home, redis_url, redis_url, options + others) if others else {}
+        on_redis = run(home, server.url, server.url, options + others) if others else {}
     only_there = [name for name in others if on_redis.get(name) == "passed"]
     reasons = {name: REASONS[project].get(name.rpartition("::")[2].partition("[")[0]) for name in only_there}
     lines = [f"{project} on quorker: {dict(Counter(own.values()))}; {len(only_there)} pass on Redis only"]

@@ -1,0 +1,207 @@
+"""Runs one queue as users deploy it: its server, a client and workers are separate processes.
+
+`queues/` has the tasks and the client for each queue. A workload ends at its number of jobs or at
+its time limit, so that a slow queue takes no longer than a fast one.
+"""
+
+from __future__ import annotations
+
+import json
+import mmap
+import os
+import select
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import psutil
+from servers import ENVIRONMENT, Server, install_packages, members, postgres, redis, started, with_descendants
+
+QUEUES: Final = Path(__file__).absolute().parent / "queues"
+JOBS: Final = 20_000
+PATIENCE_SECONDS: Final = 180.0
+PROJECT_IMPORTS: Final = "django.db.models django.contrib.admin sqlalchemy.orm"
+Figures = dict[str, float]
+
+
+class System(NamedTuple):
+    """`workers` has the commands that run each kind of job. `requirements` is in `queues/`."""
+
+    module: str
+    server: Callable[[Path], AbstractContextManager[Server]]
+    workers: Mapping[str, Sequence[str]]
+    requirements: str = "others.txt"
+
+
+_WORKER: Final = "quorker worker on_quorker:app --log-level warning --queues"
+_QUORKER: Final = {"sync": [f"{_WORKER} sync --workers 2"], "sleep": [f"{_WORKER} sleep --workers 500"]}
+_TEN: Final = {
+    "hold": [f"{_WORKER} hold --workers 10 --preload"],
+    "hold-fresh": [f"{_WORKER} hold-fresh --workers 10"],
+}
+_CELERY: Final = "celery -A on_celery worker -l WARNING --without-gossip --without-mingle --without-heartbeat"
+SYSTEMS: Final = {
+    "quorker-1": System("on_quorker", partial(members, count=1), _QUORKER | _TEN, ""),
+    "quorker-3": System("on_quorker", partial(members, count=3), _QUORKER, ""),
+    "quorker-3-tls": System("on_quorker", partial(members, count=3, tls=True), _QUORKER, ""),
+    "bullmq": System(
+        "on_bullmq",
+        redis,
+        {"sync": ["python -m on_bullmq 16"] * 2, "sleep": ["python -m on_bullmq 500"]},
+        "bullmq.txt",
+    ),
+    "celery": System("on_celery", redis, {"sync": [f"{_CELERY} -c 2"], "hold": [f"{_CELERY} -c 10"]}),
+    "dramatiq": System(
+        "on_dramatiq",
+        redis,
+        {"sync": ["dramatiq on_dramatiq -p 2"], "sleep": ["dramatiq on_dramatiq -p 1 -t 500"]},
+    ),
+    "huey": System("on_huey", redis, {"sync": ["huey_consumer on_huey.app -k process -w 2 -q -n"]}),
+    "pgqueuer": System(
+        "on_pgqueuer",
+        postgres,
+        {"sync": ["python -m on_pgqueuer 100"] * 2, "sleep": ["python -m on_pgqueuer 500"]},
+    ),
+    "streaq": System(
+        "on_streaq",
+        redis,
+        {"sync": ["streaq run on_streaq:app --workers 2"], "sleep": ["streaq run on_streaq:sleepers"]},
+    ),
+}
+
+
+def programs_of(system: System, peers: Path) -> Path:
+    """Return the folder with the Python of a system, which is installed if necessary."""
+    return (
+        install_packages(QUEUES / system.requirements, peers)
+        if system.requirements
+        else Path(sys.executable).parent
+    )
+
+
+def cpu_seconds(pids: Sequence[int]) -> float:
+    """Return the CPU time of these processes and all their descendants."""
+    total = 0.0
+    for process in [each for pid in pids for each in with_descendants(pid)]:
+        with suppress(psutil.NoSuchProcess):
+            used = process.cpu_times()
+            total += used.user + used.system + used.children_user + used.children_system
+    return total
+
+
+class Deployment:
+    """A server and a client that run until `stack` closes. `scale` multiplies sizes and times."""
+
+    def __init__(self, system: System, programs: Path, folder: Path, scale: float, stack: ExitStack) -> None:
+        self._system, self._programs, self._folder, self._scale = system, programs, folder, scale
+        self._jobs = max(20, int(JOBS * scale))
+        self._server = stack.enter_context(system.server(folder))
+        memory = os.memfd_create("finished")
+        stack.callback(os.close, memory)
+        os.ftruncate(memory, self._jobs)
+        self._finished = stack.enter_context(mmap.mmap(memory, 0))
+        self._environment = {
+            **ENVIRONMENT,
+            **self._server.environment,
+            "BENCH_URL": self._server.url,
+            "BENCH_FINISHED": f"/proc/{os.getpid()}/fd/{memory}",
+            "PYTHONPATH": str(QUEUES),
+        }
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        self._client: Any = stack.enter_context(self._start(f"python -m sender {system.module}", **pipes))
+        self._send("concurrently", "parked", 128, 10)  # opens its connections
+
+    def enqueue(self, how: str) -> Figures:
+        """Enqueue for a second while no worker runs."""
+        self._server.clear()
+        pids = [self._client.pid, *self._server.pids]
+        before = cpu_seconds(pids)
+        sent = self._send(how, "parked", self._jobs, self._scale)
+        return sent | _rates(sent["jobs"], sent["seconds"], cpu_seconds(pids) - before)
+
+    def drain(self, kind: str) -> Figures:
+        """Run jobs from a full queue. The start of the workers and the last jobs do not count."""
+        if kind not in self._system.workers:
+            return {}
+        self._server.clear()
+        jobs = self._send("in_bulk", kind, self._jobs, 2 * self._scale)["jobs"]
+        with self._workers(kind) as workers:
+            pids = [*self._server.pids, *(each.pid for each in workers)]
+            self._require(1, workers)
+            self._wait(jobs / 3, self._scale, workers)
+            before, first, began = cpu_seconds(pids), self._count(), time.perf_counter()
+            self._wait(0.95 * jobs, 1.5 * self._scale, workers)
+            done, seconds = self._count() - first, time.perf_counter() - began
+            return _rates(done, seconds, cpu_seconds(pids) - before) if done else {}
+
+    def start_ten(self, kind: str) -> Figures:
+        """Measure a worker until ten processes run a job of an app with Django and SQLAlchemy."""
+        if kind not in self._system.workers:
+            return {}
+        self._server.clear()
+        self._send("in_bulk", kind, 10, 10)
+        with self._workers(kind, PROJECT_IMPORTS) as workers:
+            self._require(10, workers)
+            return {"cpu_s": cpu_seconds([each.pid for each in workers])}
+
+    def _start(
+        self, command: str, imports: str = "", **options: Any
+    ) -> AbstractContextManager[subprocess.Popen[Any]]:
+        program, *arguments = command.split()
+        environment = self._environment | {"BENCH_IMPORTS": imports}
+        return started([self._programs / program, *arguments], self._folder, env=environment, **options)
+
+    def _send(self, how: str, kind: str, count: int, seconds: float) -> Figures:
+        print(json.dumps([how, kind, count, seconds]), file=self._client.stdin, flush=True)
+        ready, _, _ = select.select([self._client.stdout], [], [], seconds + PATIENCE_SECONDS)
+        if not (line := ready and self._client.stdout.readline()):
+            raise self._failure("the client did not answer")
+        return json.loads(line)
+
+    @contextmanager
+    def _workers(self, kind: str, imports: str = "") -> Generator[list[subprocess.Popen[Any]]]:
+        self._finished[:] = bytes(self._jobs)
+        with ExitStack() as stack:
+            yield [
+                stack.enter_context(self._start(command, imports)) for command in self._system.workers[kind]
+            ]
+
+    def _count(self) -> int:
+        return self._finished[:].count(1)
+
+    def _wait(self, jobs: float, seconds: float, workers: list[subprocess.Popen[Any]]) -> None:
+        end = time.perf_counter() + seconds
+        while self._count() < jobs and time.perf_counter() < end:
+            if any(each.poll() is not None for each in workers):
+                raise self._failure("a worker has ended")
+            time.sleep(0.01)
+
+    def _require(self, jobs: int, workers: list[subprocess.Popen[Any]]) -> None:
+        self._wait(jobs, PATIENCE_SECONDS, workers)
+        if self._count() < jobs:
+            raise self._failure(f"{self._count()} of {jobs} jobs have run")
+
+    def _failure(self, what: str) -> RuntimeError:
+        return RuntimeError(
+            f"{self._system.module}: {what}. The log ends with:\n{(self._folder / 'log').read_text()[-2000:]}"
+        )
+
+
+def _rates(jobs: float, seconds: float, cpu: float) -> Figures:
+    return {"jobs": jobs, "per_second": jobs / seconds, "cpu_us": cpu / jobs * 1e6}
+
+
+WORKLOADS: Final[Mapping[str, Callable[[Deployment], Figures]]] = {
+    "enqueue": partial(Deployment.enqueue, how="one_by_one"),
+    "callers": partial(Deployment.enqueue, how="concurrently"),
+    "drain": partial(Deployment.drain, kind="sync"),
+    "asyncio": partial(Deployment.drain, kind="sleep"),
+    "bulk": partial(Deployment.enqueue, how="in_bulk"),
+    "start": partial(Deployment.start_ten, kind="hold"),
+    "start-fresh": partial(Deployment.start_ten, kind="hold-fresh"),
+}

@@ -1,0 +1,45 @@
+"""The jobs on PgQueuer. As a script, it is a worker with the given number of slots."""
+
+import asyncio
+import json
+import sys
+
+import asyncpg
+import work
+from pgqueuer import PgQueuer, Queries
+from pgqueuer.db import AsyncpgDriver, AsyncpgPoolDriver
+
+queries: Queries
+
+
+async def connect(stack):
+    global queries
+    queries = Queries(AsyncpgPoolDriver(await stack.enter_async_context(asyncpg.create_pool(work.URL))))
+    await queries.install()
+
+
+async def asend(kind, number):
+    await send_many(kind, [number])
+
+
+async def send_many(kind, numbers):
+    payloads = [json.dumps([number, work.TEXT]).encode() for number in numbers]
+    await queries.enqueue([kind] * len(numbers), payloads, [0] * len(numbers))
+
+
+async def serve(slots):
+    queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect(work.URL)))
+
+    @queuer.entrypoint("sync")
+    async def finish(job):
+        await asyncio.to_thread(work.finish, *json.loads(job.payload))
+
+    @queuer.entrypoint("sleep")
+    async def sleep(job):
+        await work.sleep(*json.loads(job.payload))
+
+    await queuer.run(batch_size=slots // 10, max_concurrent_tasks=slots)
+
+
+if __name__ == "__main__":
+    asyncio.run(serve(int(sys.argv[1])))

@@ -1,0 +1,45 @@
+"""The jobs on quorker. As in most projects, each task has a timeout and a retry rule."""
+
+import work
+
+from quorker import App, Retry
+
+app = App("bench", runs_in="asyncio")
+OPTIONS = {"timeout": 600, "retry": Retry(max=3)}
+
+
+@app.task(queue="sync", **OPTIONS)
+def finish(number: int, text: str) -> None:
+    work.finish(number, text)
+
+
+@app.task(queue="sleep", **OPTIONS)
+async def sleep(number: int, text: str) -> None:
+    await work.sleep(number, text)
+
+
+@app.task(queue="hold", **OPTIONS)
+def hold(number: int, text: str) -> None:
+    work.hold(number, text)
+
+
+TASKS = {"parked": finish.using(queue="parked"), "sync": finish, "sleep": sleep, "hold": hold}
+TASKS["hold-fresh"] = hold.using(queue="hold-fresh")
+
+
+async def connect(stack):
+    async with app.connect(timeout=120):
+        await asend("parked", 0)  # waits for the first election
+    await stack.enter_async_context(app.connect())
+
+
+def send(kind, number):
+    TASKS[kind].enqueue(number, work.TEXT)
+
+
+async def asend(kind, number):
+    await TASKS[kind].aenqueue(number, work.TEXT)
+
+
+async def send_many(kind, numbers):
+    await app.aenqueue_many([TASKS[kind].call(number, work.TEXT) for number in numbers])

@@ -1,0 +1,78 @@
+"""The client process: it enqueues jobs as each line of stdin says, and prints a line of figures.
+
+Its argument names the module of a queue. That module has `send` or `asend` for one job. It may have
+`send_many`, the fastest way that the queue documents, and `connect`.
+"""
+
+import asyncio
+import importlib
+import json
+import statistics
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from functools import partial
+from itertools import islice, takewhile
+from time import perf_counter
+
+CALLERS = 64
+THREADS = 40  # as many as Starlette has for sync calls
+
+queue = importlib.import_module(sys.argv[1])
+
+
+async def one_by_one(kind, numbers):
+    """Time each call. A queue without a sync client is awaited."""
+    seconds = []
+
+    def timed():
+        for number in numbers:
+            began = perf_counter()
+            yield number
+            seconds.append(perf_counter() - began)
+
+    if hasattr(queue, "send"):
+        await asyncio.to_thread(lambda: [queue.send(kind, number) for number in timed()])
+    else:
+        for number in timed():
+            await queue.asend(kind, number)
+    return {"jobs": len(seconds), "p50_ms": statistics.median(seconds) * 1000}
+
+
+async def concurrently(kind, numbers):
+    send = getattr(queue, "asend", None) or partial(asyncio.to_thread, queue.send)
+
+    async def caller():
+        return len([await send(kind, number) for number in numbers])
+
+    return {"jobs": sum(await asyncio.gather(*[caller() for _ in range(CALLERS)]))}
+
+
+async def in_bulk(kind, numbers):
+    if not hasattr(queue, "send_many"):
+        return await concurrently(kind, numbers)
+    jobs = 0
+    while chunk := list(islice(numbers, 1000)):
+        await queue.send_many(kind, chunk)
+        jobs += len(chunk)
+    return {"jobs": jobs}
+
+
+async def measure(how, kind, count, seconds):
+    began = perf_counter()
+    numbers = takewhile(lambda number: not number or perf_counter() < began + seconds, range(count))
+    ways = {way.__name__: way for way in (one_by_one, concurrently, in_bulk)}
+    return await ways[how](kind, numbers) | {"seconds": perf_counter() - began}
+
+
+async def main():
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS))
+    async with AsyncExitStack() as stack:
+        if hasattr(queue, "connect"):
+            await queue.connect(stack)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            print(json.dumps(await measure(*json.loads(line))), flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -112,7 +112,7 @@ class StartPlan:
     def rules_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> StartRules:
         """The rules of a valid call. Raises `InvalidInput` if its key cannot be made."""
         assert self.key is not None
-        text = f"{self.group}/{self.key.words(args, kwargs)}"
+        text = f"{self.group}/{self.key.key_of(args, kwargs)}"
         return self.rules._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
 
 

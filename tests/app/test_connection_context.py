@@ -6,7 +6,7 @@ import asyncio
 import signal
 import sys
 import threading
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from types import ModuleType
@@ -38,13 +38,20 @@ def connection(app: App, workers: int = 2, grace: float = 1.0) -> ConnectionCont
 
 
 @pytest.fixture
-def threads_before() -> Iterator[None]:
-    """Checks that closing ends the threads of all event loops."""
-    yield
-    assert not [thread for thread in threading.enumerate() if thread.name == "quorker"]
+def own_threads():
+    """Yield a function that lists the loop threads of this test, and check that none is left."""
+    before = set(threading.enumerate())
+
+    def started():
+        return [
+            thread for thread in threading.enumerate() if thread.name == "quorker" and thread not in before
+        ]
+
+    yield started
+    assert not started()
 
 
-pytestmark = pytest.mark.usefixtures("threads_before")
+pytestmark = pytest.mark.usefixtures("own_threads")
 
 
 def make_tasks(app: App) -> Any:
@@ -249,7 +256,7 @@ def test_errors_of_opening_and_closing_are_not_grouped(at: str) -> None:
     asyncio.run(on("asyncio"))
 
 
-def test_unexpected_end_of_the_node_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_unexpected_end_of_the_node_is_logged(own_threads, caplog: pytest.LogCaptureFixture) -> None:
     """The program may run for days before it closes the connection and gets the error."""
 
     async def fail() -> None:
@@ -263,9 +270,8 @@ def test_unexpected_end_of_the_node_is_logged(caplog: pytest.LogCaptureFixture) 
 
     connection = ConnectionContext(opening)
     connection.__enter__()
-    for thread in threading.enumerate():  # it may have ended already
-        if thread.name == "quorker":
-            thread.join(60)
+    for thread in own_threads():  # it may have ended already
+        thread.join(60)
     assert "StorageFailed: the disk is gone" in caplog.text
     with pytest.raises(StorageFailed):
         connection.__exit__(None, None, None)
@@ -273,7 +279,7 @@ def test_unexpected_end_of_the_node_is_logged(caplog: pytest.LogCaptureFixture) 
 
 @pytest.mark.parametrize("library", ["none", "asyncio"])
 def test_closing_does_not_wait_for_a_stubborn_task(
-    app: App, monkeypatch: pytest.MonkeyPatch, library: str
+    own_threads, app: App, monkeypatch: pytest.MonkeyPatch, library: str
 ) -> None:
     """The task keeps its thread."""
     monkeypatch.setattr(worker_server, "REPORT_SECONDS", 0.05)
@@ -298,9 +304,8 @@ def test_closing_does_not_wait_for_a_stubborn_task(
             stubborn.enqueue()
             started.wait()
     closed.set()
-    for thread in threading.enumerate():
-        if thread.name == "quorker":
-            thread.join(60)
+    for thread in own_threads():
+        thread.join(60)
     assert saw == [True], "the connection was closed while the task still ran"
 
 

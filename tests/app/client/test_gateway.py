@@ -59,8 +59,9 @@ def test_calls_of_one_asyncio_turn_cross_together(client, monkeypatch):
     crossings = recorded(monkeypatch, app.gateway(), "_start_calls")
     jobs = together([send.aenqueue(number) for number in range(64)])
     assert [len(calls) for (calls,) in crossings] == [64]
-    assert [list(info.args) for info in together([job.ainfo() for job in jobs])] == [[n] for n in range(64)]
-    assert len(crossings) == 2
+    assert [list(info.summary.args) for info in together([app.monitoring.ajob(job.id) for job in jobs])] == [
+        [n] for n in range(64)
+    ]
 
 
 def test_an_error_reaches_only_its_own_caller(client):
@@ -70,7 +71,7 @@ def test_an_error_reaches_only_its_own_caller(client):
     orphan = send.using(after="999999-0")
     answers = together([too_large(), send.aenqueue(1), orphan.aenqueue(2), send.aenqueue(3)])
     assert [type(answers[0]), type(answers[2])] == [InvalidInput, JobNotFound]
-    assert [list(job.info().args) for job in answers[1::2]] == [[1], [3]]
+    assert [list(app.monitoring.job(job.id).summary.args) for job in answers[1::2]] == [[1], [3]]
 
 
 def test_cancelling_a_caller_stops_its_request_and_no_other(client):
@@ -90,7 +91,7 @@ def test_cancelling_a_caller_stops_its_request_and_no_other(client):
         cancelled.cancel()
         return await kept
 
-    assert list(asyncio.run(main()).info().args) == [2]
+    assert list(app.monitoring.job(asyncio.run(main()).id).summary.args) == [2]
     assert stopped.wait(60)
 
 
@@ -135,7 +136,9 @@ def test_threads_and_several_event_loops_share_a_connection(client):
         return send.enqueue(number) if number % 2 else asyncio.run(send.aenqueue(number))
 
     with ThreadPoolExecutor(6) as pool:
-        assert [job.info().args[0] for job in pool.map(enqueue, range(60))] == list(range(60))
+        assert [app.monitoring.job(job.id).summary.args[0] for job in pool.map(enqueue, range(60))] == list(
+            range(60)
+        )
 
 
 @pytest.mark.trio

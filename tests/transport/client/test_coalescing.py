@@ -97,8 +97,8 @@ async def test_each_caller_gets_the_id_of_its_own_job(level):
 
 async def test_large_jobs_travel_alone():
     line = Line()
-    headers = tuple((f"h{number}", "x" * 2000) for number in range(20))
-    await line.enqueue([*some_jobs(3, 40_000), *[NewJob("send", b"x", headers=headers)] * 2])
+    headers = tuple((f"h{number}", "x" * 1000) for number in range(20))
+    await line.enqueue([*some_jobs(3, 40_000), *[NewJob("send", bytes(20_000), headers=headers)] * 2])
     assert [len(command.jobs) for command in line.sent] == [1] * 5
 
 

@@ -17,6 +17,7 @@ from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.disk_trouble import SpaceReclaimer
 from quorker_core.member.divergence import DivergenceDetector
 from quorker_core.member.effects import (
@@ -33,7 +34,7 @@ from quorker_core.member.log_time import LogClock, batch_in, level_in, stamp_of
 from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft import membership
 from quorker_core.raft.confchange import ConfigChange
-from quorker_core.raft.config import DurableState, RaftConfig
+from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import (
     Accepted,
@@ -59,36 +60,12 @@ from quorker_core.raft.messages import LEVEL, NOBODY, Entry, Message, NodeId, Sn
 from quorker_core.raft.roles import Leader
 from quorker_core.wire.records import session_of
 
+__all__ = ["Replica", "ReplicaConfig"]
+
 _codec: Any = msgpack
 WALL_CHECK_MS: Final = 1_000  # how long a leader relies on its wall clock, which others may set
 SESSIONS_SPARE: Final = 1000  # ended ones that a leader may remember
 OWN_GROUPS: Final = 0  # the session number of commands that the leader itself proposes
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicaConfig:
-    """The settings of a replica. Sizes are in bytes, times in milliseconds."""
-
-    raft: RaftConfig
-    rounds_in_flight_max: int = 2
-    batch_bytes_max: int = 1 << 20
-    pending_bytes_max: int = 16 << 20
-    pending_groups_max: int = 4096
-    reserved_bytes: int = 1 << 20  # on top, for commands that are more urgent than new work
-    reserved_groups: int = 1024
-    snapshot_after_bytes: int = 16 << 20
-    snapshot_after_entries: int = 20_000
-    keep_entries: int = 2_000
-    maintenance_interval_ms: int = 10
-    busy_retry_ms: int = 50
-    claim_every_entries: int = 64
-    full_disk_retry_ms: int = 500
-    keep_bytes: int = 1 << 62  # of applied entries in memory; recordings of 0.1.0 lack it
-
-    @property
-    def leader_silent_ms(self) -> int:
-        """Return the time after which a voter would have campaigned."""
-        return 2 * self.raft.election_timeout
 
 
 @dataclass(slots=True, eq=False)

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorker_core.disk.snapshot_files import KEPT
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.disk_trouble import RECLAIM_BYTES_MIN
+from quorker_core.raft.core import Raft
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.roles import Leader
-
-if TYPE_CHECKING:
-    from quorker_core.member.replica import Replica
 
 SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
 FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
@@ -19,11 +19,20 @@ MARKS_KEPT: Final = 4  # in `keep_bytes` of log
 MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is away
 
 
+class ReplicaState(Protocol):
+    """What the plan reads of its replica."""
+
+    config: ReplicaConfig
+    raft: Raft
+    store: JobStore
+    has_space: bool
+
+
 class SnapshotPlan:
     """Decides when a snapshot is due. `index` is that of the last snapshot begun. For
     `log_bytes_min`, see `Replica.space_snapshots`."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState) -> None:
         self.index = replica.raft.snapshot.index
         self.log_bytes_min = 0
         self._replica = replica

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.levels import NEWEST
@@ -15,9 +15,6 @@ from quorker_core.member.upgrade import RAISE_AFTER_MS
 from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
-
-if TYPE_CHECKING:
-    from quorker_transport.member.node import Node
 
 Profile: TypeAlias = Literal["default", "fast"]
 NODE_ID_MAX: Final = 2**32 - 1
@@ -74,7 +71,7 @@ class NodeConfig:
     `low_bytes`: with less free disk space, a leader takes no new work.
     `raise_after_ms`: how long all members must support a new level before the leader raises it.
     `supports`: the highest level that this member applies; lower ones are for tests of upgrades.
-    `observe`: open while this process has the directory, and called with the node before it runs.
+    `observe`: open while this process has the directory; called with the `Node` before it runs.
     """
 
     data_dir: Path
@@ -104,7 +101,7 @@ class NodeConfig:
     supports: int = NEWEST
     record: Path | None = None
     record_bytes_max: int = 256 << 20
-    observe: Callable[[], AbstractAsyncContextManager[Callable[[Node], object]]] | None = None
+    observe: Callable[[], AbstractAsyncContextManager[Callable[[Any], object]]] | None = None
 
     @property
     def others_help(self) -> bool:

@@ -1,0 +1,33 @@
+"""The settings of a replica."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from quorker_core.raft.config import RaftConfig
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaConfig:
+    """The settings of a replica. Sizes are in bytes, times in milliseconds."""
+
+    raft: RaftConfig
+    rounds_in_flight_max: int = 2
+    batch_bytes_max: int = 1 << 20
+    pending_bytes_max: int = 16 << 20
+    pending_groups_max: int = 4096
+    reserved_bytes: int = 1 << 20  # on top, for commands that are more urgent than new work
+    reserved_groups: int = 1024
+    snapshot_after_bytes: int = 16 << 20
+    snapshot_after_entries: int = 20_000
+    keep_entries: int = 2_000
+    maintenance_interval_ms: int = 10
+    busy_retry_ms: int = 50
+    claim_every_entries: int = 64
+    full_disk_retry_ms: int = 500
+    keep_bytes: int = 1 << 62  # of applied entries in memory; recordings of 0.1.0 lack it
+
+    @property
+    def leader_silent_ms(self) -> int:
+        """Return the time after which a voter would have campaigned."""
+        return 2 * self.raft.election_timeout

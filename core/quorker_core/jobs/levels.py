@@ -16,6 +16,7 @@ from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, rejected
 from quorker_core.jobs.rules import audit, control, enqueue, leases, locks, recurring, sessions
 from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.table import FIRST_WEIGHTS, MEASURED_WEIGHTS, Weights
 from quorker_core.jobs.tables.tables import FIRST_LEVEL, Tables
 
 Handler: TypeAlias = Callable[[Tables, Any], Reply]
@@ -99,6 +100,7 @@ class Rules:
     decode: Decode
     untaken_ms: int = 0
     rows: frozenset[str] = frozenset()
+    weights: Weights = FIRST_WEIGHTS
     follows_clock: bool = False
     makes_room: bool = False
     knows_waits: bool = False
@@ -145,6 +147,8 @@ LEVEL_5: Final = replace(
     commands=commands.commands_at(5),
     handlers={**LEVEL_4.handlers},
     decode=commands.decode,
+    rows=LEVEL_4.rows | {"PACKED_JOB"},
+    weights=MEASURED_WEIGHTS,
     keeps_unique_jobs=True,
 )
 

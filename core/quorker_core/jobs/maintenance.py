@@ -30,11 +30,9 @@ from quorker_core.jobs.rules.enqueue import delete_waiting, resolve
 from quorker_core.jobs.rules.leases import lose, time_out
 from quorker_core.jobs.rules.locks import expire_locks
 from quorker_core.jobs.rules.room import drop_unused_queues, evict
-from quorker_core.jobs.rules.sessions import due_sessions, next_session_expiry
 from quorker_core.jobs.rules.transitions import enter
 from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.tables import Tables
 
 _INSTANT: Final = itemgetter(0)
@@ -44,20 +42,19 @@ def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
     """Value: how many records ended."""
     limit = tables.limits.piece
     evicted, orphans = evict_jobs(tables, limit)
-    unique = expire_unique_keys(tables, limit)
+    others = sum(table.expire_due(tables.lt, limit) for table in tables.all_tables)
     locks = expire_locks(tables, limit)
     batches = evict_batches(tables, limit)
-    collections = tables.collections.expire_due(tables.lt, limit)
     if tables.makes_room:
         drop_unused_queues(tables)
-    return done(evicted + orphans + unique + locks + batches + collections)
+    return done(evicted + orphans + others + locks + batches)
 
 
 def maintain(tables: Tables, command: Maintain) -> tuple[int, int, int, int, int, int]:
     """Value: (jobs evicted, orphans, leases reclaimed, locks, collections, queues dropped)."""
     limit = tables.limits.piece
     evicted, orphans = evict_jobs(tables, limit)
-    expire_unique_keys(tables, limit)
+    tables.unique_keys.expire_due(tables.lt, limit)
     collections = tables.collections.expire_due(tables.lt, limit)
     locks = expire_locks(tables, limit)
     reclaimed = _reclaim_fetched(tables, command.invisibility_ms, limit) + _time_out(tables, limit)
@@ -67,7 +64,7 @@ def maintain(tables: Tables, command: Maintain) -> tuple[int, int, int, int, int
 def _reclaim_fetched(tables: Tables, invisibility_ms: int, limit: int) -> int:
     """Leases that were not renewed in time; newest first, so that the oldest ends at the head."""
     stale: list[int] = []
-    for token in tables.fetched:
+    for token in tables.leases.fetched:
         if tables.leases[token].since_lt + invisibility_ms > tables.lt or len(stale) >= limit:
             break
         stale.append(token)
@@ -78,7 +75,7 @@ def _reclaim_fetched(tables: Tables, invisibility_ms: int, limit: int) -> int:
 
 
 def _time_out(tables: Tables, limit: int) -> int:
-    due = [token for deadline_lt, token in tables.deadlines.page(0, limit) if deadline_lt <= tables.lt]
+    due = [token for deadline_lt, token in tables.leases.deadlines.page(0, limit) if deadline_lt <= tables.lt]
     for token in due:
         time_out(tables, token)
     return len(due)
@@ -93,19 +90,19 @@ def due_commands(
     limits = _limits_to_set(tables, wanted)
     if limits is not None:
         found.append(encode(SetLimits(limits.values())))
-    sessions = due_sessions(tables, lt, tables.limits.piece)
+    sessions = tables.sessions.timed_out(lt, tables.limits.piece)
     if sessions:
         found.append(encode(ExpireSessions(tuple(sessions))))
     start = next_start(tables)
-    opening = _next_opening(tables)
+    opening = tables.queues.limiters.due.earliest()
     delay = next_delay(tables)
     is_due = (
         (start is not None and start <= wt)
         or (opening is not None and opening <= lt)
         or (delay is not None and delay <= lt)
     )
-    must_replan = tables.recurring_plan.head is not None and set_back_ms(tables, lt, wt) > 0
-    if tables.unresolved or tables.queues_to_dispatch or is_due or must_replan:
+    must_replan = tables.recurring.plan.head is not None and set_back_ms(tables, lt, wt) > 0
+    if tables.unresolved or tables.queues.to_dispatch or is_due or must_replan:
         found.append(encode(ReleaseDue()))
     retention = next_retention(tables)
     if retention is not None and retention <= lt:
@@ -133,13 +130,13 @@ def next_due(
 ) -> tuple[int | None, int | None]:
     """(log time, wall time) at which something is due at the earliest; None where nothing waits."""
     due_wt = _earliest(next_start(tables), next_slot_due(tables) if has_space else None)
-    if tables.unresolved or tables.queues_to_dispatch or _limits_to_set(tables, wanted) is not None:
+    if tables.unresolved or tables.queues.to_dispatch or _limits_to_set(tables, wanted) is not None:
         return tables.lt, due_wt
     due_lt = _earliest(
-        next_session_expiry(tables),
+        tables.sessions.next_timeout(),
         next_retention(tables),
         _next_lease(tables),
-        _next_opening(tables),
+        tables.queues.limiters.due.earliest(),
         next_delay(tables),
     )
     return due_lt, due_wt
@@ -149,18 +146,14 @@ def _earliest(*instants: int | None) -> int | None:
     return min([each for each in instants if each is not None], default=None)
 
 
-def _next_opening(tables: Tables) -> int | None:
-    """When a rate allows another start; the next entry after that opens its key."""
-    first = tables.limiters.due.head
-    return first[0] if first else None
-
-
 def _next_lease(tables: Tables) -> int | None:
     """When a lease that must be renewed or reported is overdue."""
     instants: list[int] = []
-    if tables.fetched:
-        instants.append(tables.leases[next(iter(tables.fetched))].since_lt + tables.limits.invisibility_ms)
-    first = tables.deadlines.head
+    if tables.leases.fetched:
+        instants.append(
+            tables.leases[next(iter(tables.leases.fetched))].since_lt + tables.limits.invisibility_ms
+        )
+    first = tables.leases.deadlines.head
     if first is not None:
         instants.append(first[0])
     return min(instants, default=None)
@@ -168,15 +161,7 @@ def _next_lease(tables: Tables) -> int | None:
 
 def next_retention(tables: Tables) -> int | None:
     """The earliest log time at which something ends, or None."""
-    firsts = (
-        tables.index.retention.head,
-        tables.unique_expiry.head,
-        tables.lock_expiry.head,
-        tables.batch_expiry.head,
-    )
-    instants = [*map(_INSTANT, filter(None, firsts))]
-    collection = tables.collections.next_due()
-    return min(instants if collection is None else [*instants, collection], default=None)
+    return _earliest(*[table.next_expiry() for table in tables.all_tables])
 
 
 def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
@@ -190,16 +175,16 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     for expires_lt, _, job_id in [*islice(expired, limit)]:
         if spent >= limit or job_id in tables.unresolved:
             break  # continuations of an end that is not dealt with are released first
-        row = tables.jobs.row_of(job_id) or ()
-        if type(row) is Job and row.expires_lt != expires_lt:
+        job = tables.jobs[job_id]
+        if job.expires_lt != expires_lt:
             continue  # it was a continuation of one before it
         if job_id in children:
             spent += delete_waiting(tables, job_id, limit - spent)
             if job_id in children:
                 break  # the next piece continues with them
-            row = tables.jobs[job_id]
+            job = tables.jobs[job_id]
         spent += 1
-        orphans += evict(tables, job_id, row)
+        orphans += evict(tables, job)
         evicted += 1
     return evicted, orphans
 
@@ -208,7 +193,7 @@ def evict_batches(tables: Tables, limit: int) -> int:
     """Evict up to `limit` expired batches, after deleting what still waits for them. Returns how
     many."""
     evicted = spent = 0
-    for expires_lt, batch_id in tables.batch_expiry.page(0, limit):
+    for expires_lt, batch_id in tables.batches.expiry.page(0, limit):
         batch = tables.batches[batch_id]
         reference = batch.reference
         if expires_lt > tables.lt or spent >= limit or reference in tables.unresolved:
@@ -216,22 +201,15 @@ def evict_batches(tables: Tables, limit: int) -> int:
         spent += 1 + delete_waiting(tables, reference, limit - spent)
         if reference in tables.index.children:
             break  # the next piece continues with them
-        tables.remove_batch(batch)
+        tables.batches.remove(batch)
         evicted += 1
     return evicted
-
-
-def expire_unique_keys(tables: Tables, limit: int) -> int:
-    due = [key for expires_lt, key in tables.unique_expiry.page(0, limit) if expires_lt <= tables.lt]
-    for key in due:
-        tables.remove_unique_key(tables.unique_keys[key])
-    return len(due)
 
 
 def next_start(tables: Tables) -> int | None:
     """The earliest wall time (ms) at which a scheduled job is due or a waiting one late, or
     None."""
-    firsts = (tables.index.schedule.head, tables.late.head)
+    firsts = (tables.index.schedule.head, tables.start_by.timers.head)
     return min(map(_INSTANT, filter(None, firsts)), default=None)
 
 

@@ -23,18 +23,18 @@ class OrderedRows(Generic[RowT]):
     buckets. `head`: the first row; read it, do not set it.
     """
 
-    __slots__ = ("_buckets", "_last", "_size", "head")
+    __slots__ = ("_buckets", "_last", "head", "size")
 
     def __init__(self, ascending: Iterable[RowT] = ()) -> None:
         rows = list(ascending)
         half = BUCKET_ROWS_MAX // 2
         self._buckets: list[list[RowT]] = [rows[i : i + half] for i in range(0, len(rows), half)]
         self._last: list[RowT] = [bucket[-1] for bucket in self._buckets]
-        self._size = len(rows)
+        self.size = len(rows)
         self.head: RowT | None = rows[0] if rows else None
 
     def __len__(self) -> int:
-        return self._size
+        return self.size
 
     def __iter__(self) -> Iterator[RowT]:
         for bucket in self._buckets:
@@ -44,12 +44,12 @@ class OrderedRows(Generic[RowT]):
         other: OrderedRows[RowT] = OrderedRows()
         other._buckets = [bucket[:] for bucket in self._buckets]
         other._last = self._last[:]
-        other._size, other.head = self._size, self.head
+        other.size, other.head = self.size, self.head
         return other
 
     def add(self, row: RowT) -> None:
         """Insert a row that is not present (the caller knows)."""
-        self._size += 1
+        self.size += 1
         if self.head is None or row < self.head:
             self.head = row
         last = self._last
@@ -66,13 +66,13 @@ class OrderedRows(Generic[RowT]):
         """Delete a row that is present (the caller knows)."""
         at = bisect_left(self._last, row)
         bucket = self._buckets[at]
-        place = bisect_left(bucket, row)
-        assert bucket[place] == row, "an ordered row must be present to be removed"
-        del bucket[place]
-        self._size -= 1
+        offset = bisect_left(bucket, row)
+        assert bucket[offset] == row, "an ordered row must be present to be removed"
+        del bucket[offset]
+        self.size -= 1
         if not bucket:
             del self._buckets[at], self._last[at]
-        elif place == len(bucket):
+        elif offset == len(bucket):
             self._last[at] = bucket[-1]
         self.head = self._buckets[0][0] if self._buckets else None
 
@@ -110,6 +110,26 @@ class OrderedRows(Generic[RowT]):
         half = len(bucket) // 2
         self._buckets[at : at + 1] = [bucket[:half], bucket[half:]]
         self._last[at : at + 1] = [bucket[half - 1], bucket[-1]]
+
+
+class Timers(OrderedRows[tuple[int, str]]):
+    """Keys in the order of the instants at which they are due, as (instant, key)."""
+
+    __slots__ = ()
+
+    def move(self, key: str, old: int, new: int) -> None:
+        """Move a key from one instant to another. The instant 0 means that it has no timer."""
+        if old:
+            self.remove((old, key))
+        if new:
+            self.add((new, key))
+
+    def earliest(self) -> int | None:
+        return self.head[0] if self.head else None
+
+    def due(self, now: int, limit: int) -> list[str]:
+        """Return up to `limit` keys that are due, the earliest first."""
+        return [key for instant, key in self.page(0, limit) if instant <= now]
 
 
 class ExpiryIndex:
@@ -153,6 +173,7 @@ class ExpiryIndex:
 
 
 CHUNK_ITEMS_MAX: Final = 512
+RESEAL_EVERY: Final = 32
 
 
 class Numbered(Generic[ItemT]):
@@ -192,22 +213,22 @@ class Numbered(Generic[ItemT]):
     def get(self, number: int) -> ItemT | None:
         at = bisect_right(self._starts, number) - 1
         numbers = self._numbers[at]
-        place = bisect_left(numbers, number)
-        return self._items[at][place] if place < len(numbers) and numbers[place] == number else None
+        offset = bisect_left(numbers, number)
+        return self._items[at][offset] if offset < len(numbers) and numbers[offset] == number else None
 
     def put(self, number: int, item: ItemT) -> None:
         """Add an item, or replace the one of this number."""
         at = bisect_right(self._starts, number) - 1
         numbers, items = self._own(at)
-        place = bisect_left(numbers, number)
-        if place < len(numbers) and numbers[place] == number:
-            items[place] = item
+        offset = bisect_left(numbers, number)
+        if offset < len(numbers) and numbers[offset] == number:
+            items[offset] = item
             return
-        numbers.insert(place, number)
-        items.insert(place, item)
+        numbers.insert(offset, number)
+        items.insert(offset, item)
         self.size += 1
         if len(items) > CHUNK_ITEMS_MAX:
-            self._split(at, place == CHUNK_ITEMS_MAX)
+            self._split(at, offset == CHUNK_ITEMS_MAX)
 
     def extend(self, added: Sequence[int], more: Sequence[ItemT]) -> None:
         """`put` for many, whose numbers ascend. Those behind all others cost next to nothing."""
@@ -219,8 +240,12 @@ class Numbered(Generic[ItemT]):
             self.size += len(added)
             return
         start = bisect_right(added, last[-1] if last else self._starts[-1])
-        for place in range(start):
-            self.put(added[place], more[place])
+        for offset in range(start):
+            self.put(added[offset], more[offset])
+        for number in added[RESEAL_EVERY:start:RESEAL_EVERY]:  # in chunks that have changed much
+            at = bisect_right(self._starts, number) - 1
+            if isinstance(self._items[at], list):
+                self._items[at] = self._sealed(self._items[at])
         self.size += len(added) - start
         while start < len(added):
             numbers, items = self._own(-1)
@@ -250,15 +275,23 @@ class Numbered(Generic[ItemT]):
         return tuple(items)
 
     def remove(self, number: int) -> None:
-        """Take out a number that is present (the caller knows)."""
-        at = bisect_right(self._starts, number) - 1
-        place = bisect_left(self._numbers[at], number)
-        assert self._numbers[at][place] == number, "a number must be present to be removed"
-        self._drop(at, place, 1)
+        """Remove a number that is present."""
+        was_present = self.discard(number)
+        assert was_present, "a number must be present to be removed"
 
-    def _drop(self, at: int, place: int, count: int) -> None:
+    def discard(self, number: int) -> bool:
+        """Remove a number, and return whether it was present."""
+        at = bisect_right(self._starts, number) - 1
+        numbers = self._numbers[at]
+        offset = bisect_left(numbers, number)
+        if offset == len(numbers) or numbers[offset] != number:
+            return False
+        self._drop(at, offset, 1)
+        return True
+
+    def _drop(self, at: int, offset: int, count: int) -> None:
         numbers, items = self._own(at)
-        del numbers[place : place + count], items[place : place + count]
+        del numbers[offset : offset + count], items[offset : offset + count]
         self.size -= count
         if not items and at + 1 < len(self._items):
             del self._numbers[at], self._items[at], self._starts[at or 1]
@@ -296,14 +329,14 @@ class Numbered(Generic[ItemT]):
     def after(self, number: int) -> Iterator[tuple[int, ItemT]]:
         """Ascending from the first number above `number`: a cursor that survives changes."""
         for at in range(bisect_right(self._starts, number) - 1, len(self._items)):
-            place = bisect_right(self._numbers[at], number)
-            yield from zip(self._numbers[at][place:], self._items[at][place:], strict=True)
+            offset = bisect_right(self._numbers[at], number)
+            yield from zip(self._numbers[at][offset:], self._items[at][offset:], strict=True)
 
     def before(self, number: int) -> Iterator[tuple[int, ItemT]]:
         """Descending from the last number below `number`."""
         for at in reversed(range(bisect_right(self._starts, number))):
-            place = bisect_left(self._numbers[at], number)
-            yield from zip(self._numbers[at][:place][::-1], self._items[at][:place][::-1], strict=True)
+            offset = bisect_left(self._numbers[at], number)
+            yield from zip(self._numbers[at][:offset][::-1], self._items[at][:offset][::-1], strict=True)
 
 
 class Timeline(Numbered[str]):
@@ -331,14 +364,14 @@ class Joined(Sequence[bytes]):
         return iter([self._data[start:end] for start, end in pairwise(self._ends)])
 
     @overload
-    def __getitem__(self, place: int) -> bytes: ...
+    def __getitem__(self, offset: int) -> bytes: ...
     @overload
-    def __getitem__(self, place: slice) -> list[bytes]: ...
-    def __getitem__(self, place: int | slice) -> bytes | list[bytes]:
-        if isinstance(place, slice):
-            return [*self][place]
-        place = range(len(self))[place]
-        return self._data[self._ends[place] : self._ends[place + 1]]
+    def __getitem__(self, offset: slice) -> list[bytes]: ...
+    def __getitem__(self, offset: int | slice) -> bytes | list[bytes]:
+        if isinstance(offset, slice):
+            return [*self][offset]
+        offset += len(self) if offset < 0 else 0
+        return self._data[self._ends[offset] : self._ends[offset + 1]]
 
 
 class PackedRows(Numbered[bytes]):

@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.recurring import SLOTS_MAX, STEPS_MAX, Step
 from quorker_core.jobs.cron import BadSchedule
 from quorker_core.jobs.rules.clocks import NOT_PLANNED, has_fired
 from quorker_core.jobs.rules.recurring import has_capacity
-from quorker_core.jobs.rules.room import no_room
+from quorker_core.jobs.rules.room import check_capacity
 from quorker_core.jobs.tables.records import Recurring, Stretches
 from quorker_core.jobs.tables.tables import Tables
 
@@ -55,8 +55,8 @@ def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
 def next_slot_due(tables: Tables) -> int | None:
     """Return the earliest wall time at which a step is due, or None. A slot whose job does not fit
     into the store waits for the store to change instead."""
-    is_full = tables.recurring_plan.head is not None and no_room(tables, 1) is not None
-    for next_wt, recurring_id in tables.recurring_plan:
+    is_full = tables.recurring.plan.head is not None and check_capacity(tables, 1) is not None
+    for next_wt, recurring_id in tables.recurring.plan:
         if next_wt == NOT_PLANNED:
             return next_wt
         if is_full:
@@ -68,12 +68,12 @@ def next_slot_due(tables: Tables) -> int | None:
 
 def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
     """Return the steps that the leader should propose at this wall time, the most overdue first."""
-    first = tables.recurring_plan.head
+    first = tables.recurring.plan.head
     if first is None or first[0] > wt:
         return ()
     clock, steps = _Clock(), list[Step]()
     room = _room(tables)
-    for next_wt, recurring_id in tables.recurring_plan:
+    for next_wt, recurring_id in tables.recurring.plan:
         if next_wt > wt or len(steps) >= STEPS_MAX or clock.spent >= EVALUATIONS_MAX:
             break
         entry = tables.recurring[recurring_id]
@@ -82,7 +82,7 @@ def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
                 break
             if not has_capacity(tables, entry, 1):
                 continue
-        fired = tables.fired_slots.get(recurring_id, ())
+        fired = tables.recurring.fired_slots.get(recurring_id, ())
         step = _step(entry, wt, min(room, SLOTS_PER_STEP_MAX), clock.of(entry), fired)
         room -= len(step.slots)
         steps.append(step)
@@ -93,7 +93,9 @@ def _room(tables: Tables) -> int:
     """Return how many jobs one command may make now."""
     most = min(tables.limits.piece, SLOTS_MAX)
     free = tables.limits.max_jobs - len(tables.jobs)
-    return next((jobs for jobs in (most, free, 1) if 0 < jobs <= most and not no_room(tables, jobs)), 0)
+    return next(
+        (jobs for jobs in (most, free, 1) if 0 < jobs <= most and not check_capacity(tables, jobs)), 0
+    )
 
 
 def _step(entry: Recurring, wt: int, limit: int, after: After, fired: Stretches) -> Step:

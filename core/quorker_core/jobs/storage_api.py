@@ -19,7 +19,7 @@ from quorker_core.jobs.maintenance import maintain
 from quorker_core.jobs.rules.dispatch import may_start, started_under
 from quorker_core.jobs.rules.leases import free, release, revoke
 from quorker_core.jobs.rules.locks import try_lock, unlock
-from quorker_core.jobs.rules.room import evict, make_room, no_queue_room, no_room
+from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict, evict_for
 from quorker_core.jobs.rules.transitions import add_record, create, expiry_of, set_state
 from quorker_core.jobs.tables.collections import ServerRow
 from quorker_core.jobs.tables.lifecycle import PROCESSING
@@ -29,7 +29,6 @@ from quorker_core.jobs.tables.tables import Tables
 Handler: TypeAlias = Callable[[Tables, Any], Value]
 """Applies a call and returns its value."""
 
-PARAMETER_BYTES: Final = 150
 PARAMETERS_MAX: Final = 256
 
 GROWING: Final = frozenset(
@@ -47,7 +46,7 @@ GROWING: Final = frozenset(
 
 
 def call_alone(tables: Tables, call: Any) -> Reply:
-    refusal = _no_room(tables, (call,), _named(call))
+    refusal = _reserve_capacity(tables, (call,), _named(call))
     return refusal or done(HANDLERS[call.OP](tables, call))
 
 
@@ -57,29 +56,29 @@ def transaction(tables: Tables, command: Transaction) -> Reply:
         if not holds(tables, precondition):
             return rejected("precondition_failed", f"{position}: {precondition}"[:1000])
     named = _named(*command.preconditions, *command.ops)
-    refusal = _no_room(tables, command.ops, named)
+    refusal = _reserve_capacity(tables, command.ops, named)
     if refusal is not None:
         return refusal
     return done(tuple([HANDLERS[call.OP](tables, call) for call in command.ops]))
 
 
-def _no_room(tables: Tables, ops: Sequence[Any], named: set[str]) -> Reply | None:
+def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Reply | None:
     """If there is room, it is made."""
     created = sum(type(op) is calls.CreateJob for op in ops)
-    if created and (refusal := no_room(tables, created, named)):
+    if created and (refusal := check_capacity(tables, created, named)):
         return refusal
     limits, used = tables.limits, tables.state_bytes
     is_growing = any(op.OP in GROWING for op in ops)
     if (
         is_growing
         and used * 100 >= limits.max_state_bytes * limits.reserve_percent
-        and no_room(tables, 0, named)
+        and check_capacity(tables, 0, named)
     ):
         return rejected("store_full", f"the store holds {used} bytes, more than its reserve")
     queues = dict.fromkeys(op.queue for op in ops if type(op) is calls.AddToQueue)
-    refusal = no_queue_room(tables, queues) if queues else None
+    refusal = check_queue_capacity(tables, queues) if queues else None
     if refusal is None and (created or is_growing):
-        make_room(tables, created, named)
+        evict_for(tables, created, named)
     return refusal
 
 
@@ -117,17 +116,17 @@ def create_job(tables: Tables, call: calls.CreateJob) -> str:
     old = tables.jobs.get(job_id)
     if old is not None:
         revoke(tables, old, "replaced")
-        evict(tables, job_id, tables.jobs[job_id])
-    job = create(tables, job_id, NewJob(call.task, call.args, call.queue))
+        evict(tables, tables.jobs[job_id])
+    (job,) = create(tables, [job_id], [NewJob(call.task, call.args, call.queue)], is_named=bool(call.job_id))
     parameters = tuple(dict(call.parameters).items())
-    size = job.size + sum(_parameter_bytes(name, value) for name, value in parameters)
+    size = job.size + sum(_parameter_bytes(tables, name, value) for name, value in parameters)
     expires_lt = max(1, tables.lt + call.expire_in_ms)
-    tables.change_job(job, job._replace(parameters=parameters, size=size, expires_lt=expires_lt))
+    tables.jobs.change(job, job._replace(parameters=parameters, size=size, expires_lt=expires_lt))
     return job_id
 
 
-def _parameter_bytes(name: str, value: str | None) -> int:
-    return PARAMETER_BYTES + len(name) + len(value or "")
+def _parameter_bytes(tables: Tables, name: str, value: str | None) -> int:
+    return tables.jobs.weights.parameter + len(name) + len(value or "")
 
 
 def set_job_parameter(tables: Tables, call: calls.SetJobParameter) -> bool:
@@ -138,12 +137,12 @@ def set_job_parameter(tables: Tables, call: calls.SetJobParameter) -> bool:
     parameters = dict(job.parameters)
     size = job.size
     if call.name in parameters:
-        size -= _parameter_bytes(call.name, parameters[call.name])
+        size -= _parameter_bytes(tables, call.name, parameters[call.name])
     elif len(parameters) >= PARAMETERS_MAX:
         return False
     parameters[call.name] = call.value
-    size += _parameter_bytes(call.name, call.value)
-    tables.change_job(job, job._replace(parameters=tuple(parameters.items()), size=size))
+    size += _parameter_bytes(tables, call.name, call.value)
+    tables.jobs.change(job, job._replace(parameters=tuple(parameters.items()), size=size))
     return True
 
 
@@ -190,7 +189,7 @@ def _set_expiry(tables: Tables, job_id: str, expires_lt: int) -> bool:
     job = tables.jobs.get(job_id)
     if job is None:
         return False
-    tables.change_job(job, job._replace(expires_lt=expires_lt))
+    tables.jobs.change(job, job._replace(expires_lt=expires_lt))
     return True
 
 
@@ -205,12 +204,12 @@ def fetch_next(tables: Tables, call: calls.FetchNext) -> tuple[str, str, int] | 
     session = tables.session
     if session is not None and len(session.leases) >= tables.limits.max_session_leases:
         return None
-    if session is not None and session.name in tables.paused_servers:
+    if session is not None and session.name in tables.paused_workers:
         return None
     for name in call.queues:
         queue = tables.queues.get(name)
         while queue is not None and queue.has_next and not queue.paused and tables.tokens_left:
-            job = tables.jobs.get(tables.pop_from_queue(queue))
+            job = tables.jobs.get(tables.queues.pop_next(queue))
             rules = job.spec.start if job is not None else None
             if job is not None and (rules is None or may_start(tables, queue, job, rules)):
                 return _fetch(tables, name, job)
@@ -221,7 +220,7 @@ def _fetch(tables: Tables, queue: str, job: Job) -> tuple[str, str, int]:
     token = tables.next_token()
     holder = tables.session.id if tables.session else 0
     key = started_under(tables, job) if job.spec.start is not None else ""
-    tables.add_lease(Lease(token, job.id, queue, holder, LeaseKind.FETCHED, tables.lt, tables.wt, 0, key))
+    tables.leases.add([Lease(token, job.id, queue, holder, LeaseKind.FETCHED, tables.lt, tables.wt, 0, key)])
     return job.id, queue, token
 
 
@@ -255,7 +254,7 @@ def renew_fetched(tables: Tables, call: calls.RenewFetched) -> bool:
     lease = _fetched(tables, call.token)
     if lease is None:
         return False
-    tables.renew_lease(lease, tables.lt)
+    tables.leases.renew(lease, tables.lt)
     return True
 
 

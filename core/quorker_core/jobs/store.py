@@ -27,16 +27,15 @@ from quorker_core.jobs.commands.batch import (
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Wire
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
-from quorker_core.jobs.commands.plain_form import plain_jobs_in
-from quorker_core.jobs.levels import RULES, TOKEN_MAKERS, Handler
+from quorker_core.jobs.levels import RULES, TOKEN_MAKERS
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import open_due, settle
-from quorker_core.jobs.rules.enqueue import enqueue_plain, resolve
+from quorker_core.jobs.rules.enqueue import resolve
 from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
-from quorker_core.jobs.snapshot import PackedJobs, SnapshotView, load, take
+from quorker_core.jobs.snapshot import SnapshotView, load, take
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_core.jobs.tables.records import Session
 from quorker_core.jobs.tables.tables import (
@@ -93,7 +92,6 @@ class JobStore(Tables):
         super().__init__(RULES[level].add_limits(DEFAULT_LIMITS), epoch)
         self.wanted = limits
         self.obey(level)
-        self._packed_jobs: PackedJobs = {}
         self._next_due: tuple[object, tuple[int | None, int | None]] = None, (None, None)
 
     def obey(self, level: int) -> None:
@@ -102,6 +100,9 @@ class JobStore(Tables):
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
         self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
+        self.jobs.row_names = self.rules.rows
+        for table in self.all_tables:
+            table.weights = self.rules.weights
         if self.makes_room and not self.index.keeps_parents:
             self.index.keep_parents()
 
@@ -111,7 +112,7 @@ class JobStore(Tables):
         """Apply the log entry at `index`, which must be above all before it. Never fails for any
         `data`."""
         assert self.applied_index < index <= INDEX_MAX
-        self.index.catch_up()
+        self.jobs.pack_if_due()
         outcome = ApplyResult()
         self.begin(index, outcome)
         self.applied_index = index
@@ -148,20 +149,20 @@ class JobStore(Tables):
             self.wt = self.rules.wall_time(self.wt, wt)
             if back_ms:
                 replan(self, back_ms)
-            if self.limiters.due.head:
+            if self.queues.limiters.due.head:
                 open_due(self)
             for group in groups:
                 self._apply_group(group)
         try:
-            self._round_off()
+            self._finish_entry()
         except Exception as error:  # noqa: BLE001  any bug at all
             self._report_bug("what follows from it", error)
 
-    def _round_off(self) -> None:
+    def _finish_entry(self) -> None:
         """What all commands of an entry have led to together."""
         if self.unresolved:
             resolve(self, self.limits.piece)
-        if self.queues_to_dispatch:
+        if self.queues.to_dispatch:
             settle(self)
         if self.ended_counts or self.left_counts:
             count_ended(self)
@@ -176,14 +177,14 @@ class JobStore(Tables):
             self.outcome.faults.append(f"group in entry {self.applied_index}: {error}")
             return
         if session_id:
-            self._converse(session_id, acked_below, numbered)
+            self._apply_session_commands(session_id, acked_below, numbered)
             return
         self.session = None
         replies = self.outcome.replies
         for seq, wire in numbered:
             replies.append((0, seq, self._perform(seq, wire)))
 
-    def _converse(self, session_id: int, acked_below: int, numbered: list[Any]) -> None:
+    def _apply_session_commands(self, session_id: int, acked_below: int, numbered: list[Any]) -> None:
         """Commands of a session: they renew it, and each sequence is applied once but answered each
         time."""
         session = self.sessions.get(session_id)
@@ -214,9 +215,6 @@ class JobStore(Tables):
         return reply
 
     def _perform(self, seq: int, wire: Any) -> Reply:
-        jobs = plain_jobs_in(wire)
-        if jobs and self.tokens_used <= ORDINALS_FOR_COMMANDS:
-            return self._carry_out("EnqueueJobs", enqueue_plain, jobs)
         try:
             command = self.rules.decode(wire, self.rules.commands)
         except BadCommand as error:
@@ -224,13 +222,10 @@ class JobStore(Tables):
         if command.OP in TOKEN_MAKERS and self.tokens_used > ORDINALS_FOR_COMMANDS:
             return rejected("entry_full", "too much was granted in one log entry: try again")
         self.sequence = seq
-        return self._carry_out(type(command).__name__, self.rules.handlers[command.OP], command)
-
-    def _carry_out(self, name: str, handler: Handler, command: object) -> Reply:
         try:
-            return handler(self, command)
+            return self.rules.handlers[command.OP](self, command)
         except Exception as error:  # noqa: BLE001  any bug at all
-            self._report_bug(name, error)
+            self._report_bug(type(command).__name__, error)
             return rejected("internal_error", type(error).__name__)
 
     def _report_bug(self, what: str, error: Exception) -> None:
@@ -284,7 +279,8 @@ class JobStore(Tables):
 
         It keeps the bytes of all jobs, so that tests can ask after every entry.
         """
-        return take(self).digest(self._packed_jobs)
+        self.jobs.cache_rows()
+        return take(self).digest()
 
     @classmethod
     def restore(

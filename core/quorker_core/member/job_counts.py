@@ -13,8 +13,7 @@ from typing import Final
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.job_table import QUEUE, TASK
-from quorker_core.jobs.tables.lifecycle import ENDED, SUCCEEDED
+from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
@@ -40,12 +39,8 @@ class JobCounts:
         for queue in store.made_in:
             self.enqueued[queues[queue]] += 1
         if store.outcome.finished:
-            rows = [jobs.plain.get(job_id) or jobs.row_of(job_id) for job_id in store.outcome.finished]
-            ends = [
-                (row[1][QUEUE], row[1][TASK], _end_of(row) if type(row) is Job else SUCCEEDED)
-                for row in rows
-                if row is not None
-            ]
+            ended = filter(None, map(jobs.get, store.outcome.finished))
+            ends = [(job.spec.queue, job.spec.task, _end_of(job)) for job in ended]
             for (queue, task, state), alike in groupby(ends):
                 self.ended[queues[queue], tasks[task], state] += len([*alike])
         for job, error_type in store.failed_attempts:
@@ -55,15 +50,8 @@ class JobCounts:
             self._count_waits(store)
 
     def _count_waits(self, store: JobStore) -> None:
-        full = store.jobs.full
-        could_start = [
-            (
-                grant.queue,
-                could_start_wt(full[grant.job_id], STARTED) if grant.job_id in full else grant.created_wt,
-            )
-            for _, _, grant in store.outcome.notices
-            if type(grant) is JobGrant
-        ]
+        grants = [notice.payload for notice in store.outcome.notices if type(notice.payload) is JobGrant]
+        could_start = [(grant.queue, could_start_wt(store.jobs[grant.job_id], STARTED)) for grant in grants]
         for (queue, since_wt), alike in groupby(could_start):
             self.waits[queue].add((store.wt - since_wt) / 1000, len([*alike]))
 

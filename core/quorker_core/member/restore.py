@@ -129,7 +129,7 @@ def pause_all(store: JobStore) -> None:
     for state in (SCHEDULED, AWAITING):
         names.update(store.jobs[job_id].spec.queue for _, job_id in store.index.states[state])
     for name in sorted(names):
-        if not store.queue(name).paused:
+        if not store.queues.ensure(name).paused:
             set_queue_paused(store, SetQueuePaused(name, paused=True, reason=reason, author=PAUSED_BY))
     for schedule in list(store.recurring.values()):
         if not schedule.paused:

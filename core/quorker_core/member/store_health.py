@@ -13,11 +13,10 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.queries.monitoring import waiting_since_wt
-from quorker_core.jobs.rules.room import least_retention_ms, no_room, unused_queues
+from quorker_core.jobs.rules.room import check_capacity, least_retention_ms, unused_queues
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import DELETED, NO_SERVER, QUARANTINED, SCHEDULED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job, Queue
-from quorker_core.jobs.tables.tables import PLACE_BYTES
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding
 from quorker_core.member.restore import PAUSED_BY
@@ -103,12 +102,11 @@ def _job_usage(store: JobStore) -> Iterator[Usage]:
     jobs_max, size_max = store.limits.max_jobs, store.limits.max_state_bytes
     if jobs <= NEARLY_FULL * jobs_max and size <= NEARLY_FULL * size_max:
         return
-    refuses = no_room(store, 1) is not None
+    refuses = check_capacity(store, 1) is not None
     if store.makes_room and not refuses:
         samples = chain.from_iterable(sample_jobs(store, state) for state in store.index.states)
         kept = [(job, count) for job, count in samples if not _is_disposable(store, job)]
-        queued = sum(queue.length for queue in store.queues.values())
-        overhead = store.collections.state_bytes + queued * PLACE_BYTES
+        overhead = store.collections.size() + store.queues.size()
         jobs = sum(count for _, count in kept)
         size = min(size, overhead + sum(job.size * count for job, count in kept))
     yield Usage("jobs", jobs, jobs_max, refuses and jobs >= jobs_max)
@@ -125,7 +123,7 @@ def _is_disposable(store: JobStore, job: Job) -> bool:
 def _other_usage(store: JobStore) -> Iterator[Usage]:
     limits, queues, batches = store.limits, len(store.queues), len(store.batches)
     if store.makes_room:
-        queues, batches = queues - len(unused_queues(store)), batches - len(store.batch_expiry)
+        queues, batches = queues - len(unused_queues(store)), batches - len(store.batches.expiry)
     for name, used, limit in (
         ("sessions", len(store.sessions), limits.max_sessions),
         ("queues", queues, limits.max_queues),
@@ -142,7 +140,7 @@ def _other_usage(store: JobStore) -> Iterator[Usage]:
 def _queues(store: JobStore, now_wt: int) -> Iterator[Finding]:
     """Check the longest queues. Each gets at most one finding, which names the cause."""
     workers = [session for session in store.sessions.values() if session.asked]
-    active = [worker for worker in workers if worker.name not in store.paused_servers]
+    active = [worker for worker in workers if worker.name not in store.paused_workers]
     subscribed = {name: worker.name for worker in workers for name in worker.queues}
     served = {name for worker in active for name in worker.queues}
     served |= {name for worker in store.collections.servers for name in worker.queues}

@@ -233,7 +233,7 @@ class ReferenceModel(ModelCommands):
             kept, tokens = store.sessions[session_id], [state.token_of(held) for held in session.held]
             expected = (session.tasks, session.slots, tokens)
             self._agree(f"session {session_id}", (kept.tasks, kept.slots, list(kept.leases)), expected)
-        fetched = [(token, store.leases[token].job_id) for token in store.fetched]
+        fetched = [(token, store.leases[token].job_id) for token in store.leases.fetched]
         self._agree("fetched jobs", fetched, [(token, lent.job_id) for token, lent in state.fetched.items()])
         self._agree("locks", sorted(store.locks), sorted(state.locks))
         for name, lock in state.locks.items():

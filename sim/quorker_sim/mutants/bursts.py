@@ -7,9 +7,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.jobs import snapshot, storage_api
-from quorker_core.jobs import store as job_store
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules import leases, locks, plain_jobs
+from quorker_core.jobs.rules import enqueue, leases, locks
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.records import Lock
 from quorker_core.jobs.tables.tables import Tables
@@ -70,8 +69,8 @@ BURSTS: Final = (
         around(election, "_tick_leader", _keep_transfer), oracles=("liveness",), budget=120, case=bursting),
     bug("one-lock-too-many", "A store takes one lock more than its limit allows.",
         around(COMMAND_HANDLERS, c.AcquireLock.OP, _one_lock_more), oracles=MODEL, budget=80, case=bursting),
-    bug("plain-jobs-always-fit", "A full store takes plain jobs all the same.",
-        instead(job_store, "enqueue_plain", lambda tables, jobs: (0, tuple(plain_jobs.enqueue_all(tables, jobs)))),
+    bug("new-jobs-always-fit", "A full store accepts new jobs.",
+        around(enqueue, "evict_for", lambda evict, tables, jobs, needed: evict(tables, jobs, needed) or True),
         oracles=MODEL, budget=150, case=bursting),
     bug("queues-are-counted-in-a-byte", "A store that is restored from a snapshot has at most 256 queues.",
         around(JobStore, "restore", _restore_256_queues), oracles=(*DIFFERENT, "store invariant"), budget=250, case=bursting),

@@ -27,10 +27,12 @@ from quorker_core.jobs.rules import (
 from quorker_core.jobs.rules.enqueue import make_available
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import index
-from quorker_core.jobs.tables.job_table import JobTable
+from quorker_core.jobs.tables.batches import MEMBER_COUNTS
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, STATES, TAKEABLE
 from quorker_core.jobs.tables.limiters import Limiter, Limiters
+from quorker_core.jobs.tables.queues import Queues
 from quorker_core.jobs.tables.records import Job, JobBatch, Lease, LeaseKind, Queue, Recurring, Session
+from quorker_core.jobs.tables.sessions import Leases
 from quorker_core.jobs.tables.tables import Tables
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import (
@@ -77,7 +79,7 @@ def _restored(rows: Callable[[JobStore], Iterable[Any]], forget: Callable[[Any],
 
 def _take_and_leave(tables: Tables, queue: Queue) -> Job | None:
     while queue.has_next:
-        job = tables.jobs.get(tables.pop_from_queue(queue))
+        job = tables.jobs.get(tables.queues.pop_next(queue))
         if job is not None and job.state in TAKEABLE:
             if tables.applied_index % 8 == 3:
                 tables.return_to_queue(queue.name, job.spec.priority, job.id)
@@ -87,7 +89,7 @@ def _take_and_leave(tables: Tables, queue: Queue) -> Job | None:
 
 def _take_deleted(tables: Tables, queue: Queue) -> Job | None:
     while queue.has_next:
-        job = tables.jobs.get(tables.pop_from_queue(queue))
+        job = tables.jobs.get(tables.queues.pop_next(queue))
         if job is not None and not job.token:
             return job
     return None
@@ -97,14 +99,17 @@ def _drop_some(tables: Tables, command: c.EnqueueJobs) -> Reply:
     reply: Reply = enqueue.enqueue_jobs(tables, command)
     for job_id in reply[1] if reply[0] == 0 and tables.applied_index % 16 == 3 else ():
         if tables.jobs[job_id].state == "Enqueued":
-            tables.take_from_queues(job_id)
             tables.remove_job(tables.jobs[job_id])
     return reply
 
 
-def _time_out_early(add: Any, tables: Tables, lease: Lease) -> None:
+def _leased_as(change: Callable[[Lease], Lease]) -> Change:
+    return around(Leases, "add", lambda add, table, added: add(table, map(change, added)))
+
+
+def _time_out_early(lease: Lease) -> Lease:
     given_ms = max(0, lease.deadline_lt - lease.since_lt)
-    add(tables, lease._replace(deadline_lt=lease.deadline_lt and lease.since_lt + given_ms // 8))
+    return lease._replace(deadline_lt=lease.deadline_lt and lease.since_lt + given_ms // 8)
 
 
 def _revoke_only(tables: Tables, job: Job, reason: str) -> Job:
@@ -168,7 +173,7 @@ STORE: Final = (
         instead(leases, "offer_slots", always(None)),
         oracles=(*UNFINISHED, *MODEL), case=cases.busy, known="NATS 4736 and 7680, stuck consumers"),
     bug("new-jobs-wake-nobody", "A job that comes into a queue wakes no worker.",
-        keeping(Tables, "append_to_queue", "queues_to_dispatch", lambda queues: dict(queues)),
+        keeping(Queues, "add_new", "to_dispatch", lambda queues: dict(queues)),
         oracles=(*UNFINISHED, *MODEL), case=cases.busy),
     bug("scheduled-jobs-never-start", "The leader does not see that scheduled jobs are due.",
         instead(maintenance, "next_start", always(None)),
@@ -177,7 +182,7 @@ STORE: Final = (
         keeping(COMMAND_HANDLERS, c.ReleaseDue.OP, "wt", always(1 << 52)),
         oracles=("not before it is due [T6]",), case=cases.busy_at_level_3),
     bug("timeouts-come-early", "A job times out long before the time that it was given.",
-        around(Tables, "add_lease", _time_out_early),
+        _leased_as(_time_out_early),
         oracles=("no overlap [T3]", *MODEL), budget=100, case=cases.busy),
     bug("unique-keys-are-not-looked-up", "A unique key is not looked up: each request makes a new job.",
         instead(enqueue, "_holder", always(None)), oracles=("one job per key",), budget=100, case=cases.busy),
@@ -186,7 +191,7 @@ STORE: Final = (
         oracles=("one job per key", *MODEL), budget=100, case=cases.busy,
         known="sidekiq-unique-jobs: locks that are left behind"),
     bug("deleted-jobs-run", "A deleted job stays in its queue, and runs anyway.",
-        instead(Tables, "take_from_queues", always(0)), instead(dispatch, "take_next", _take_deleted),
+        instead(Queues, "remove_job", always(0)), instead(dispatch, "take_next", _take_deleted),
         oracles=("entries make sense", *MODEL, "not too late [J23]"),  # it may have been deleted as too late
         budget=250, case=cases.busy, known="a queue and a record that are changed apart"),
     bug("deleted-jobs-stay-in-the-queue", "A deleted job keeps its place, and has two when it is requeued.",
@@ -205,14 +210,14 @@ STORE: Final = (
     bug("replies-are-sorted", "The replies of an entry are sorted by session, not by command.",
         around(JobStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
     bug("waiting-jobs-make-room", "A full store evicts jobs that have not ended.",
-        instead(room, "_ended", lambda tables, most, _: [each for each in tables.jobs.items() if not each[1].token][:most]),
+        instead(room, "_ended", lambda tables, most, _: [each for each in tables.jobs.values() if not each.token][:most]),
         oracles=ROOM, case=cases.crowded, known="Redis as a broker: eviction under maxmemory"),
     bug("the-least-retention-is-ignored", "A full store evicts jobs that have just ended.",
         instead(room, "_is_old", always(True)), oracles=ROOM, case=cases.crowded),
     bug("results-that-are-needed-make-room", "A full store evicts a job whose result its continuation may read.",
         instead(index, "_reads_parent", always(False)), oracles=(*ROOM, *MODEL), case=cases.crowded),
-    bug("plain-jobs-lose-their-place", "A plain job that waits is in no queue once anything about it has changed.",
-        instead(JobTable, "_write_place", always(None)),
+    bug("first-entries-are-not-found", "The queue entry that a job got when it was created cannot be removed.",
+        instead(Queues, "entries_of", lambda queues, job: queues.tracked.get(job.id, ())),
         oracles=("entries make sense", *UNFINISHED, *MODEL), budget=40, case=cases.editing),
     bug("running-jobs-are-edited", "A job gets other arguments while a worker runs it with its old ones.",
         instead(control, "WAITING", STATES), oracles=MODEL, case=cases.editing),
@@ -225,23 +230,24 @@ def _fetch_missing(tables: Tables, command: c.FetchNext) -> Any:
     for name in command.queues:
         queue = tables.queues.get(name)
         if queue is not None and queue.has_next and not queue.paused:
-            job_id, token = tables.pop_from_queue(queue), tables.next_token()
+            job_id, token = tables.queues.pop_next(queue), tables.next_token()
             holder = tables.session.id if tables.session else 0
-            tables.add_lease(Lease(token, job_id, name, holder, LeaseKind.FETCHED, tables.lt, tables.wt))
+            tables.leases.add([Lease(token, job_id, name, holder, LeaseKind.FETCHED, tables.lt, tables.wt)])
             return job_id, name, token
     return None
 
 
 def _return_ended(tables: Tables, lease: Lease, job: Job) -> None:
-    tables.change_job(job, job._replace(expires_lt=0))
+    tables.jobs.change(job, job._replace(expires_lt=0))
     tables.return_to_queue(lease.queue, job.spec.priority, job.id)
 
 
 def _keep_places(create: Any, tables: Tables, command: c.CreateJob) -> Any:
-    places = tables.jobs.places_of(command.job_id)
+    old = tables.jobs.get(command.job_id)
+    entries = tables.queues.entries_of(old) if old else ()
     job_id = create(tables, command)
-    for queue, priority, _, _ in places:
-        tables.append_to_queue(queue, priority, job_id)
+    for entry in entries:
+        tables.append_to_queue(entry.queue, entry.priority, job_id)
     return job_id
 
 
@@ -257,7 +263,7 @@ CONTRACT: Final = (
         oracles=MODEL, budget=200, case=cases.by_contract,
         known="Hangfire storages that requeue by queue row alone"),
     bug("renewals-are-forgotten", "A fetched job times out as if it had never been renewed.",
-        instead(storage_api.HANDLERS, c.RenewFetched.OP, lambda tables, command: command.token in tables.fetched),
+        instead(storage_api.HANDLERS, c.RenewFetched.OP, lambda tables, command: command.token in tables.leases.fetched),
         oracles=MODEL, case=cases.by_contract,
         known="Hangfire storages with a fixed invisibility timeout: long jobs run twice"),
     bug("jobs-that-are-gone-are-fetched", "A place in a queue is handed out although its job is gone.",
@@ -286,7 +292,7 @@ def _resume_from_start(pause: Any, tables: Tables, command: c.PauseRecurring) ->
     reply = pause(tables, command)
     entry = tables.recurring.get(command.recurring_id)
     if entry is not None and not entry.paused and reply == (0, True):
-        tables.put_recurring(entry._replace(plan_wt=entry.anchor_wt))
+        tables.recurring.put(entry._replace(plan_wt=entry.anchor_wt))
     return reply
 
 
@@ -361,10 +367,10 @@ def _release_for_anybody(release: Any, tables: Tables, command: c.ReleaseLock) -
 
 def _forget_nonce(tables: Tables, _: c.OpenSession) -> None:
     nonce = tables.sequence
-    tables.by_nonce.pop(nonce, None)
+    tables.sessions.by_nonce.pop(nonce, None)
     for session in tables.sessions.values():
         session.nonce = nonce + session.id if session.nonce == nonce else session.nonce
-        tables.by_nonce.setdefault(session.nonce, session.id)
+        tables.sessions.by_nonce.setdefault(session.nonce, session.id)
 
 
 APPLIED_ONCE: Final = ("applied once [C2]",)
@@ -383,14 +389,14 @@ SESSIONS: Final = (
         oracles=(*APPLIED_ONCE, "honest refusal [C3]", *MODEL), budget=100, case=cases.busy,
         known="etcd before its leases were idempotent"),
     bug("sessions-live-half-their-time", "Sessions live half of the time that was promised.",
-        after(JobStore, "_converse", lambda store, session_id, _, __: _set_expiry(store, session_id, 2)),
+        after(JobStore, "_apply_session_commands", lambda store, session_id, _, __: _set_expiry(store, session_id, 2)),
         oracles=TOO_SHORT, case=cases.cut_off),
     bug("expiry-is-not-checked-again", "A session that was renewed after its end was proposed ends anyway.",
         instead(COMMAND_HANDLERS, c.ExpireSessions.OP, _expire_unchecked),
         oracles=TOO_SHORT, budget=1_000, case=cases.cut_off,
         known="Hangfire.Raft: a reclaim that is decided before and not checked again"),
     bug("repeats-do-not-renew", "Only commands that are new renew their session.",
-        around(JobStore, "_converse", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),
+        around(JobStore, "_apply_session_commands", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),
     bug("anybody-releases-locks", "Any session can release a lock.",
         around(COMMAND_HANDLERS, c.ReleaseLock.OP, _release_for_anybody),
         oracles=("one holder [J10]", "no overlap [T3]", *MODEL), budget=320, case=cases.cut_off,
@@ -410,7 +416,7 @@ SESSIONS: Final = (
         instead(Tables, "has_come_to", always(True)),
         oracles=("told ends are true",), budget=80, case=cases.busy),
     bug("renewals-may-shorten", "A renewal sets the end of a session, instead of only moving it away.",
-        before(JobStore, "_converse", lambda store, session_id, _, __: _set_expiry(store, session_id, 1)),
+        before(JobStore, "_apply_session_commands", lambda store, session_id, _, __: _set_expiry(store, session_id, 1)),
         case=cases.busy, known="Hangfire.Raft: a delayed renewal shortens a lease",
         equivalent="Log time never goes back and a session's time to live never changes, so the later of two renewals is "
         "always the longer one."),
@@ -428,7 +434,7 @@ def _release_before_last(tables: Tables, batch_id: str, _: str, __: str) -> None
 
 def _release_again(tables: Tables, batch_id: str, _: str, after: str) -> None:
     batch = tables.batches.get(batch_id)
-    if batch is None or batch.pending or transitions.MEMBER_COUNTS.get(after) is None:
+    if batch is None or batch.pending or MEMBER_COUNTS.get(after) is None:
         return
     callbacks = [tables.jobs[job_id] for job_id in batch.callbacks if job_id in tables.jobs]
     for job in [job for job in callbacks if job.state == "Succeeded"]:
@@ -444,7 +450,7 @@ def _make_first(make: Any, tables: Tables, command: c.EnqueueBatch) -> Any:
 
 
 def _uncount(tables: Tables, batch_id: str, state: str) -> None:
-    batch, kind = tables.batches.get(batch_id), transitions.MEMBER_COUNTS.get(state, "pending")
+    batch, kind = tables.batches.get(batch_id), MEMBER_COUNTS.get(state, "pending")
     if batch is not None:
         transitions.settle_batch(tables, batch, batch._replace(**{kind: getattr(batch, kind) - 1}))
 
@@ -473,16 +479,24 @@ BATCHES: Final = (
         instead(room, "forget_member", _uncount),
         oracles=(LAST, *MODEL, "store invariant"), budget=200, case=cases.in_batches),
     bug("members-are-stood-for-by-others", "A member may share a key with a job outside of its batch.",
-        instead(enqueue, "held_key", always(None)),
+        instead(enqueue, "check_batch_keys", always(None)),
         oracles=(*MODEL, "one job per key"), budget=60, case=cases.in_batches),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- when jobs start
 
 
+def _keep_start_deadlines(grant: Any, tables: Tables, *args: Any) -> Any:
+    deadlines = tables.start_by.copy()
+    grants = grant(tables, *args)
+    for each in grants:
+        tables.start_by.put(each.job_id, deadlines.get(each.job_id, 0))
+    return grants
+
+
 def _hold_key(tables: Tables, lease: Lease) -> None:
     if lease.session and lease.limit_key and not tables.sessions[lease.session].slots:
-        tables.limiters.acquire(lease.limit_key)
+        tables.queues.limiters.acquire(lease.limit_key)
 
 
 LIMIT: Final = ("within its limit [J21]",)
@@ -495,8 +509,7 @@ STARTS: Final = (
         around(Limiter, "admits", lambda admits, limiter, limit, rated: admits(limiter, limit and limit + 1, rated)),
         oracles=LIMIT, case=cases.limited, known="off by one; Sidekiq and Solid Queue count before they add"),
     bug("pulled-jobs-do-not-count", "Jobs that are pulled do not count under their key.",
-        around(Tables, "enter_lease", lambda enter, tables, lease:
-            enter(tables, lease._replace(limit_key="") if lease.kind is LeaseKind.PULLED else lease)),
+        _leased_as(lambda lease: lease._replace(limit_key="") if lease.kind is LeaseKind.PULLED else lease),
         oracles=(*LIMIT, *MODEL, "store invariant"), case=cases.limited),
     bug("lines-are-not-opened", "The line of a key is not checked when a lease ends.",
         instead(Limiters, "release", lambda limiters, key:
@@ -504,7 +517,7 @@ STARTS: Final = (
         oracles=STUCK, case=cases.limited,
         known="Solid Queue: blocked executions that only a sweep releases"),
     bug("dead-holders-go-on-counting", "A lease that ends with its session still counts under its key.",
-        before(Tables, "remove_lease", _hold_key),
+        before(leases, "free", _hold_key),
         oracles=(*STUCK, *DIFFERENT), case=cases.limited,
         known="semaphores that leak with a dead worker (Solid Queue, gue, sidekiq-limit_fetch)"),
     bug("bursts-are-free", "A start counts from when it comes, not from when it was allowed.",
@@ -514,7 +527,7 @@ STARTS: Final = (
         instead(StartRules, "interval_us", property(lambda rules: max(1, rules.rate_ms * 1000 // rules.rate - 1000))),
         oracles=(*RATE, *MODEL), case=cases.limited),
     bug("rates-are-not-in-snapshots", "A snapshot does not hold how much of a rate is used up.",
-        _restored(lambda store: store.limiters.by_key.values(), lambda each: setattr(each, "closed", False)),
+        _restored(lambda store: store.queues.limiters.by_key.values(), lambda each: setattr(each, "closed", False)),
         oracles=(*DIFFERENT, "store invariant", *RATE, *MODEL), case=cases.limited),
     bug("late-jobs-start", "Only maintenance checks whether a job is too late.",
         around(dispatch, "may_start", lambda may_start, tables, queue, job, rules:
@@ -524,13 +537,11 @@ STARTS: Final = (
     bug("late-jobs-are-not-ended", "Late jobs that no worker takes wait for ever.",
         instead(maintenance, "expire_late", always(0)), oracles=MODEL, case=cases.limited),
     bug("retries-are-too-late", "A job that has started once can still be too late: its retry is discarded.",
-        around(Tables, "set_start_by", lambda change, tables, job_id, start_by_wt:
-            (start_by_wt or job_id not in tables.jobs or tables.jobs[job_id].state != "Processing")
-            and change(tables, job_id, start_by_wt)),
+        around(dispatch, "grant", _keep_start_deadlines),
         oracles=(*MODEL, "store invariant"), case=cases.limited,
         known="Hangfire LatencyTimeout: each state election counts from the creation"),
     bug("put-off-is-a-start", "A job that its worker put off loses its key and its deadline.",
-        instead(leases, "take_back_start", always(None)), oracles=(*LATE, *MODEL), budget=100, case=cases.limited),
+        instead(leases, "undo_start", always(None)), oracles=(*LATE, *MODEL), budget=100, case=cases.limited),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- journals and paused servers

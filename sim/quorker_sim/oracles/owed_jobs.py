@@ -74,4 +74,4 @@ class OwedJobs:
         """Return whether a fetched job holds this job's limit key. Its fetcher may never report."""
         key = job.spec.start.key if job.spec.start is not None else ""
         leases = self._store.leases
-        return bool(key) and any(leases[token].limit_key == key for token in self._store.fetched)
+        return bool(key) and any(leases[token].limit_key == key for token in self._store.leases.fetched)

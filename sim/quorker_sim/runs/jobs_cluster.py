@@ -427,7 +427,7 @@ class JobsCalm:
         for queue in leader.replica.store.queues.values():
             if queue.paused:
                 client.submit(SetQueuePaused(queue.name, paused=False), LOOK_MS)
-        for name in leader.replica.store.paused_servers:
+        for name in leader.replica.store.paused_workers:
             client.submit(SetServerPaused(name, paused=False), LOOK_MS)
 
     def _is_served(self, node: ReplicaNode) -> bool:

@@ -17,19 +17,20 @@ import re
 import zlib
 from collections.abc import Iterator
 from dataclasses import MISSING, fields, is_dataclass
+from inspect import getmodule
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 
-from quorker_core.jobs import levels, snapshot_rows
+from quorker_core.jobs import levels, snapshot
 from quorker_core.jobs.commands import bounds, compound, journal, new_job, recurring
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import encode_entry
 from quorker_core.jobs.levels import NEWEST, RULES, Rules
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import records
+from quorker_core.jobs.tables import job_formats, records, table
 from quorker_core.jobs.tables.limits import Limits
 
 HERE = Path(__file__).parent
@@ -58,12 +59,28 @@ def bound_lines(rules: Rules) -> Iterator[str]:
                 yield f"bound {name} {value}"
 
 
+def row_constants() -> dict[str, int]:
+    """Return the kinds of rows that the tables declare, and the numbers that shape these rows."""
+    modules = {snapshot, *[getmodule(type(each)) for each in JobStore().all_tables]}
+    names = [(name, value) for module in modules for name, value in vars(module).items()]
+    kinds = {name.removesuffix("_ROW"): value for name, value in names if name.endswith("_ROW")}
+    read = [kind for each in JobStore().all_tables for kind in each.readers()]
+    assert sorted([*read, snapshot.END_ROW]) == sorted({*kinds.values()}), "each kind has one reader"
+    return kinds | {
+        "EPOCH_MAX": snapshot.EPOCH_MAX,
+        "INDEX_MAX": snapshot.INDEX_MAX,
+        "LAST_OF_HISTORY": job_formats.LAST_OF_HISTORY,
+        "SEGMENT_ITEMS": table.SEGMENT_ITEMS,
+        "_NEWEST": len(job_formats.spec_row(new_job.NewJob("task"), "batch_id")),
+    }
+
+
 def row_lines(rules: Rules) -> Iterator[str]:
     """The contents of a snapshot: kinds of rows, and the fields of their records."""
     yield f"snapshot mark {rules.mark}"
     later = RULES[NEWEST].rows - rules.rows
-    for name, value in sorted(vars(snapshot_rows).items()):
-        if type(value) is int and name not in later:
+    for name, value in sorted(row_constants().items()):
+        if name not in later:
             yield f"row {name} {value}"
     named = {**vars(journal), **vars(new_job), **vars(records), "Limits": Limits}
     for _, value in sorted(named.items()):

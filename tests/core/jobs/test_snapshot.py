@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from quorker_core.errors import CorruptionError
 from quorker_core.jobs import snapshot
-from quorker_core.jobs import snapshot_rows as rows
 from quorker_core.jobs.commands.catalogue import (
     AddToSet,
     DeleteJob,
@@ -22,8 +21,9 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST, RULES
-from quorker_core.jobs.snapshot import FOOTER_BYTES, BadSnapshot, PackedJobs
+from quorker_core.jobs.snapshot import FOOTER_BYTES, BadSnapshot
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables import collections, jobs, queues, recurring, sessions
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic
@@ -43,7 +43,7 @@ def is_busy(store: JobStore) -> bool:
     kept = (
         store.jobs,
         store.queues,
-        store.jobs.places,
+        store.queues.tracked,
         store.sessions,
         store.leases,
         store.locks,
@@ -62,11 +62,9 @@ def whole(store: JobStore) -> bytes:
 
 
 def test_store_of_these_tests_has_rows_of_each_kind() -> None:
-    view = busy_store().snapshot()
-    kinds = {row[0] for row in (*view.before(), *view.behind())}
-    assert any(view.jobs())
-    assert kinds >= {
-        rows.QUEUE, rows.ENTRIES, rows.SESSION, rows.LEASE, rows.LOCK, rows.UNIQUE_KEY, rows.RECURRING, rows.COLLECTION,
+    assert {row[0] for row in busy_store().snapshot().rows()} >= {
+        queues.QUEUE_ROW, queues.ENTRIES_ROW, jobs.PACKED_JOB_ROW, jobs.UNIQUE_KEY_ROW, sessions.SESSION_ROW,
+        sessions.LEASE_ROW, sessions.LOCK_ROW, recurring.RECURRING_ROW, collections.COLLECTION_ROW,
     }  # fmt: skip
 
 
@@ -128,10 +126,11 @@ def test_digest_is_that_of_the_footer() -> None:
 
 @pytest.mark.slow
 def test_digest_with_cached_jobs_is_the_same() -> None:
-    traffic, packed = StoreTraffic(11), PackedJobs()
-    for _ in traffic.entries(300):
-        assert traffic.store.snapshot().digest(packed) == whole(traffic.store)[-32:]
-    assert packed
+    traffic = StoreTraffic(11)
+    uncached = JobStore(level=traffic.store.level)
+    for data, _ in traffic.entries(300):
+        uncached.apply(traffic.store.applied_index, data)
+        assert traffic.store.digest() == whole(uncached)[-32:]
 
 
 def test_bytes_do_not_depend_on_the_order_of_changes() -> None:
@@ -295,7 +294,7 @@ def test_long_queue_keeps_its_order_after_a_restore() -> None:
     lone.do(EnqueueJobs((NewJob("t", priority=1),)))
     restored = JobStore.restore(lone.store.snapshot().chunks())
     queue = restored.queues["default"]
-    assert [restored.pop_from_queue(queue) for _ in range(701)][1:] == list(ids)
+    assert [restored.queues.pop_next(queue) for _ in range(701)][1:] == list(ids)
 
 
 def test_unresolved_continuations_keep_their_order_after_a_restore() -> None:

@@ -299,7 +299,7 @@ def test_entry_out_of_tokens_refuses_new_jobs_and_dispatches_later() -> None:
     assert len(lone.store.jobs) == 910
     granted = len(outcome.notices)
     assert granted == 1023 - 910
-    assert lone.store.queues_to_dispatch == {"default": None}
+    assert lone.store.queues.to_dispatch == {"default": None}
     assert lone.store.next_due()[0] is not None
     replica = JobStore.restore(lone.store.snapshot().chunks())
     data = encode_entry(0, 0, [encode_group(0, 0, [(0, wire) for wire in lone.store.due(0, 0)])])

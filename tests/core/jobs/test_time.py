@@ -117,7 +117,7 @@ def test_commands_carry_durations_and_no_instants_of_log_time(lone: LoneStore) -
     lone.do(CreateJob("a", "t", b"", "default", (), 100))
     lone.do(AddToSet("s", "v"))
     lone.do(ExpireSet("s", 100))
-    assert lone.job("a").expires_lt == lone.store.collections.next_due() == 877
+    assert lone.job("a").expires_lt == lone.store.collections.next_expiry() == 877
 
 
 def test_repeated_create_fetch_and_lock_have_one_effect(lone: LoneStore) -> None:
@@ -144,7 +144,7 @@ def test_reclaimed_finished_job_keeps_its_expiry_and_is_not_queued(lone: LoneSto
     lone.do(Maintain(300_000))
     assert token not in lone.store.leases
     assert lone.job("a").expires_lt == DAY
-    assert lone.store.jobs.places == {}
+    assert lone.store.queues.tracked == {}
     lone.pass_time(DAY)
     assert lone.store.jobs == {}
 
@@ -155,7 +155,7 @@ def test_finished_job_requeued_by_its_fetcher_keeps_its_expiry(lone: LoneStore) 
     lone.do(SetJobState("a", "Deleted", "", ()))
     lone.do(ExpireJob("a", DAY))
     assert lone.do(RequeueFetched(token)) is True
-    assert (lone.job("a").expires_lt, lone.store.jobs.places) == (DAY, {})
+    assert (lone.job("a").expires_lt, lone.store.queues.tracked) == (DAY, {})
 
 
 def test_longest_durations_at_the_latest_instant_work(lone: LoneStore) -> None:

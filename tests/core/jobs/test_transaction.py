@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -77,12 +78,12 @@ def test_empty_transaction_succeeds(lone: LoneStore) -> None:
 
 
 def test_failed_precondition_changes_nothing(lone: LoneStore) -> None:
-    before = lone.store.collections.freeze()
+    before = lone.store.collections.view()
     reply = batch(lone, create("a"), AddToSet("s", "v"), given=(JobMissing("b"), JobInState("a", ("",))))
     assert reply[:2] == (1, "precondition_failed")
     assert reply[2].startswith("1: ")
     assert lone.store.jobs == {}
-    assert lone.store.collections.freeze() == before
+    assert lone.store.collections.view() == before
 
 
 def prepared(lone: LoneStore) -> tuple[int, int]:
@@ -167,7 +168,7 @@ def test_transaction_without_room_for_its_queues_does_nothing() -> None:
 def test_finishing_jobs_works_in_a_full_store(level: int, answer: str) -> None:
     """At the newest level, the finished job then makes room for a new one."""
     lone = LoneStore(Limits(max_state_bytes=500), level=level)
-    lone.do(create("a"))
+    lone.do(replace(create("a"), args=b"x" * 500))
     done = (SetJobState("a", "Succeeded", "", ()), IncrementCounter("stats:succeeded", 1), ExpireJob("a", 5))
     assert lone.reply(create("b"))[1] == "store_full"
     assert batch(lone, *done)[0] == 0

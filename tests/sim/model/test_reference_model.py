@@ -116,7 +116,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
         case "state":
             store.jobs[one] = store.jobs[one]._replace(failures=1)
         case "queue":
-            store.take_from_queues(two)
+            store.queues.remove_job(store.jobs[two])
         case "counter":
             store.collections.counters.add("k", 1)
         case "lock":

@@ -112,7 +112,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     elif what == "expiry":
         store.jobs["j"] = job._replace(expires_lt=0)
     elif what == "lease":
-        store.remove_lease(store.leases[token])
+        store.leases.remove(store.leases[token])
     else:
         store.locks["r"].owner = "you"
     rejects(lambda: pair.model.compare(store))

@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.bounds import (
     Token,
 )
 from quorker_core.jobs.commands.declaration import COMMANDS, Command, Urgency, declare
-from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire
+from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire, new_jobs_from_wire
 from quorker_core.jobs.commands.storage_api import Precondition, StorageCall
 from quorker_core.jobs.commands.wire_form import from_numbered
 
@@ -150,9 +150,7 @@ class FetchJobs(Command):
 class EnqueueJobs(Command):
     """Enqueue jobs, all or none. Return their ids, in order."""
 
-    jobs: Annotated[
-        tuple[NewJob, ...], bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
-    ]
+    jobs: Annotated[tuple[NewJob, ...], new_jobs_from_wire]
 
 
 @declare(103, level=5, makes_tokens=True)

@@ -6,7 +6,7 @@ Named tuples, because there is one for every job, and these are made and packed 
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import (
@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.bounds import (
     TaskName,
     Token,
 )
-from quorker_core.jobs.commands.wire_form import Wire, from_wire
+from quorker_core.jobs.commands.wire_form import Wire, all_from_wire, from_wire
 
 DEFAULT_QUEUE: Final = "default"
 BATCH_REFERENCE: Final = "batch#"
@@ -134,8 +134,6 @@ class NewJob(NamedTuple):
     start: Annotated[StartRules | None, bounds.maybe(start_rules_from_wire)] = None
 
 
-PlainJob: TypeAlias = tuple[str, bytes, str]
-"""Task, arguments and queue of a job that asks for nothing else."""
 NOTHING_ELSE: Final = tuple(NewJob(""))[3:]
 
 
@@ -161,6 +159,16 @@ class JobGrant(NamedTuple):
 def new_job_from_wire(value: Any) -> NewJob:
     """A `NewJob` out of its array. Raises `BadCommand`."""
     return from_wire(NewJob, bounds.array("job", value))
+
+
+def new_jobs_from_wire(value: Any) -> tuple[NewJob, ...]:
+    """Return the checked jobs of a command. Raises `BadCommand` for the first bad one."""
+    jobs = bounds.array("jobs", value)
+    is_many = 2 < len(jobs) <= bounds.JOBS_PER_COMMAND_MAX
+    return (all_from_wire(NewJob, jobs) if is_many else None) or _one_by_one(jobs)
+
+
+_one_by_one: Final = bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
 
 
 def is_plain(job: NewJob) -> bool:

@@ -8,9 +8,12 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields
+from itertools import groupby, repeat
+from marshal import dumps
 from operator import attrgetter, call
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
 
+from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, Check, array, decoding_level, refuse
 
 Wire: TypeAlias = list[Any]
@@ -104,6 +107,37 @@ def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
     if not shape.required <= len(values) <= len(checks):
         refuse(shape.name, f"has {len(values)} fields, not {shape.required} to {len(checks)}")
     return record_type(*map(_call, checks, values))
+
+
+def all_from_wire(record_type: type[RecordT], rows: Sequence[Any]) -> tuple[RecordT, ...] | None:
+    """Decode many named tuples field by field, so that a value which all share is checked once.
+
+    Returns None if a row is bad. `from_wire` then finds the first one and says why.
+    """
+    if {*map(type, rows)} != {list}:
+        return None
+    shape, most = _shape_of(record_type), field_count(record_type, decoding_level.get())
+    records: list[RecordT] = []
+    for size, alike in groupby(rows, len):
+        if not shape.required <= size <= most:
+            return None
+        try:
+            columns = [*map(_checked_column, shape.checks, zip(*alike, strict=True))]
+        except ValueError:  # `BadCommand`, or a type that no command has
+            return None
+        records += map(
+            new_tuple, repeat(record_type), zip(*columns, *map(repeat, shape.defaults[size:]), strict=False)
+        )
+    return tuple(records)
+
+
+def _checked_column(check: Check[Any], values: tuple[Any, ...]) -> Sequence[Any]:
+    # Equal values are not enough: True and 1.0 equal 1, but a check may accept only one of them.
+    # Version 2 of marshal encodes types and contents, and not which objects are identical.
+    same = values[:1] * len(values)
+    if dumps(values[0], 2) == dumps(values[-1], 2) and dumps(values, 2) == dumps(same, 2):
+        return [check(values[0])] * len(values)
+    return [*map(check, values)]
 
 
 def from_numbered(what: str, wire: Any, known: Mapping[int, type[Any]]) -> Any:

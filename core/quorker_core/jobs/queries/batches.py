@@ -42,12 +42,12 @@ def _callback_fields(tables: Tables, job_id: str) -> Fields:
 
 def batches(tables: Tables, page: Page) -> Fields:
     """Batches in order of creation. A page: {rows, next, total}."""
-    found = [tables.batches[batch_id] for batch_id in page.ids_in(tables.batch_order)]
+    found = [tables.batches[batch_id] for batch_id in page.ids_in(tables.batches.by_creation)]
     is_full = found and len(found) == page.rows
     return {
         "rows": [_batch_fields(each) for each in found],
         "next": found[-1].created if is_full else None,
-        "total": len(tables.batch_order),
+        "total": len(tables.batches.by_creation),
     }
 
 

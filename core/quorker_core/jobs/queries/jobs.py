@@ -30,7 +30,8 @@ from quorker_core.jobs.queries.form import (
 )
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
 from quorker_core.jobs.tables.limiters import LimitQueue
-from quorker_core.jobs.tables.records import Job, Lease, Place, Queue, StateRecord
+from quorker_core.jobs.tables.queues import QueueEntry
+from quorker_core.jobs.tables.records import Job, Lease, Queue, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 
 ARGS_SHOWN_BYTES: Final = 1024
@@ -131,7 +132,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
         "expires_wt": wall_time_at(tables, found.expires_lt),
         "leases": tables.index.fetched.get(job_id, 0) + bool(found.token),
         "lease": _lease_fields(tables, lease) if lease else None,
-        "queues": sorted({queue for queue, *_ in tables.jobs.places_of(job_id)}),
+        "queues": sorted({entry.queue for entry in tables.queues.entries_of(found)}),
         "parent": _parent_fields(tables, found),
         "limit_key": found.spec.start.key if found.spec.start else "",
         "waits_for_limit": _waits_for_limit(tables, found),
@@ -175,14 +176,13 @@ def job_journal(
 
 
 def _waits_for_limit(tables: Tables, of: Job) -> bool:
-    """Whether all its places are in limit queues that may not start a job."""
-    places = tables.jobs.places_of(of.id)
-    return bool(places) and all(_is_held_up(tables, place) for place in places)
+    """Whether all its entries are in limit queues that may not start a job."""
+    entries = tables.queues.entries_of(of)
+    return bool(entries) and all(_is_held_up(tables, entry) for entry in entries)
 
 
-def _is_held_up(tables: Tables, place: Place) -> bool:
-    queue, _, _, key = place
-    return bool(key) and tables.limiters.by_key[key].queues[queue].offer is None
+def _is_held_up(tables: Tables, entry: QueueEntry) -> bool:
+    return bool(entry.key) and tables.queues.limiters.by_key[entry.key].queues[entry.queue].offer is None
 
 
 def _state_fields(record: StateRecord) -> Fields:
@@ -336,19 +336,19 @@ def _queue_entry(tables: Tables, job_id: str) -> Entry:
 def _entries_with_limits(tables: Tables, queue: Queue, start: int, stop: int) -> list[str]:
     """The same, with limited jobs among the others, in the order in which all would start without
     limits."""
-    lines = (limiter.queues.get(queue.name) for limiter in tables.limiters.by_key.values())
+    lines = (limiter.queues.get(queue.name) for limiter in tables.queues.limiters.by_key.values())
     orders = [in_limit_queue(line) for line in lines if line is not None]
     return [job_id for _, _, job_id in islice(merge(_in_levels(queue), *orders), start, stop)]
 
 
 def in_limit_queue(line: LimitQueue) -> Iterator[tuple[int, int, str]]:
-    return ((negative, position, line.entries[position][0]) for negative, position in line.rows)
+    return ((negative, position, line.entries[position].id) for negative, position in line.rows)
 
 
 def _in_levels(queue: Queue) -> Iterator[tuple[int, int, str]]:
     for priority in queue.priorities:
-        lane = queue.levels[priority]
-        for position, job_id in chain(reversed(lane.front.items()), lane.back):
+        level = queue.levels[priority]
+        for position, job_id in chain(reversed(level.front.items()), level.back):
             yield -priority, position, job_id
 
 
@@ -356,14 +356,14 @@ def _entries(_: Tables, queue: Queue, start: int, stop: int) -> list[str]:
     """Job ids of rank `start` (inclusive) to `stop` (exclusive), most urgent first."""
     found: list[str] = []
     for priority in queue.priorities:
-        lane = queue.levels[priority]
-        front = len(lane.front)
+        level = queue.levels[priority]
+        front = len(level.front)
         if start < front:
-            found.extend(islice(reversed(lane.front.values()), max(start, 0), max(stop, 0)))
+            found.extend(islice(reversed(level.front.values()), max(start, 0), max(stop, 0)))
         if stop > front:
-            found.extend(lane.back.page(max(start - front, 0), stop - front))
-        start -= len(lane)
-        stop -= len(lane)
+            found.extend(level.back.page(max(start - front, 0), stop - front))
+        start -= len(level)
+        stop -= len(level)
     return found
 
 

@@ -19,7 +19,7 @@ from quorker_core.jobs.tables.tables import Tables
 def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
     """{key, limit, rate, rate_ms} of limit keys by name, as `limits` lists them: those of the next
     job that waits, else of one that runs. 0 for no limit, also if only a rate keeps the key."""
-    known = tables.limiters.by_key
+    known = tables.queues.limiters.by_key
     running = {lease.limit_key: lease.job_id for lease in tables.leases.values()}
     return [
         {"key": key} | fields_of(_rules(tables, known[key], running.get(key)), "limit", "rate", "rate_ms")
@@ -44,7 +44,7 @@ def limit_jobs(
     `lease`."""
     leases = (lease for lease in tables.leases.values() if lease.limit_key == key)
     running = [fetched_entry(tables, lease)[1] for lease in islice(leases, count)]
-    of = tables.limiters.by_key.get(key)
+    of = tables.queues.limiters.by_key.get(key)
     waiting = [tables.jobs.get(job_id) for job_id in islice(_waiting(of), count)] if of else []
     return {
         "running": [row for row in running if row is not None],

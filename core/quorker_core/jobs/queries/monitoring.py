@@ -54,7 +54,7 @@ def statistics(tables: Tables) -> Fields:
         "awaiting": count(AWAITING),
         "quarantined": count(QUARANTINED),
         "jobs": len(tables.jobs),
-        "limits": len(tables.limiters.by_key),
+        "limits": len(tables.queues.limiters.by_key),
         "limited": sum(queue.limited for queue in tables.queues.values()),
     }
 
@@ -122,7 +122,8 @@ def waiting_since_wt(tables: Tables, queue: Queue) -> int:
         if (first := level.back.first()) is not None:
             found.append(first[1])
     if (offer := queue.open_limits.head) is not None:
-        found.append(tables.limiters.by_key[offer[2]].queues[queue.name].entries[offer[1]][0])
+        _, position, key = offer
+        found.append(tables.queues.limiters.by_key[key].queues[queue.name].entries[position].id)
     jobs = [tables.jobs[job_id] for job_id in found if job_id in tables.jobs]
     return min(map(could_start_wt, jobs), default=0)
 
@@ -171,7 +172,7 @@ def _session_fields(tables: Tables, of: Session) -> Fields:
 
 def _pause_fields(tables: Tables, name: str) -> Fields | None:
     """Who paused the server, why and when; None while it takes jobs."""
-    pause = tables.paused_servers.get(name)
+    pause = tables.paused_workers.get(name)
     return None if pause is None else pause._asdict()
 
 
@@ -214,13 +215,13 @@ def _lock_fields(tables: Tables, of: Lock) -> Fields:
 def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
     """Limit keys by name. `holders`: running jobs; `waiting`: enqueued ones; `next_lt`: the log
     time of the next start that the rate allows, 0 for now; `next_wt`: the same as wall time."""
-    known = tables.limiters.by_key
+    known = tables.queues.limiters.by_key
     return [_limit_fields(tables, known[key]) for key in sorted(known)[start : page_end(start, count)]]
 
 
 def limit(tables: Tables, key: Key) -> Fields | None:
     """One limit key; None when it is not in use."""
-    found = tables.limiters.by_key.get(key)
+    found = tables.queues.limiters.by_key.get(key)
     return _limit_fields(tables, found) if found else None
 
 

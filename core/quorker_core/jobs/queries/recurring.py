@@ -21,7 +21,7 @@ def recurring_list(
     limit: Annotated[int, bounds.whole("limit", 1, PAGE_ROWS_MAX)] = 100,
 ) -> list[Fields]:
     """Those with an id above `after`; the id of the last one asks for the next page."""
-    rows = islice(tables.recurring_ids.since((after,)), limit + 1)
+    rows = islice(tables.recurring.ids.since((after,)), limit + 1)
     ids = [recurring_id for (recurring_id,) in rows if recurring_id != after]
     entries = [tables.recurring[recurring_id] for recurring_id in ids[:limit]]
     return [_fields(entry) | {"args": entry.job.args[:ARGS_SHOWN_BYTES]} for entry in entries]

@@ -67,7 +67,7 @@ def replan(tables: Tables, by_ms: int) -> None:
             entry = entry._replace(plan_wt=wt, next_wt=NOT_PLANNED, revision=tables.applied_index)
         else:
             continue
-        tables.put_recurring(entry)
+        tables.recurring.put(entry)
 
 
 # Slots of cron expressions ------------------------------------------------------------------------
@@ -77,7 +77,7 @@ def has_fired(stretches: Stretches, slot: int) -> bool:
     return any(begin < slot <= end for begin, end in stretches)
 
 
-def go_on(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_wt: int) -> Recurring:
+def advance_plan(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_wt: int) -> Recurring:
     """The plan continues behind these slots, which have just fired, or behind those that it left
     out. Between its beginning and its next slot there is none."""
     if not tables.follows_clock or entry.next_wt == NOT_PLANNED:
@@ -86,8 +86,8 @@ def go_on(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_wt: int
         return entry._replace(plan_wt=max(entry.plan_wt, min(tables.wt, next_wt - 1)))
     if entry.cron:
         begin = entry.plan_wt if slots[0] == entry.next_wt else slots[0] - 1
-        known = tables.fired_slots.get(entry.id, ())
-        tables.fired_slots[entry.id] = _joined((*known, (begin, slots[-1])), slots[-1])
+        known = tables.recurring.fired_slots.get(entry.id, ())
+        tables.recurring.fired_slots[entry.id] = _joined((*known, (begin, slots[-1])), slots[-1])
     return entry._replace(plan_wt=slots[-1])
 
 
@@ -127,21 +127,22 @@ def carry_over(tables: Tables) -> None:
             due_lt = max(1, due_wt + ahead)
             tables.jobs[job_id] = _with_due_lt(job, job.current, due_lt)
             tables.index.delays.add((due_lt, order, job_id))
-    slots = _slots_of_jobs(tables)
+            tables.jobs.pack_if_due()
+    slots = _slots_of_jobs(tables) if tables.recurring else {}
     for entry in list(tables.recurring.values()):
         plan_wt = max(entry.plan_wt, entry.last_slot_wt, min(tables.wt, entry.next_wt - 1))
-        tables.put_recurring(entry._replace(plan_wt=plan_wt))
+        tables.recurring.put(entry._replace(plan_wt=plan_wt))
         if entry.cron and entry.last_slot_wt:
             fired = {*slots.get(entry.id, ()), entry.last_slot_wt}
-            tables.fired_slots[entry.id] = _joined(((slot - 1, slot) for slot in fired), tables.wt)
+            tables.recurring.fired_slots[entry.id] = _joined(((slot - 1, slot) for slot in fired), tables.wt)
 
 
 def _slots_of_jobs(tables: Tables) -> dict[str, list[int]]:
     """By recurring id. Clients may have given other jobs such headers, too."""
     slots: dict[str, list[int]] = {}
-    for job in tables.jobs.full.values():
-        headers = dict(job.spec.headers) if job.spec.headers else {}
-        slot = headers.get(SLOT_HEADER, "")
+    for job in tables.jobs.with_header(SLOT_HEADER):
+        headers = dict(job.spec.headers)
+        slot = headers[SLOT_HEADER]
         if slot.isascii() and slot.isdecimal() and len(slot) <= INSTANT_DIGITS:
             slots.setdefault(headers.get(RECURRING_HEADER, ""), []).append(int(slot))
     return slots

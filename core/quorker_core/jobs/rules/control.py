@@ -20,7 +20,7 @@ from quorker_core.jobs.commands.outcome import NO, OK, YES, Reply, done, rejecte
 from quorker_core.jobs.ordered import Timeline
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.leases import revoke
-from quorker_core.jobs.rules.room import make_room, no_queue_room, no_room
+from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.rules.transitions import KEEP, enter
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, SCHEDULED, WAITING
 from quorker_core.jobs.tables.limits import Limits
@@ -43,9 +43,9 @@ def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
         return _unexpected(job, command)
-    if job.state == ENQUEUED and tables.jobs.places_of(job.id):
+    if job.state == ENQUEUED and tables.queues.entries_of(job):
         return NO
-    refusal = no_queue_room(tables, {job.spec.queue: None})
+    refusal = check_queue_capacity(tables, {job.spec.queue: None})
     if refusal is not None:
         return refusal
     job = _restart(tables, job, ENQUEUED, "requeued")
@@ -71,13 +71,13 @@ def edit_job(tables: Tables, command: EditJob) -> Reply:
     if job.state not in WAITING or job.id in tables.index.fetched:
         return rejected("wrong_state", job.state)
     growth = len(command.args) - len(job.spec.args)
-    refusal = no_room(tables, 0, (job.id,)) if growth > 0 else None
+    refusal = check_capacity(tables, 0, (job.id,)) if growth > 0 else None
     if refusal is not None:
         return refusal
     if growth > 0:
-        make_room(tables, 0, (job.id,))
+        evict_for(tables, 0, (job.id,))
     spec = job.spec._replace(args=command.args)
-    tables.change_job(job, job._replace(spec=spec, size=job.size + growth))
+    tables.jobs.change(job, job._replace(spec=spec, size=job.size + growth))
     return OK
 
 
@@ -94,7 +94,7 @@ def _unexpected(job: Job | None, command: DeleteJob | RequeueJob | RescheduleJob
 def withdraw(tables: Tables, job: Job, reason: str) -> Job:
     """End its lease and remove it from all queues."""
     revoke(tables, job, reason)
-    tables.take_from_queues(job.id)
+    tables.queues.remove_job(job)
     return tables.jobs[job.id]
 
 
@@ -102,7 +102,7 @@ def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (
     """An ended job starts over: with all its attempts, and lost deliveries are forgotten."""
     counted = 0 if job.state in ENDED else KEEP
     job = withdraw(tables, job, why)
-    tables.set_start_by(job.id, 0)  # the caller has decided when it runs
+    tables.start_by.put(job.id, 0)  # the caller has decided when it runs
     return enter(tables, job, state, f"{why} by hand", data, due_wt=due_wt, failures=counted, lost=counted)
 
 
@@ -110,16 +110,16 @@ def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
     """Value: did it change. Author, time and reason are kept while the queue is paused."""
     queue = tables.queues.get(command.queue)
     if queue is None:
-        refusal = no_queue_room(tables, {command.queue: None})
+        refusal = check_queue_capacity(tables, {command.queue: None})
         if refusal is not None or not command.paused:
             return refusal or NO
-        queue = tables.queue(command.queue)
+        queue = tables.queues.ensure(command.queue)
     changed = queue.paused != command.paused
     queue.paused = command.paused
     queue.reason = command.reason if command.paused else ""
     queue.author = command.author if command.paused else ""
     queue.paused_wt = (tables.wt if changed else queue.paused_wt) if command.paused else 0
-    tables.queues_to_dispatch[queue.name] = None
+    tables.queues.to_dispatch[queue.name] = None
     return YES if changed else NO
 
 

@@ -10,15 +10,15 @@ session, unless the entry has run out of tokens.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.new_job import JobGrant, StartRules
 from quorker_core.jobs.commands.outcome import Notice
-from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
-from quorker_core.jobs.rules.transitions import enter, forget_records, release_key, retake_key
+from quorker_core.jobs.rules.transitions import enter, enter_all, forget_records, release_key, retake_key
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
     NO_SERVER,
@@ -42,7 +42,7 @@ def offer_slots(tables: Tables, session: Session) -> None:
     _take_turn(tables, session)
     for name in session.queues:
         if tables.queues[name].length:
-            tables.queues_to_dispatch[name] = None
+            tables.queues.to_dispatch[name] = None
 
 
 def withdraw_slots(tables: Tables, session: Session) -> None:
@@ -58,7 +58,7 @@ def _take_turn(tables: Tables, session: Session) -> None:
     session.turn = tables.order = tables.order + 1
     queues, shares = tables.queues, session.shares
     for name in session.queues:
-        ready = (queues.get(name) or tables.queue(name)).ready
+        ready = queues.ensure(name).ready
         has_capacity = shares is None or shares.has_capacity(name)
         if has_capacity and len(ready) == 1 and session.id in ready:
             continue  # alone in this line
@@ -68,19 +68,19 @@ def _take_turn(tables: Tables, session: Session) -> None:
 
 
 def settle(tables: Tables) -> None:
-    """Grant until no queues_to_dispatch queue has both a job and a ready session."""
-    queues_to_dispatch, queues = tables.queues_to_dispatch, tables.queues
-    while queues_to_dispatch:
-        lines = [queues[name] for name in queues_to_dispatch if name in queues and _can_give(queues[name])]
-        if not lines:
+    """Grant until no marked queue has both a job and a ready session."""
+    marked, queues = tables.queues.to_dispatch, tables.queues
+    while marked:
+        able = [queues[name] for name in marked if name in queues and _can_give(queues[name])]
+        if not able:
             break
         if not tables.tokens_left:
             return  # the next apply continues with these queues
-        if len(lines) == 1:
-            _drain(tables, lines[0])
+        if len(able) == 1:
+            _drain(tables, able[0])
         else:
-            _give_once(tables, lines)
-    queues_to_dispatch.clear()
+            _give_once(tables, able)
+    marked.clear()
 
 
 def _can_give(queue: Queue) -> bool:
@@ -98,9 +98,9 @@ def _drain(tables: Tables, queue: Queue) -> None:
         pass
 
 
-def _give_once(tables: Tables, lines: list[Queue]) -> None:
+def _give_once(tables: Tables, able: list[Queue]) -> None:
     """One grant, to the session whose turn it is, from the non-empty queue that it prefers."""
-    first_in_line = [tables.sessions[next(iter(queue.ready))] for queue in lines]
+    first_in_line = [tables.sessions[next(iter(queue.ready))] for queue in able]
     session = min(first_in_line, key=lambda each: each.turn)
     _give(tables, session, _preferred(tables, session), may_prefer_another=True)
 
@@ -115,21 +115,21 @@ def _preferred(tables: Tables, session: Session) -> Queue:
 
 def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another: bool) -> bool:
     """False if there is nothing to give."""
-    is_alone = len(queue.ready) == 1 and session.shares is None and not may_prefer_another
-    count = plain_jobs.grant_some(tables, session, queue, session.slots - session.busy if is_alone else 1)
-    if not count:
-        job = take_next(tables, queue)
-        if job is None:
-            return False
-        if not session.may_have(job.spec.task):
-            able = _one_with_task(tables, session, queue, job.spec.task)
-            if able is None:
-                put_aside(tables, job)
-                return True
-            session = able
-        granted = grant(tables, session, queue.name, job, _DISPATCHED)
-        tables.outcome.notices.append(new_tuple(Notice, (session.id, "job", granted)))
-    session.busy = busy = session.busy + (count or 1)
+    job = take_next(tables, queue)
+    if job is None:
+        return False
+    jobs = [job]
+    if not session.may_have(job.spec.task):
+        able = _one_with_task(tables, session, queue, job.spec.task)
+        if able is None:
+            defer(tables, job)
+            return True
+        session = able
+    elif len(queue.ready) == 1 and session.shares is None and not may_prefer_another:
+        jobs += _take_followers(tables, session, queue, job)
+    grants = grant(tables, session, queue.name, jobs, _DISPATCHED)
+    tables.outcome.notices += [new_tuple(Notice, (session.id, "job", each)) for each in grants]
+    session.busy = busy = session.busy + len(jobs)
     if session.shares is not None:
         session.shares.count(queue.name, 1)
     if busy < session.slots:
@@ -137,6 +137,27 @@ def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another:
     else:
         withdraw_slots(tables, session)
     return True
+
+
+def _take_followers(tables: Tables, session: Session, queue: Queue, first: Job) -> list[Job]:
+    """Take the jobs that this session would get right after `first`, to grant them together. Start
+    rules end the run, because each start can change which job is next."""
+    most = min(session.slots - session.busy, tables.tokens_left) - 1
+    if most <= 0 or not queue.length or queue.limited or first.spec.start:
+        return []
+    head, taken = tables.queues.peek(queue, most), {first.id: first}
+    for _, job_id in head:
+        job = None if job_id in taken else tables.jobs.get(job_id)
+        if job is None or job.spec.start or not _is_takeable(job) or not session.may_have(job.spec.task):
+            break
+        taken[job_id] = job
+    del taken[first.id]
+    tables.queues.remove_head(queue, head[: len(taken)])
+    return [*taken.values()]
+
+
+def _is_takeable(job: Job) -> bool:
+    return not job.token and job.current is not None and job.current.name in TAKEABLE
 
 
 def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) -> Session | None:
@@ -151,7 +172,7 @@ def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) ->
     return session if any(each.may_have(task) for each in takers) else None
 
 
-def put_aside(tables: Tables, job: Job) -> None:
+def defer(tables: Tables, job: Job) -> None:
     """No server has its task, as during a deployment: it is offered again after as long as it has
     waited, at most half a minute, and quarantined in the end."""
     tables.next_token()  # so that one entry does not put aside more than it could grant
@@ -161,7 +182,7 @@ def put_aside(tables: Tables, job: Job) -> None:
     else:
         since_lt = tables.lt
     waited_ms = tables.lt - since_lt
-    tables.take_from_queues(job.id)
+    tables.queues.remove_job(job)
     if waited_ms >= tables.limits.untaken_ms:
         enter(tables, job, QUARANTINED, f"{NO_SERVER} for {waited_ms // 1000} s")
         return
@@ -180,34 +201,49 @@ def take_next(tables: Tables, queue: Queue) -> Job | None:
     """Take the next job that may run out of the queue; invalid entries are dropped on the way."""
     jobs = tables.jobs
     while queue.has_next and tables.tokens_left:
-        job = jobs.get(tables.pop_from_queue(queue))
-        if job is None:
+        job = jobs.get(tables.queues.pop_next(queue))
+        if job is None or not _is_takeable(job):
             continue
-        _, spec, _, _, current, _, _, _, _, _, token, _, _, _, _, _ = job
-        if token or current is None or current.name not in TAKEABLE:
-            continue
-        if spec.start is None or may_start(tables, queue, job, spec.start):
+        if job.spec.start is None or may_start(tables, queue, job, job.spec.start):
             return job
     return None
 
 
-def grant(tables: Tables, session: Session, queue_name: str, job: Job, kind: LeaseKind) -> JobGrant:
-    """Grant a job to a session: Processing, a new token, a lease."""
-    token = tables.next_token()
-    start_by_wt = tables.start_by.get(job.id, 0) if tables.start_by else 0
-    job = enter(tables, job, PROCESSING, "", (("worker", session.name), ("token", token)), token=token)
-    granted = _granted(job, token, queue_name)
-    lt, timeout_ms = tables.lt, granted.timeout_ms
-    deadline = lt + timeout_ms + tables.limits.timeout_grace_ms if timeout_ms else 0
-    key = started_under(tables, job) if job.spec.start is not None else ""
-    had_key = False
-    if tables.unique_keys and job.spec.unique_ms == UNTIL_START:
-        had_key = release_key(tables, job.id, job.spec)
-    fields = (
-        token, granted.job_id, queue_name, session.id, kind, lt, tables.wt, deadline, key, start_by_wt, had_key,
-    )  # fmt: skip
-    tables.add_lease(new_tuple(Lease, fields))
-    return granted
+def grant(
+    tables: Tables, session: Session, queue_name: str, jobs: Sequence[Job], kind: LeaseKind
+) -> list[JobGrant]:
+    """Grant jobs to a session: each becomes Processing, with a new token and a lease."""
+    tokens, worker = tables.next_tokens(len(jobs)), ("worker", session.name)
+    leases = [
+        _start(tables, session, queue_name, job, token, kind) for job, token in zip(jobs, tokens, strict=True)
+    ]
+    orders = tables.next_orders(len(jobs), 2)  # between two grants, the session takes a turn
+    data = [(worker, ("token", token)) for token in tokens]
+    running = enter_all(tables, jobs, PROCESSING, "", data, orders, tokens=tokens)
+    tables.leases.add(leases)
+    return [_granted(job, job.token, queue_name) for job in running]
+
+
+def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: int, kind: LeaseKind) -> Lease:
+    """Apply what a start does to the job's rate, deadline and unique key, and return its lease."""
+    spec, lt = job.spec, tables.lt
+    deadline_lt = lt + spec.timeout_ms + tables.limits.timeout_grace_ms if spec.timeout_ms else 0
+    start_by_wt = tables.start_by.get(job.id, 0) if spec.start else 0
+    limit_key = started_under(tables, job) if spec.start else ""
+    had_key = spec.unique_ms == UNTIL_START and release_key(tables, job.id, spec)
+    return Lease(
+        token,
+        job.id,
+        queue_name,
+        session.id,
+        kind,
+        lt,
+        tables.wt,
+        deadline_lt,
+        limit_key,
+        start_by_wt,
+        had_key,
+    )
 
 
 def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
@@ -221,13 +257,11 @@ def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
 
 
 def _granted(job: Job, token: int, queue_name: str) -> JobGrant:
-    job_id, spec, _, created_wt, _, _, _, failures, deliveries, _, _, _, _, _, _, _ = job
-    task, args, _, _, timeout_ms, _, _, _, _, _, parent_id, _, headers, _, _, batch_id, _ = spec
-    fields = (
-        job_id, token, queue_name, task, args, failures + 1, timeout_ms, created_wt, deliveries, headers, batch_id, parent_id,
+    spec = job.spec
+    return JobGrant(
+        job.id, token, queue_name, spec.task, spec.args, job.failures + 1, spec.timeout_ms,
+        job.created_wt, job.deliveries, spec.headers, spec.batch_id, spec.parent_id,
     )  # fmt: skip
-    granted: JobGrant = new_tuple(JobGrant, fields)
-    return granted
 
 
 def may_start(tables: Tables, queue: Queue, job: Job, rules: StartRules) -> bool:
@@ -237,7 +271,7 @@ def may_start(tables: Tables, queue: Queue, job: Job, rules: StartRules) -> bool
         tables.next_token()  # so that one entry does not end more than it could grant
         expire(tables, job)
         return False
-    if rules.key and not tables.limiters.admits(rules):  # its place was there before the job was
+    if rules.key and not tables.queues.limiters.admits(rules):  # its place was there before the job was
         tables.append_to_queue(queue.name, job.spec.priority, job.id)
         return False
     return True
@@ -248,16 +282,16 @@ def started_under(tables: Tables, job: Job) -> str:
     rules = job.spec.start
     if rules is None:
         return ""
-    tables.set_start_by(job.id, 0)
+    tables.start_by.put(job.id, 0)
     if rules.rate:
-        tables.limiters.spend(rules, tables.lt)
+        tables.queues.limiters.spend(rules, tables.lt)
     return rules.key
 
 
-def take_back_start(tables: Tables, job: Job, lease: Lease) -> None:
+def undo_start(tables: Tables, job: Job, lease: Lease) -> None:
     """Its worker postponed it: it can be late again, and has its unique key again if that is
     free."""
-    tables.set_start_by(job.id, lease.start_by_wt)
+    tables.start_by.put(job.id, lease.start_by_wt)
     if lease.had_key:
         retake_key(tables, job.id, job.spec)
 
@@ -265,13 +299,13 @@ def take_back_start(tables: Tables, job: Job, lease: Lease) -> None:
 def expire(tables: Tables, job: Job) -> None:
     """Too late: deleted, whatever its state."""
     data = (("start_by_wt", tables.start_by[job.id]),)
-    tables.take_from_queues(job.id)
+    tables.queues.remove_job(job)
     enter(tables, job, DELETED, "expired: not started in time", data)
 
 
 def expire_late(tables: Tables, limit: int) -> int:
     """End up to `limit` jobs that have not started in time. Returns how many."""
-    due = [job_id for start_by_wt, job_id in tables.late.page(0, limit) if start_by_wt <= tables.wt]
+    due = tables.start_by.timers.due(tables.wt, limit)
     for job_id in due:
         expire(tables, tables.jobs[job_id])
     return len(due)
@@ -279,5 +313,5 @@ def expire_late(tables: Tables, limit: int) -> int:
 
 def open_due(tables: Tables) -> None:
     """Open keys whose rate allows another start, a piece at a time."""
-    tables.limiters.open_due(tables.lt, tables.limits.piece)
-    tables.dispatch_opened()
+    tables.queues.limiters.open_due(tables.lt, tables.limits.piece)
+    tables.queues.dispatch_opened()

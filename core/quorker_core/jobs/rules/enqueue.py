@@ -8,21 +8,20 @@ has the rest, so no crash loses one.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
-from operator import attrgetter, itemgetter
+from itertools import groupby, islice
+from operator import attrgetter
 from typing import Any, Final
 
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, EnqueueUnique
-from quorker_core.jobs.commands.new_job import NewJob, PlainJob, is_plain
+from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
-from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.room import (
-    make_batch_room,
-    make_room,
-    no_batch_room,
-    no_queue_room,
-    no_room,
+    check_batch_capacity,
+    check_capacity,
+    check_queue_capacity,
+    evict_for,
+    evict_for_batch,
 )
 from quorker_core.jobs.rules.transitions import (
     create,
@@ -31,7 +30,6 @@ from quorker_core.jobs.rules.transitions import (
     set_latest_start,
     settle_batch,
 )
-from quorker_core.jobs.tables.job_table import QUEUE
 from quorker_core.jobs.tables.lifecycle import (
     AWAITING,
     DELETED,
@@ -44,25 +42,26 @@ from quorker_core.jobs.tables.records import (
     Job,
     JobBatch,
     StateData,
-    UniqueKey,
 )
 from quorker_core.jobs.tables.tables import Tables
 
 _PARENT: Final[Callable[[NewJob], str]] = attrgetter("parent_id")
-_QUEUE: Final[Callable[[PlainJob], str]] = itemgetter(QUEUE)
+_PLACEMENT: Final = attrgetter(
+    "queue", "priority", "delay_ms", "at_wt", "start", "batch_id", "unique_key", "parent_id"
+)
+"""Consecutive jobs that agree in these fields go to the same place, and are created together."""
 
 
 def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     """Value: the ids, in order; for a unique key that is taken, the id of the job that has it."""
     jobs, queues = command.jobs, tables.queues
-    refusal = no_room(tables, len(jobs), _parents(jobs))
-    for spec in jobs:
-        if spec.parent_id or spec.batch_id or spec.queue not in queues:
-            refusal = refusal or no_place(tables, jobs) or _no_batch(tables, jobs)
-            break
-    if refusal is not None:
-        return refusal
-    return (0, make_jobs(tables, jobs))
+    has_targets = [spec for spec in jobs if spec.parent_id or spec.batch_id or spec.queue not in queues]
+    refusal = (check_targets(tables, jobs) or _check_batches(tables, jobs)) if has_targets else None
+    if refusal is None and evict_for(tables, len(jobs), _parents(jobs)):
+        return done(_make_all(tables, jobs))
+    refusal = check_capacity(tables, len(jobs), _parents(jobs)) or refusal  # a full store comes first
+    assert refusal is not None
+    return refusal
 
 
 def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
@@ -80,33 +79,34 @@ def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
     return done((ids, tuple(existed)))
 
 
-def enqueue_plain(tables: Tables, jobs: list[PlainJob]) -> Reply:
-    """`enqueue_jobs` for plain ones."""
-    if not (all(map(tables.queues.__contains__, map(_QUEUE, jobs))) and make_room(tables, len(jobs))):
-        refusal = no_room(tables, len(jobs)) or no_queue_room(tables, dict.fromkeys(map(_QUEUE, jobs)))
-        if refusal is not None:
-            return refusal
-        make_room(tables, len(jobs))
-    return (0, tuple(plain_jobs.enqueue_all(tables, jobs)))
-
-
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
     """The ids, in order. There is room and a place for each (the caller knows)."""
-    make_room(tables, len(jobs), _parents(jobs))
-    if jobs and all(map(is_plain, jobs)):
-        return tuple(plain_jobs.enqueue_all(tables, [job[:3] for job in jobs]))
+    evict_for(tables, len(jobs), _parents(jobs))
+    return _make_all(tables, jobs)
+
+
+def _make_all(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
     made: list[str] = []
-    for spec in jobs:
-        made.append(make(tables, spec, made))
+    for _, alike in groupby(jobs, _PLACEMENT):
+        specs = [*alike]
+        if specs[0].unique_key or specs[0].parent_id:  # each depends on the jobs before it
+            for spec in specs:
+                made.append(make(tables, spec, made))
+        else:
+            made += _create(tables, specs, made)
     return tuple(made)
 
 
-def no_place(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     """May their queues come into being, and is there what they wait for."""
-    return no_queue_room(tables, dict.fromkeys(spec.queue for spec in jobs)) or _no_parent(tables, jobs)
+    return check_queue_capacity(tables, dict.fromkeys(spec.queue for spec in jobs)) or _check_parents(
+        tables, jobs
+    )
 
 
-def held_key(tables: Tables, members: tuple[NewJob, ...], callbacks: tuple[NewJob, ...]) -> Reply | None:
+def check_batch_keys(
+    tables: Tables, members: tuple[NewJob, ...], callbacks: tuple[NewJob, ...]
+) -> Reply | None:
     """A new batch waits only for its own jobs: a unique key of a member may be held by an earlier
     member, but by no other job. A callback needs a key of its own."""
     taken = dict.fromkeys(spec.unique_key for spec in members if spec.unique_key)
@@ -129,7 +129,7 @@ def _parents(jobs: tuple[NewJob, ...]) -> Iterator[str]:
     return map(_PARENT, jobs)
 
 
-def _no_parent(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+def _check_parents(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     for position, spec in enumerate(jobs):
         parent_id = spec.parent_id
         if not parent_id or parent_id in tables.jobs or _is_earlier(parent_id, position):
@@ -141,7 +141,7 @@ def _no_parent(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     return None
 
 
-def _foreign_key(tables: Tables, members: tuple[NewJob, ...]) -> Reply | None:
+def _check_member_keys(tables: Tables, members: tuple[NewJob, ...]) -> Reply | None:
     """A unique key of a new member may be held by a member of the same batch, so that a retry adds
     nothing twice."""
     taken: dict[str, str] = {}
@@ -156,7 +156,7 @@ def _foreign_key(tables: Tables, members: tuple[NewJob, ...]) -> Reply | None:
     return None
 
 
-def _no_batch(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+def _check_batches(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     """A batch takes further members as long as it has not ended."""
     members = tuple([spec for spec in jobs if spec.batch_id])
     for spec in members:
@@ -167,7 +167,7 @@ def _no_batch(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
             return rejected("batch_ended", f"batch {spec.batch_id} is {batch.state}")
         if spec.parent_id == batch.reference:
             return rejected("waits_for_itself", f"a member of batch {spec.batch_id} cannot wait for its end")
-    return _foreign_key(tables, members)
+    return _check_member_keys(tables, members)
 
 
 def _is_earlier(parent_id: str, position: int) -> bool:
@@ -187,7 +187,7 @@ def _holder(tables: Tables, spec: NewJob) -> str | None:
     if unique is None:
         return None
     if not is_taken(tables, unique.key):
-        tables.remove_unique_key(unique)
+        tables.unique_keys.remove(unique)
         return None
     return unique.job_id
 
@@ -198,22 +198,26 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
     `made`: the earlier jobs of the same command, which it may wait for.
     """
     holder = _holder(tables, spec) if spec.unique_key else None
-    if holder is not None:
-        return holder
-    job_id = tables.new_job_id()
+    return holder or _create(tables, [spec], made)[0]
+
+
+def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> list[str]:
+    """Create jobs with the same `_PLACEMENT`, and return their ids. A job with a unique key or a
+    parent comes alone."""
+    spec, ids = specs[0], tables.new_job_ids(len(specs))
     if spec.unique_key:
-        expires = tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0
-        tables.add_unique_key(UniqueKey(spec.unique_key, job_id, expires))
+        tables.unique_keys.add(
+            spec.unique_key, ids[0], tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0
+        )
     if spec.batch_id:
-        join_batch(tables, spec.batch_id)
+        join_batch(tables, spec.batch_id, len(specs))
     if spec.parent_id:
-        _follow(tables, job_id, spec, made)
-    elif (spec.delay_ms or spec.at_wt is not None) and (due_wt := start_of(tables, spec)):
-        create(tables, job_id, spec, SCHEDULED, _due_data(tables, spec, due_wt), due_wt)
+        _follow(tables, ids[0], spec, made)
+    elif due_wt := start_of(tables, spec):
+        create(tables, ids, specs, SCHEDULED, _due_data(tables, spec, due_wt), due_wt)
     else:
-        create(tables, job_id, spec, ENQUEUED)
-        tables.append_to_queue(spec.queue, spec.priority, job_id)
-    return job_id
+        create(tables, ids, specs, ENQUEUED)
+    return ids
 
 
 def _follow(tables: Tables, job_id: str, spec: NewJob, made: Sequence[str]) -> None:
@@ -223,7 +227,7 @@ def _follow(tables: Tables, job_id: str, spec: NewJob, made: Sequence[str]) -> N
         parent_id = made[int(parent_id[1:])]
         spec = spec._replace(parent_id=parent_id)
     state = tables.state_of_parent(parent_id)
-    job = create(tables, job_id, spec, AWAITING, (("parent_id", parent_id), ("on", on)))
+    (job,) = create(tables, [job_id], [spec], AWAITING, (("parent_id", parent_id), ("on", on)))
     if state is None:  # a unique key named a job that has been evicted
         enter(tables, job, DELETED, f"waits for {parent_id}, which was evicted")
     elif is_met(on, state):
@@ -298,17 +302,17 @@ def _due_data(tables: Tables, spec: NewJob, due_wt: int) -> StateData:
 
 def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
     """Value: (batch id, ids of its members, ids of its callbacks). All of it or nothing."""
-    refusal = _no_batch_room(tables, command)
+    refusal = _check_new_batch(tables, command)
     if refusal is not None:
         return refusal
-    make_batch_room(tables, _parents(command.jobs))
+    evict_for_batch(tables, _parents(command.jobs))
     batch_id = tables.new_job_id()
     # It counts itself as pending until all jobs are made, so that it ends only then, also if it is
     # empty.
     batch = JobBatch(
         batch_id, command.name, tables.next_order(), tables.wt, pending=1, retention_ms=command.retention_ms
     )
-    tables.add_batch(batch)
+    tables.batches.add(batch)
     members = make_jobs(tables, tuple([spec._replace(batch_id=batch_id) for spec in command.jobs]))
     callbacks = make_jobs(tables, tuple([_waiting(spec, batch) for spec in command.callbacks]))
     batch = tables.batches[batch_id]
@@ -320,7 +324,9 @@ def _waiting(spec: NewJob, batch: JobBatch) -> NewJob:
     return spec._replace(parent_id=batch.reference)
 
 
-def _no_batch_room(tables: Tables, command: EnqueueBatch) -> Reply | None:
+def _check_new_batch(tables: Tables, command: EnqueueBatch) -> Reply | None:
     jobs = (*command.jobs, *command.callbacks)
-    refusal = no_batch_room(tables, _parents(jobs)) or no_room(tables, len(jobs), _parents(jobs))
-    return refusal or no_place(tables, jobs) or held_key(tables, command.jobs, command.callbacks)
+    refusal = check_batch_capacity(tables, _parents(jobs)) or check_capacity(
+        tables, len(jobs), _parents(jobs)
+    )
+    return refusal or check_targets(tables, jobs) or check_batch_keys(tables, command.jobs, command.callbacks)

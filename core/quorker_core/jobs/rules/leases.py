@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from hashlib import blake2b
-from itertools import islice
 from typing import Final
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX
@@ -20,21 +19,21 @@ from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, Fail
 from quorker_core.jobs.commands.journal import EMPTY, written
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
-from quorker_core.jobs.rules import plain_jobs
 from quorker_core.jobs.rules.clocks import due_data
-from quorker_core.jobs.rules.dispatch import offer_slots, take_back_start
-from quorker_core.jobs.rules.room import make_room, no_room
-from quorker_core.jobs.rules.transitions import add_record, enter
+from quorker_core.jobs.rules.dispatch import offer_slots, undo_start
+from quorker_core.jobs.rules.room import check_capacity, evict_for
+from quorker_core.jobs.rules.transitions import add_record, enter, enter_all
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
     ENDED,
     ENQUEUED,
     FAILED,
+    POSTPONED,
     QUARANTINED,
     SCHEDULED,
     SUCCEEDED,
 )
-from quorker_core.jobs.tables.records import Job, Lease, LeaseKind, Session, StateRecord
+from quorker_core.jobs.tables.records import Job, Lease, LeaseKind, StateData, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
@@ -43,18 +42,14 @@ _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every lease
 
 def free(tables: Tables, lease: Lease) -> None:
     """The lease ends; its slot, if it took one, is offered again."""
-    tables.remove_lease(lease)
-    if lease.kind is _DISPATCHED:
-        _free_slot(tables, lease)
-
-
-def _free_slot(tables: Tables, lease: Lease) -> Session:
+    tables.leases.remove(lease)
+    if lease.kind is not _DISPATCHED:
+        return
     session = tables.sessions[lease.session]
     session.busy -= 1
     if session.shares is not None:
         session.shares.count(lease.queue, -1)
     offer_slots(tables, session)
-    return session
 
 
 def revoke(tables: Tables, job: Job, reason: str) -> None:
@@ -84,7 +79,7 @@ def _return_fetched(tables: Tables, lease: Lease, job: Job) -> None:
     if job.state in ENDED:
         return
     if job.expires_lt:
-        tables.change_job(job, job._replace(expires_lt=0))
+        tables.jobs.change(job, job._replace(expires_lt=0))
     tables.return_to_queue(lease.queue, job.spec.priority, job.id)
 
 
@@ -104,7 +99,7 @@ def lose(tables: Tables, lease: Lease, reason: str) -> None:
         free(tables, lease)
         quarantine(tables, tables.jobs[job.id], lost, reason)
     elif lease.kind == LeaseKind.FETCHED:
-        tables.change_job(job, job._replace(lost=lost))
+        tables.jobs.change(job, job._replace(lost=lost))
         release(tables, lease, reason)
     else:
         free(tables, lease)
@@ -117,62 +112,53 @@ def lose(tables: Tables, lease: Lease, reason: str) -> None:
 
 def quarantine(tables: Tables, job: Job, lost: int, reason: str) -> None:
     revoke(tables, job, reason)  # a storage API call may have fetched it too
-    tables.take_from_queues(job.id)
+    tables.queues.remove_job(job)
     enter(tables, job, QUARANTINED, f"lost {lost} deliveries, the last one because {reason}", lost=lost)
 
 
 REASON_MESSAGE_CHARS: Final = 100
-PUT_OFF: Final = "put off by its worker"
 
 
 def complete_job(tables: Tables, command: CompleteJob) -> Reply:
-    """Result, counters, expiry, continuations, lease and slot: all in this one step."""
-    job_id, token = command.job_id, command.token
-    lease = tables.leases.get(token)
-    if lease and lease.job_id == job_id and _complete_plain(tables, lease, ((token, command.result),)):
-        return OK
-    job = tables.jobs.get(job_id)
-    if lease is None or job is None or job.token != token:
-        return _stale(tables, job_id, token)
-    free(tables, lease)
-    since_wt = lease.since_wt
-    latency_ms = since_wt - (could_start_wt(job, STARTED) if tables.knows_waits else job.created_wt)
-    duration_ms = tables.wt - since_wt
-    data = (
-        ("latency_ms", max(0, latency_ms)),  # the clock may have been set back
-        ("duration_ms", max(0, duration_ms)),
-        ("token", token),
-    )
-    enter(tables, job, SUCCEEDED, "", data, result=command.result)
+    """Store the result of one job, unless the token is stale."""
+    lease = tables.leases.get(command.token)
+    if (
+        lease is None
+        or lease.job_id != command.job_id
+        or _complete(tables, [command.token], [command.result])
+    ):
+        return _stale(tables, command.job_id, command.token)
     return OK
 
 
 def complete_jobs(tables: Tables, command: CompleteJobs) -> Reply:
+    """Store the results of several jobs, and reply with the tokens that were stale."""
     if len(command.tokens) != len(command.results):
         return rejected("bad_command", "there must be one result for each token")
-    reports, at = [*zip(command.tokens, command.results, strict=True)], 0
-    refused: list[int] = []
-    while at < len(reports):
-        token, result = reports[at]
+    return done(_complete(tables, command.tokens, command.results))
+
+
+def _complete(tables: Tables, tokens: Iterable[int], results: Iterable[bytes]) -> tuple[int, ...]:
+    """End the leases of these tokens, and let their jobs succeed. Return the stale tokens."""
+    stale: list[int] = []
+    ends: list[tuple[Job, StateData, int, bytes]] = []
+    for token, result in zip(tokens, results, strict=True):
         lease = tables.leases.get(token)
-        count = _complete_plain(tables, lease, islice(reports, at, None)) if lease else 0
-        if not count and (not lease or complete_job(tables, CompleteJob(lease.job_id, token, result)) != OK):
-            refused.append(token)
-        at += count or 1
-    return done(tuple(refused))
-
-
-def _complete_plain(tables: Tables, lease: Lease, reports: Iterable[tuple[int, bytes]]) -> int:
-    """The first report, which is for this lease, and the next ones that change no turn. Returns how
-    many; 0 if it is not for a plain job."""
-    if not plain_jobs.is_running(tables, lease):
-        return 0
-    session = _free_slot(tables, lease)
-    if not session.turn or session.shares is not None:
-        reports = islice(reports, 1)
-    count = plain_jobs.succeed_some(tables, session, tables.queues[lease.queue], reports)
-    session.busy -= count - 1
-    return count
+        job = tables.jobs.get(lease.job_id) if lease else None
+        if lease is None or job is None or job.token != token:
+            stale.append(token)
+            continue
+        free(tables, lease)
+        latency_ms = lease.since_wt - (could_start_wt(job, STARTED) if tables.knows_waits else job.created_wt)
+        duration_ms = tables.wt - lease.since_wt
+        if latency_ms < 0 or duration_ms < 0:  # the clock was set back
+            latency_ms, duration_ms = max(0, latency_ms), max(0, duration_ms)
+        data = ("latency_ms", latency_ms), ("duration_ms", duration_ms), ("token", token)
+        ends.append((job, data, tables.next_order(), result))
+    if ends:
+        jobs, timings, orders, accepted = zip(*ends, strict=True)
+        enter_all(tables, jobs, SUCCEEDED, "", timings, orders, results=accepted)
+    return tuple(stale)
 
 
 def fail_job(tables: Tables, command: FailJob) -> Reply:
@@ -202,8 +188,8 @@ def release_job(tables: Tables, command: ReleaseJob) -> Reply:
         return OK
     free(tables, lease)
     due_wt = tables.wt + command.delay_ms
-    job = enter(tables, job, SCHEDULED, PUT_OFF, due_data(tables, due_wt, command.delay_ms), due_wt=due_wt)
-    take_back_start(tables, job, lease)
+    job = enter(tables, job, SCHEDULED, POSTPONED, due_data(tables, due_wt, command.delay_ms), due_wt=due_wt)
+    undo_start(tables, job, lease)
     return OK
 
 
@@ -213,13 +199,13 @@ def write_journal(tables: Tables, command: WriteJournal) -> Reply:
     if held is None:
         return _stale(tables, command.job_id, command.token)
     _, job = held
-    refusal = no_room(tables, 0)
+    refusal = check_capacity(tables, 0)
     if refusal is not None:
         return refusal
-    make_room(tables, 0)
+    evict_for(tables, 0)
     journal = tables.journals.get(job.id, EMPTY)
-    news = command.progress, command.lines, command.dropped
-    tables.set_journal(job.id, written(journal, *news, job.failures + 1, tables.wt))
+    report = command.progress, command.lines, command.dropped
+    tables.journals.put(job.id, written(journal, *report, job.failures + 1, tables.wt))
     return OK
 
 

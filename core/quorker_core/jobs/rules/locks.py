@@ -42,7 +42,7 @@ def _take(tables: Tables, command: AcquireLock, session: Session | None) -> Repl
     if len(tables.locks) >= tables.limits.max_locks:
         return rejected("store_full", f"there are {len(tables.locks)} locks")
     lock = Lock(command.resource)
-    tables.add_lock(lock)
+    tables.locks.add(lock)
     _hold(tables, lock, session, command.ttl_ms, 0)
     return done(("granted", lock.token))
 
@@ -53,7 +53,7 @@ def _hold(tables: Tables, lock: Lock, session: Session | None, ttl_ms: int, tick
     lock.owner = ""
     lock.granted_wt = tables.wt
     lock.session = session.id if session else 0
-    tables.set_lock_expiry(lock, tables.lt + ttl_ms if ttl_ms else 0)
+    tables.locks.set_expiry(lock, tables.lt + ttl_ms if ttl_ms else 0)
     if session is not None and not ttl_ms:
         session.locks[lock.token] = lock.resource
 
@@ -86,12 +86,11 @@ def pass_on(tables: Tables, lock: Lock) -> None:
     """The lock is let go: to the first waiter, or it is gone."""
     _unbind(tables, lock)
     if not lock.waiters:
-        tables.set_lock_expiry(lock, 0)
-        tables.drop_lock(lock)
+        tables.locks.remove(lock)
         return
     if not tables.tokens_left:  # expired without a holder: the next command that needs it passes it
         lock.session, lock.owner = 0, ""
-        tables.set_lock_expiry(lock, max(1, tables.lt))
+        tables.locks.set_expiry(lock, max(1, tables.lt))
         return
     waiter = lock.waiters.pop(next(iter(lock.waiters)))
     session = tables.sessions[waiter.session]
@@ -126,13 +125,13 @@ def try_lock(tables: Tables, command: TryLock) -> int:
         if len(tables.locks) >= tables.limits.max_locks:
             return 0
         lock = Lock(command.resource)
-        tables.add_lock(lock)
+        tables.locks.add(lock)
         _hold(tables, lock, None, max(1, command.lease_ms), 0)
         lock.owner = command.owner
         return lock.token
     if lock.owner != command.owner:
         return 0
-    tables.set_lock_expiry(lock, max(lock.expires_lt, tables.lt + command.lease_ms))
+    tables.locks.set_expiry(lock, max(lock.expires_lt, tables.lt + command.lease_ms))
     return lock.token
 
 
@@ -147,7 +146,7 @@ def unlock(tables: Tables, command: Unlock) -> bool:
 
 def expire_locks(tables: Tables, limit: int) -> int:
     """Pass on or drop up to `limit` locks past their time. Returns how many."""
-    due = [resource for expires_lt, resource in tables.lock_expiry.page(0, limit) if expires_lt <= tables.lt]
+    due = tables.locks.expiry.due(tables.lt, limit)
     for resource in due:
         pass_on(tables, tables.locks[resource])
     return len(due)

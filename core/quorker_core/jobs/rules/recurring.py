@@ -23,9 +23,9 @@ from quorker_core.jobs.commands.recurring import (
     TriggerRecurring,
     dates_of,
 )
-from quorker_core.jobs.rules.clocks import NOT_PLANNED, go_on, has_fired
+from quorker_core.jobs.rules.clocks import NOT_PLANNED, advance_plan, has_fired
 from quorker_core.jobs.rules.enqueue import make
-from quorker_core.jobs.rules.room import make_room, no_queue_room, no_room
+from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.tables.records import Recurring
 from quorker_core.jobs.tables.tables import Tables
 
@@ -45,12 +45,12 @@ def set_recurring(tables: Tables, command: SetRecurring) -> Reply:
     old = tables.recurring.get(command.recurring_id)
     if old is not None and not old.error and _declared(old) == _declared(command):
         return NO
-    refusal = no_room(tables, 0) or _no_recurring_room(tables, old)
+    refusal = check_capacity(tables, 0) or _check_recurring_capacity(tables, old)
     if refusal is not None:
         return refusal
     if command.every_ms:
-        tables.fired_slots.pop(command.recurring_id, None)
-    tables.put_recurring(_changed(tables, old, command))
+        tables.recurring.fired_slots.pop(command.recurring_id, None)
+    tables.recurring.put(_changed(tables, old, command))
     return YES
 
 
@@ -59,7 +59,7 @@ def _declared(entry: Recurring | SetRecurring) -> dict[str, Any]:
     return {**{name: getattr(entry, name) for name in DECLARED}, "start_wt": start_wt, "end_wt": end_wt}
 
 
-def _no_recurring_room(tables: Tables, old: Recurring | None) -> Reply | None:
+def _check_recurring_capacity(tables: Tables, old: Recurring | None) -> Reply | None:
     count, limit = len(tables.recurring), tables.limits.max_recurring
     if old is None and count >= limit:
         return rejected("store_full", f"there are {count} recurring jobs of {limit}")
@@ -88,7 +88,7 @@ def remove_recurring(tables: Tables, command: RemoveRecurring) -> Reply:
     entry = tables.recurring.get(command.recurring_id)
     if entry is None:
         return NO
-    tables.remove_recurring(entry)
+    tables.recurring.remove(entry)
     return YES
 
 
@@ -109,7 +109,7 @@ def pause_recurring(tables: Tables, command: PauseRecurring) -> Reply:
             next_wt=NOT_PLANNED,
         )
     reason, author = (command.reason, command.author) if command.paused else ("", "")
-    tables.put_recurring(entry._replace(reason=reason, author=author))
+    tables.recurring.put(entry._replace(reason=reason, author=author))
     return YES if changed else NO
 
 
@@ -117,11 +117,11 @@ def trigger_recurring(tables: Tables, command: TriggerRecurring) -> Reply:
     entry = tables.recurring.get(command.recurring_id)
     if entry is None:
         return _unknown(command.recurring_id)
-    refusal = no_room(tables, 1) or no_queue_room(tables, {entry.job.queue: None})
+    refusal = check_capacity(tables, 1) or check_queue_capacity(tables, {entry.job.queue: None})
     if refusal is not None:
         return refusal
     job_id, entry = _make_job(tables, entry, ())
-    tables.put_recurring(entry)
+    tables.recurring.put(entry)
     return done(job_id)
 
 
@@ -149,7 +149,9 @@ def advance_recurring(tables: Tables, command: AdvanceRecurring) -> Reply:
 
 def has_capacity(tables: Tables, entry: Recurring, jobs: int) -> bool:
     """May so many jobs of this entry be made now."""
-    return no_room(tables, jobs) is None and no_queue_room(tables, {entry.job.queue: None}) is None
+    return (
+        check_capacity(tables, jobs) is None and check_queue_capacity(tables, {entry.job.queue: None}) is None
+    )
 
 
 def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
@@ -160,7 +162,7 @@ def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
         and step.from_wt == entry.next_wt
         and (len(step.slots) <= 1 or entry.misfire != "once")
         and all(map(entry.is_within_dates, step.slots))
-        and not any(has_fired(tables.fired_slots.get(entry.id, ()), slot) for slot in step.slots)
+        and not any(has_fired(tables.recurring.fired_slots.get(entry.id, ()), slot) for slot in step.slots)
     )
     return same and _goes_forward(entry, step) and all(slot <= tables.wt for slot in step.slots[-1:])
 
@@ -185,15 +187,15 @@ def _advance(tables: Tables, entry: Recurring, step: Step) -> list[Fired]:
         job_id, entry = _make_job(tables, entry, ((SLOT_HEADER, str(slot)),))
         entry = entry._replace(last_slot_wt=slot)
         fired.append((entry.id, slot, job_id))
-    entry = go_on(tables, entry, step.slots, step.next_wt)
-    tables.put_recurring(entry._replace(next_wt=step.next_wt, error=step.error))
+    entry = advance_plan(tables, entry, step.slots, step.next_wt)
+    tables.recurring.put(entry._replace(next_wt=step.next_wt, error=step.error))
     return fired
 
 
 def _make_job(tables: Tables, entry: Recurring, headers: Headers) -> tuple[str, Recurring]:
     """The job, or the one that holds its unique key; and the entry with what has happened."""
     own = ((RECURRING_HEADER, entry.id), *headers)
-    make_room(tables, 1)
+    evict_for(tables, 1)
     count = len(tables.jobs)
     job_id = make(tables, entry.job._replace(headers=(*entry.job.headers, *own)))
     if len(tables.jobs) == count:

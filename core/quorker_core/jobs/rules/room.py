@@ -15,7 +15,6 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.rules.transitions import forget_member
-from quorker_core.jobs.tables.job_table import JobRow, size_of_plain, state_and_order
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED
 from quorker_core.jobs.tables.records import Job, JobBatch
 from quorker_core.jobs.tables.tables import Tables
@@ -35,7 +34,7 @@ def has_capacity(tables: Tables, jobs: int) -> bool:
     return len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
 
 
-def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
+def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
     """A full store refuses new jobs first; work that finishes jobs continues. `needed`: ids of jobs
     that the command names."""
     if has_capacity(tables, jobs) or _enough(tables, jobs, needed):
@@ -46,49 +45,48 @@ def no_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | No
     return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
 
 
-def make_room(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
-    """Evict what `no_room` counts on, right before the jobs are made. False, without effect, if
-    that refuses them."""
+def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
+    """Evict ended jobs until the new ones fit. Return False, without effect, if
+    they cannot fit."""
     if has_capacity(tables, jobs):
         return True
     found = _enough(tables, jobs, needed)
-    for job_id, row in found.items():
-        evict(tables, job_id, row)
-    tables.outcome.evicted += found
+    for job in found:
+        evict(tables, job)
+        tables.outcome.evicted.append(job.id)
     return bool(found)
 
 
-def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> dict[str, JobRow]:
+def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job]:
     """Ended jobs that make enough room together; empty if there are not enough.
 
     If the limits were lowered, one entry cannot evict the whole surplus. Then new jobs are taken
     meanwhile, as the store shrinks with each entry.
     """
     if not tables.makes_room:
-        return {}
+        return []
     limits = tables.limits
     too_many = len(tables.jobs) + jobs - limits.max_jobs
     too_large = tables.state_bytes - limits.max_state_bytes + 1
     most = jobs + max(0, SURPLUS_MAX - len(tables.outcome.evicted))
-    found: dict[str, JobRow] = {}
-    for job_id, row in _ended(tables, most, set(needed)):
-        found[job_id] = row
-        if too_large > 0:
-            too_large -= row.size if type(row) is Job else size_of_plain(row)
+    found: list[Job] = []
+    for job in _ended(tables, most, set(needed)):
+        found.append(job)
+        too_large -= job.size
         if (len(found) >= too_many and too_large <= 0) or len(found) >= most:
             return found
-    return {}
+    return []
 
 
-def _ended(tables: Tables, most: int, needed: Collection[str]) -> Iterator[tuple[str, JobRow]]:
-    """Jobs that may go, the soonest to expire first."""
-    index, places, unresolved = tables.index, tables.jobs.places, tables.unresolved
-    for _, _, job_id in islice(index.retention, most + PASSED_OVER_MAX):
-        row = tables.jobs.row_of(job_id) or ()
-        state, order = state_and_order(row)
-        is_waited_for = job_id in index.children or job_id in unresolved or job_id in places
-        if state in ENDED and not is_waited_for and job_id not in needed and _is_old(tables, state, order):
-            yield job_id, row
+def _ended(tables: Tables, most: int, needed: Collection[str]) -> Iterator[Job]:
+    """Yield the jobs that may be evicted, the soonest to expire first."""
+    for _, _, job_id in islice(tables.index.retention, most + PASSED_OVER_MAX):
+        if job_id in tables.index.children or job_id in tables.unresolved or job_id in needed:
+            continue
+        job = tables.jobs[job_id]
+        state = job.state
+        if state in ENDED and _is_old(tables, state, job.order) and not tables.queues.entries_of(job):
+            yield job
 
 
 def _is_old(tables: Tables, state: str, order: int) -> bool:
@@ -121,27 +119,21 @@ def begin_ages(tables: Tables) -> None:
         tables.ages.append((tables.lt, 0))
 
 
-def evict(tables: Tables, job_id: str, row: JobRow) -> int:
-    """Remove a job and its queue entries; returns how many of these there were. The row of a plain
-    job is one from `JobIndex.retention`."""
-    orphans = tables.take_from_queues(job_id) if type(row) is Job or job_id in tables.jobs.places else 0
-    if type(row) is not Job:
-        tables.remove_succeeded(job_id, row)
-        return orphans
-    key = row.spec.unique_key
-    unique = tables.unique_keys.get(key) if key else None
-    if unique is not None and unique.job_id == job_id and not unique.expires_lt:
-        tables.remove_unique_key(unique)
-    tables.remove_job(row)
-    if row.spec.batch_id:
-        forget_member(tables, row.spec.batch_id, row.state)
-    return orphans
+def evict(tables: Tables, job: Job) -> int:
+    """Remove a job from the store, and return how many queue entries it had."""
+    unique = tables.unique_keys.get(job.spec.unique_key)
+    if unique is not None and unique.job_id == job.id and not unique.expires_lt:
+        tables.unique_keys.remove(unique)
+    entries = tables.remove_job(job)
+    if job.spec.batch_id:
+        forget_member(tables, job.spec.batch_id, job.state)
+    return entries
 
 
 # --- batches and queues ---
 
 
-def no_batch_room(tables: Tables, needed: Iterable[str]) -> Reply | None:
+def check_batch_capacity(tables: Tables, needed: Iterable[str]) -> Reply | None:
     """May another batch come into being. An ended one that nothing waits for makes room."""
     count, limit = len(tables.batches), tables.limits.max_batches
     if count < limit or _ended_batch(tables, needed):
@@ -149,21 +141,21 @@ def no_batch_room(tables: Tables, needed: Iterable[str]) -> Reply | None:
     return rejected("store_full", f"there are {count} batches of {limit}")
 
 
-def make_batch_room(tables: Tables, needed: Iterable[str]) -> None:
+def evict_for_batch(tables: Tables, needed: Iterable[str]) -> None:
     batch = _ended_batch(tables, needed) if len(tables.batches) >= tables.limits.max_batches else None
     if batch is not None:
-        tables.remove_batch(batch)
+        tables.batches.remove(batch)
 
 
 def _ended_batch(tables: Tables, needed: Iterable[str]) -> JobBatch | None:
     if not tables.makes_room:
         return None
-    batches = (tables.batches[batch_id] for _, batch_id in islice(tables.batch_expiry, PASSED_OVER_MAX))
+    batches = (tables.batches[batch_id] for _, batch_id in islice(tables.batches.expiry, PASSED_OVER_MAX))
     is_needed = {*needed, *tables.index.read_later, *tables.unresolved}
     return next((batch for batch in batches if batch.reference not in is_needed), None)
 
 
-def no_queue_room(tables: Tables, names: dict[str, None]) -> Reply | None:
+def check_queue_capacity(tables: Tables, names: dict[str, None]) -> Reply | None:
     """May these queues come into being."""
     limit, count = tables.limits.max_queues, len(tables.queues)
     fresh = sum(name not in tables.queues for name in names)
@@ -187,5 +179,5 @@ def drop_unused_queues(tables: Tables) -> int:
     """Returns how many there were."""
     names = unused_queues(tables)
     for name in names:
-        tables.drop_queue(name)
+        del tables.queues[name]
     return len(names)

@@ -6,7 +6,6 @@ jobs are released), replaced by a restarted process, or expired (its deliveries 
 
 from __future__ import annotations
 
-from heapq import heappop, heappush, heapreplace
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import (
@@ -25,7 +24,7 @@ from quorker_core.jobs.commands.outcome import NO, OK, YES, ApplyResult, Notice,
 from quorker_core.jobs.rules.dispatch import grant, held_grants, offer_slots, take_next, withdraw_slots
 from quorker_core.jobs.rules.leases import lose, release
 from quorker_core.jobs.rules.locks import release_locks
-from quorker_core.jobs.rules.room import no_queue_room
+from quorker_core.jobs.rules.room import check_queue_capacity
 from quorker_core.jobs.tables.records import LeaseKind, ServerPause, Session, Shares
 from quorker_core.jobs.tables.tables import Tables
 
@@ -36,21 +35,14 @@ NEEDS_SESSION: Final = rejected("no_session", "this command belongs to a session
 def open_session(tables: Tables, command: OpenSession) -> Reply:
     """Value: the id. The same nonce finds the session that it opened, while that lives."""
     nonce = tables.sequence
-    opened = tables.by_nonce.get(nonce)
+    opened = tables.sessions.by_nonce.get(nonce)
     if opened is not None:
         return done(opened)
     if len(tables.sessions) >= tables.limits.max_sessions:
         return rejected("too_many_sessions", f"there are {len(tables.sessions)}")
     session = Session(tables.next_token(), command.name, nonce, command.ttl_ms, tables.lt, tables.wt)
-    add_session(tables, session)
+    tables.sessions.add(session)
     return done(session.id)
-
-
-def add_session(tables: Tables, session: Session) -> None:
-    tables.sessions[session.id] = session
-    tables.by_nonce[session.nonce] = session.id
-    tables.by_name.setdefault(session.name, {})[session.id] = None
-    heappush(tables.session_expiry, (session.expires_lt, session.id))
 
 
 def replace_sessions(tables: Tables, command: ReplaceSessions) -> Reply:
@@ -58,7 +50,7 @@ def replace_sessions(tables: Tables, command: ReplaceSessions) -> Reply:
     own = tables.session
     if own is None:
         return NEEDS_SESSION
-    older = [session_id for session_id in tables.by_name[own.name] if session_id < own.id]
+    older = [session_id for session_id in tables.sessions.by_name[own.name] if session_id < own.id]
     for session_id in older:
         end_session(tables, tables.sessions[session_id], "replaced by a newer session", lost=True)
     return done(len(older))
@@ -104,12 +96,7 @@ def end_session(tables: Tables, session: Session, reason: str, *, lost: bool) ->
         if token in session.leases:  # a quarantine may have taken it along
             (lose if lost else release)(tables, tables.leases[token], why)
     release_locks(tables, session)
-    del tables.sessions[session.id]
-    del tables.by_nonce[session.nonce]
-    siblings = tables.by_name[session.name]
-    del siblings[session.id]
-    if not siblings:
-        del tables.by_name[session.name]
+    tables.sessions.remove(session)
     tables.outcome.notices.append(Notice(session.id, "session_closed", reason))
 
 
@@ -129,41 +116,6 @@ def resume(tables: Tables, session: Session) -> None:
     _give_slots(tables, session)
 
 
-def due_sessions(tables: Tables, lt: int, limit: int) -> list[int]:
-    """Ids of sessions that have expired at `lt`, with about `limit` leases together."""
-    heap = tables.session_expiry
-    due: list[int] = []
-    leases = 0
-    while heap and heap[0][0] <= lt and leases <= limit and len(due) < limit:
-        session_id = heap[0][1]
-        session = tables.sessions.get(session_id)
-        if session is None:
-            heappop(heap)
-        elif session.expires_lt > heap[0][0]:
-            heapreplace(heap, (session.expires_lt, session_id))
-        else:
-            heappop(heap)
-            due.append(session_id)
-            leases += len(session.leases)
-    for session_id in due:
-        heappush(heap, (tables.sessions[session_id].expires_lt, session_id))
-    return due
-
-
-def next_session_expiry(tables: Tables) -> int | None:
-    """When the first session ends unless it is renewed, or None."""
-    heap = tables.session_expiry
-    while heap:
-        session = tables.sessions.get(heap[0][1])
-        if session is None:
-            heappop(heap)
-        elif session.expires_lt > heap[0][0]:
-            heapreplace(heap, (session.expires_lt, session.id))
-        else:
-            return session.expires_lt
-    return None
-
-
 def subscribe(tables: Tables, command: Subscribe) -> Reply:
     """Replaces the last subscription. Without slots no more jobs are granted; running ones
     continue."""
@@ -177,7 +129,7 @@ def subscribe(tables: Tables, command: Subscribe) -> Reply:
         return rejected(
             "bad_shares", f"{len(queues)} different queues need as many weights and slots, or none"
         )
-    refusal = no_queue_room(tables, queues)
+    refusal = check_queue_capacity(tables, queues)
     if refusal is not None:
         return refusal
     withdraw_slots(tables, session)
@@ -191,14 +143,14 @@ def subscribe(tables: Tables, command: Subscribe) -> Reply:
 
 def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
     """Of one that is paused already, reason and author are replaced."""
-    name, pauses = command.name, tables.paused_servers
+    name, pauses = command.name, tables.paused_workers
     before = pauses.get(name)
     if not command.paused:
         if before is not None:
             del pauses[name]
             _give_slots_to_all(tables, name)
         return YES if before else NO
-    if before is None and name not in tables.by_name:
+    if before is None and name not in tables.sessions.by_name:
         return rejected("not_found", f"no server {name} is connected")
     pauses[name] = ServerPause(command.reason, command.author, before.since_wt if before else tables.wt)
     if before is None:
@@ -209,19 +161,19 @@ def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
 
 def _forget_pauses(tables: Tables) -> None:
     """Drop the oldest pauses of servers that are gone, so that they do not pile up."""
-    gone = [name for name in tables.paused_servers if name not in tables.by_name]
-    for name in gone[: max(0, len(tables.paused_servers) - PAUSES_MAX)]:
-        del tables.paused_servers[name]
+    gone = [name for name in tables.paused_workers if name not in tables.sessions.by_name]
+    for name in gone[: max(0, len(tables.paused_workers) - PAUSES_MAX)]:
+        del tables.paused_workers[name]
 
 
 def _give_slots_to_all(tables: Tables, name: str) -> None:
-    for session_id in tables.by_name.get(name, ()):
+    for session_id in tables.sessions.by_name.get(name, ()):
         _give_slots(tables, tables.sessions[session_id])
 
 
 def _give_slots(tables: Tables, session: Session) -> None:
     """None while the server is paused or suspended, else as many as it asked for."""
-    is_idle = session.suspended or session.name in tables.paused_servers
+    is_idle = session.suspended or session.name in tables.paused_workers
     session.slots = 0 if is_idle else session.asked
     withdraw_slots(tables, session)
     offer_slots(tables, session)
@@ -244,16 +196,16 @@ def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
     session = tables.session
     if session is None:
         return NEEDS_SESSION
-    is_paused = session.name in tables.paused_servers
-    room = 0 if is_paused else min(command.limit, tables.limits.max_session_leases - len(session.leases))
+    is_paused = session.name in tables.paused_workers
+    most = 0 if is_paused else min(command.limit, tables.limits.max_session_leases - len(session.leases))
     granted: list[Value] = []
     for name in command.queues:
         queue = tables.queues.get(name)
-        while queue is not None and len(granted) < room and not queue.paused:
+        while queue is not None and len(granted) < most and not queue.paused:
             job = take_next(tables, queue)
             if job is None:
                 break
-            granted.append(grant_to_wire(grant(tables, session, name, job, LeaseKind.PULLED)))
+            granted += map(grant_to_wire, grant(tables, session, name, [job], LeaseKind.PULLED))
     return done(tuple(granted))
 
 

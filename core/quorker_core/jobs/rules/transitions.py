@@ -6,13 +6,16 @@ whether a change is wanted, and handles the lease and the queues.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
+from itertools import repeat
 from typing import Final
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd
+from quorker_core.jobs.tables.batches import MEMBER_COUNTS
 from quorker_core.jobs.tables.lifecycle import (
     AWAITING,
     DELETED,
@@ -22,53 +25,86 @@ from quorker_core.jobs.tables.lifecycle import (
     FINAL,
     NO_STATE,
     PROCESSING,
-    QUARANTINED,
     SCHEDULED,
     SUCCEEDED,
     TRANSITIONS,
     is_legal,
 )
 from quorker_core.jobs.tables.records import (
-    JOB_BYTES,
     Job,
     JobBatch,
     StateData,
     StateRecord,
-    UniqueKey,
-    weigh,
 )
+from quorker_core.jobs.tables.table import Weights
 from quorker_core.jobs.tables.tables import Tables
 
 KEEP: Final = -1
+_NO_TOKENS: Final = repeat(0)
+_NO_RESULTS: Final = repeat(None)
 
 
 def create(
-    tables: Tables, job_id: str, spec: NewJob, name: str = NO_STATE, data: StateData = (), due_wt: int = 0
-) -> Job:
-    """A new job, in its first state, or in none."""
-    history = _first_history(tables, name, data) if name else ()
-    size = JOB_BYTES + sum(map(weigh, history))
-    job = _new_job(job_id, spec, tables.next_order(), tables.wt, history, due_wt, size)
-    tables.add_job(job)
-    if spec.start is not None:
-        tables.set_start_by(job_id, spec.start.by_wt)
-        if name != AWAITING:
-            set_latest_start(tables, job, due_wt or tables.wt)
-    return job
+    tables: Tables,
+    ids: Sequence[str],
+    specs: Sequence[NewJob],
+    name: str = NO_STATE,
+    data: StateData = (),
+    due_wt: int = 0,
+    *,
+    is_named: bool = False,
+) -> list[Job]:
+    """Create jobs in their first state, or in none. Enqueued jobs also get their queue entries.
+
+    The jobs have the same queue, priority and start rules. `is_named`: a caller chose their ids.
+    """
+    wt, weights = tables.wt, tables.jobs.weights
+    record = StateRecord(name, "", wt, data, tables.applied_index) if name else None
+    history = (record,) if record else ()
+    size = weights.job + (_state_bytes(weights, record) if record else 0)
+    orders = tables.next_orders(len(ids), 2 if name == ENQUEUED else 1)
+    jobs = [
+        Job(
+            job_id,
+            spec,
+            order,
+            wt,
+            record,
+            history,
+            order,
+            due_wt=due_wt,
+            size=size + _spec_bytes(weights, spec),
+        )
+        for job_id, spec, order in zip(ids, specs, orders, strict=True)
+    ]
+    tables.jobs.add(jobs, is_named=is_named)
+    tables.made_in += [specs[0].queue] * len(jobs)
+    if (rules := specs[0].start) is not None:
+        for job in jobs:
+            tables.start_by.put(job.id, rules.by_wt)
+            if name != AWAITING:
+                set_latest_start(tables, job, due_wt or wt)
+    if name == ENQUEUED:
+        tables.next_order()  # each entry has the running number after that of its job
+        tables.queues.add_new(jobs)
+    return jobs
 
 
-def _new_job(
-    job_id: str, spec: NewJob, order: int, wt: int, history: tuple[StateRecord, ...], due_wt: int, size: int
-) -> Job:
-    """`size`: without what its submitter chose the size of."""
-    size += len(spec.args) + len(spec.unique_key)
-    if spec.headers or spec.tags:
-        size += sum(len(header) + len(value) + 100 for header, value in spec.headers)
-        size += sum(len(tag) + 100 for tag in spec.tags)
-    record = history[0] if history else None
-    fields = (job_id, spec, order, wt, record, history, order, 0, 0, 0, 0, due_wt, 0, None, (), size)
-    job: Job = new_tuple(Job, fields)
-    return job
+def _spec_bytes(weights: Weights, spec: NewJob) -> int:
+    size = len(spec.args) + len(spec.unique_key)
+    for header, value in spec.headers:
+        size += weights.header + len(header) + len(value)
+    for tag in spec.tags:
+        size += weights.tag + len(tag)
+    return size + weights.link if spec.parent_id or spec.batch_id or spec.start else size
+
+
+def _state_bytes(weights: Weights, record: StateRecord) -> int:
+    size = weights.state + len(record.reason)
+    for _, value in record.data:
+        if type(value) is str:
+            size += len(value)
+    return size
 
 
 def set_latest_start(tables: Tables, job: Job, from_wt: int) -> None:
@@ -77,17 +113,7 @@ def set_latest_start(tables: Tables, job: Job, from_wt: int) -> None:
     if rules is None or not rules.within_ms or job.deliveries:
         return
     start_by_wt = from_wt + rules.within_ms
-    tables.set_start_by(job.id, min(tables.start_by.get(job.id, start_by_wt), start_by_wt))
-
-
-def _first_history(tables: Tables, name: str, data: StateData) -> tuple[StateRecord, ...]:
-    """Jobs of one entry that begin alike share it, which saves an object for each."""
-    history = tables.first_history
-    if data or not history or history[0].log_index != tables.applied_index or history[0].name != name:
-        history = (StateRecord(name, "", tables.wt, data, tables.applied_index),)
-        if not data:
-            tables.first_history = history
-    return history
+    tables.start_by.put(job.id, min(tables.start_by.get(job.id, start_by_wt), start_by_wt))
 
 
 def enter(
@@ -97,61 +123,81 @@ def enter(
     reason: str = "",
     data: StateData = (),
     *,
-    token: int = 0,
     due_wt: int = 0,
     failures: int = KEEP,
     lost: int = KEEP,
-    result: bytes | None = None,
 ) -> Job:
-    """Take a job to a state by a legal transition. A grant (`token`) counts as a delivery."""
-    (job_id, spec, created, created_wt, current, history, _, failed, deliveries, were_lost, _, was_due_wt, expired_lt,
-     had, parameters, was_size) = job  # fmt: skip
-    before = NO_STATE if current is None else current.name
-    assert (before, name) in TRANSITIONS or is_legal(before, name), f"{before} to {name} is not in the table"
-    record: StateRecord = new_tuple(StateRecord, (name, reason, tables.wt, data, tables.applied_index))
-    size = was_size + weigh(record)
-    history = (*history, record)
-    if len(history) > tables.limits.history_max:
-        history, size = _cut(tables, history, size)
-    if had is not None:
-        size -= len(had)
-    if result is not None:
-        size += len(result)
-    tables.order = order = tables.order + 1
-    has_ended = name in ENDED
-    deliveries += token > 0
-    failed = failed if failures == KEEP else failures
-    were_lost = were_lost if lost == KEEP else lost
-    expires_lt = expiry_of(tables, spec, name) if has_ended else 0
-    new: Job = new_tuple(
-        Job,
-        (job_id, spec, created, created_wt, record, history, order, failed, deliveries, were_lost, token, due_wt,
-         expires_lt, result, parameters, size),
-    )  # fmt: skip
-    if due_wt or was_due_wt or expired_lt or spec.parent_id or spec.batch_id:
-        tables.change_job(job, new)
-    else:
-        tables.move_job(job_id, job, new, size - was_size, expires_lt)
-    if tables.start_by and name not in (ENQUEUED, SCHEDULED):
-        tables.set_start_by(job_id, 0)
-    if has_ended:
-        tables.ended_counts[name] = tables.ended_counts.get(name, 0) + 1
-    if before in FINAL:
-        tables.left_counts[before] = tables.left_counts.get(before, 0) + 1
-    if has_ended or before in ENDED:
-        after_change(tables, job_id, spec, before, name)
-    return new
+    """Take one job to a state, as `enter_all` does, and return the changed job."""
+    orders = [tables.next_order()]
+    return enter_all(
+        tables, [job], name, reason, [data], orders, due_wt=due_wt, failures=failures, lost=lost
+    )[0]
+
+
+def enter_all(
+    tables: Tables,
+    jobs: Sequence[Job],
+    name: str,
+    reason: str,
+    data: Iterable[StateData],
+    orders: Iterable[int],
+    *,
+    tokens: Iterable[int] = _NO_TOKENS,
+    results: Iterable[bytes | None] = _NO_RESULTS,
+    due_wt: int = 0,
+    failures: int = KEEP,
+    lost: int = KEEP,
+) -> list[Job]:
+    """Take jobs to a state by legal transitions, and return the changed jobs.
+
+    `data`, `orders`, `tokens` and `results` have one item for each job. A token counts as a
+    delivery.
+    """
+    weights, has_ended = tables.jobs.weights, name in ENDED
+    changed: list[Job] = []
+    for job, own_data, order, token, result in zip(jobs, data, orders, tokens, results, strict=False):
+        before = job.current.name if job.current else NO_STATE
+        assert (before, name) in TRANSITIONS or is_legal(before, name), (
+            f"{before} to {name} is not in the table"
+        )
+        record: StateRecord = new_tuple(
+            StateRecord, (name, reason, tables.wt, own_data, tables.applied_index)
+        )
+        history, size = (*job.history, record), job.size + _state_bytes(weights, record)
+        if len(history) > tables.limits.history_max:
+            history, size = _cut(tables, history, size)
+        if result or job.result:
+            size += len(result or b"") - len(job.result or b"")
+        expires_lt = expiry_of(tables, job.spec, name) if has_ended else 0
+        new: Job = new_tuple(Job, (  # `_replace` takes five times as long
+            job.id, job.spec, job.created, job.created_wt, record, history, order,
+            job.failures if failures == KEEP else failures,
+            job.deliveries + (token > 0),
+            job.lost if lost == KEEP else lost,
+            token, due_wt, expires_lt, result, job.parameters, size,
+        ))  # fmt: skip
+        tables.jobs.change(job, new)
+        changed.append(new)
+        if job.id in tables.start_by and name not in (ENQUEUED, SCHEDULED):
+            tables.start_by.put(job.id, 0)
+        if before in FINAL:
+            tables.left_counts[before] = tables.left_counts.get(before, 0) + 1
+        if has_ended or before in ENDED:
+            after_change(tables, job.id, job.spec, before, name)
+    if has_ended and jobs:
+        tables.ended_counts[name] = tables.ended_counts.get(name, 0) + len(jobs)
+    return changed
 
 
 def with_record(tables: Tables, job: Job, record: StateRecord) -> tuple[tuple[StateRecord, ...], int]:
     """The history with one more record, cut to its limit, and the size of the job with it."""
-    return _cut(tables, (*job.history, record), job.size + weigh(record))
+    return _cut(tables, (*job.history, record), job.size + _state_bytes(tables.jobs.weights, record))
 
 
 def _cut(tables: Tables, history: tuple[StateRecord, ...], size: int) -> tuple[tuple[StateRecord, ...], int]:
     surplus = len(history) - tables.limits.history_max
     if surplus > 0:
-        size -= sum(weigh(old) for old in history[:surplus])
+        size -= sum(_state_bytes(tables.jobs.weights, old) for old in history[:surplus])
         history = history[surplus:]
     return history, size
 
@@ -194,8 +240,8 @@ def set_state(tables: Tables, job: Job, record: StateRecord) -> Job:
         due_wt=0,
         size=size,
     )
-    tables.change_job(job, new)
-    tables.set_start_by(job.id, 0)
+    tables.jobs.change(job, new)
+    tables.start_by.put(job.id, 0)
     after_change(tables, new.id, new.spec, job.state, record.name)
     parent_id = new.spec.parent_id
     if record.name == AWAITING and parent_id and tables.state_of_parent(parent_id) in ENDED:
@@ -207,15 +253,15 @@ def add_record(tables: Tables, job: Job, record: StateRecord) -> Job:
     """History only: the current state stays what it is."""
     history, size = with_record(tables, job, record)
     new = job._replace(history=history, size=size)
-    tables.change_job(job, new)
+    tables.jobs.change(job, new)
     return new
 
 
 def forget_records(tables: Tables, job: Job, count: int) -> Job:
     """Without the last of its history: what comes next stands for them."""
-    size = job.size - sum(map(weigh, job.history[-count:]))
+    size = job.size - sum(_state_bytes(tables.jobs.weights, old) for old in job.history[-count:])
     new = job._replace(history=job.history[:-count], size=size)
-    tables.change_job(job, new)
+    tables.jobs.change(job, new)
     return new
 
 
@@ -244,14 +290,14 @@ def release_key(tables: Tables, job_id: str, spec: NewJob) -> bool:
     unique = tables.unique_keys.get(spec.unique_key)
     if unique is None or unique.job_id != job_id:
         return False
-    tables.remove_unique_key(unique)
+    tables.unique_keys.remove(unique)
     return True
 
 
 def retake_key(tables: Tables, job_id: str, spec: NewJob) -> None:
     """It has its unique key again, unless another job has it by now."""
     if spec.unique_key not in tables.unique_keys:
-        tables.add_unique_key(UniqueKey(spec.unique_key, job_id, 0))
+        tables.unique_keys.add(spec.unique_key, job_id, 0)
 
 
 def _on_restarted(tables: Tables, job_id: str, spec: NewJob) -> None:
@@ -261,19 +307,10 @@ def _on_restarted(tables: Tables, job_id: str, spec: NewJob) -> None:
         retake_key(tables, job_id, spec)
 
 
-MEMBER_COUNTS: Final = {
-    SUCCEEDED: "succeeded",
-    FAILED: "failed",
-    DELETED: "deleted",
-    QUARANTINED: "quarantined",
-}
-"""By state of a member; in any other state it is pending."""
-
-
-def join_batch(tables: Tables, batch_id: str) -> None:
+def join_batch(tables: Tables, batch_id: str, count: int) -> None:
     """Add an unfinished member. The batch exists and has not ended."""
     batch = tables.batches[batch_id]
-    tables.change_batch(batch, batch._replace(pending=batch.pending + 1))
+    tables.batches.change(batch, batch._replace(pending=batch.pending + count))
 
 
 def recount(tables: Tables, batch_id: str, before: str, after: str) -> None:
@@ -303,7 +340,7 @@ def settle_batch(tables: Tables, old: JobBatch, new: JobBatch) -> None:
         new = new._replace(completed_wt=old.completed_wt or tables.wt, expires_lt=expires_lt)
         if new.reference in tables.index.children:
             tables.unresolved[new.reference] = None
-    tables.change_batch(old, new)
+    tables.batches.change(old, new)
 
 
 HOUR_MS: Final = 3600 * 1000

@@ -29,18 +29,19 @@ from quorker_core.jobs.tables.keyed import (
     Sets,
     Usage,
 )
+from quorker_core.jobs.tables.table import SEGMENT_ITEMS, FrozenRows, RowReaders, Table
 
+COLLECTION_ROW: Final = 8
 EXPIRY_BYTES: Final = 300
 
 
-class Collections:
+class Collections(Table):
     """What storage API calls 12 to 31 work on."""
-
-    __slots__ = ("_by_kind", "_expiry", "_usage", "counters", "hashes", "lists", "servers", "sets")
 
     def __init__(self) -> None:
         self._expiry = ExpiryIndex()
         self._usage = Usage()
+        self._restored_rows: list[object] = []
         self.sets = Sets(self._expiry, self._usage)
         self.lists = Lists(self._expiry, self._usage)
         self.hashes = Hashes(self._expiry, self._usage)
@@ -48,12 +49,11 @@ class Collections:
         self.servers = Servers(self._usage)
         self._by_kind: tuple[Any, ...] = (self.sets, self.lists, self.hashes, self.counters)
 
-    @property
-    def state_bytes(self) -> int:
+    def size(self) -> int:
         """An estimate of the memory in use, a function of the content alone."""
         return self._usage.bytes + EXPIRY_BYTES * len(self._expiry.instants)
 
-    def next_due(self) -> int | None:
+    def next_expiry(self) -> int | None:
         """The earliest expiry (ms of log time), or None."""
         return self._expiry.next_due()
 
@@ -68,7 +68,7 @@ class Collections:
             self._by_kind[kind].drop(key)
         return len(gone)
 
-    def freeze(self) -> CollectionsView:
+    def view(self) -> CollectionsView:
         """An instant copy for a snapshot: costs the number of keys, not what they hold."""
         return CollectionsView(
             self.sets.freeze(),
@@ -79,16 +79,27 @@ class Collections:
             self._expiry.freeze(),
         )
 
-    @classmethod
-    def restore(cls, rows: Iterable[object]) -> Collections:
-        """Read back the rows of a `CollectionsView`. Raises ValueError when they are damaged."""
-        made = cls()
-        for kind, key, expires_lt, content in read_rows(rows):
-            if kind == KIND_SERVER:
-                made.servers.announce(content)
+    def freeze(self) -> FrozenRows:
+        view = self.view()
+        return lambda: ((COLLECTION_ROW, *row) for row in view.rows())
+
+    def readers(self) -> RowReaders:
+        return {COLLECTION_ROW: self._read}
+
+    def _read(self, *fields: object) -> None:
+        self._restored_rows.append(fields)
+
+    def finish_restore(self) -> None:
+        self.load(self._restored_rows)
+        self._restored_rows.clear()
+
+    def load(self, rows: Iterable[object]) -> None:
+        """Add the rows of a `CollectionsView`. Raises ValueError if they are damaged."""
+        for each in read_rows(rows):
+            if each.kind == KIND_SERVER:
+                self.servers.announce(each.content)
             else:
-                made._by_kind[kind].load(key, content, expires_lt)
-        return made
+                self._by_kind[each.kind].load(each.key, each.content, each.expires_lt)
 
 
 SERVER_BYTES: Final = 500
@@ -164,7 +175,6 @@ def _weight(row: ServerRow) -> int:
     return SERVER_BYTES + len(row.server_id) + QUEUE_NAME_BYTES * len(row.queues)
 
 
-SEGMENT_ITEMS: Final = 256
 SEGMENT_CHARS: Final = 32 * 1024
 
 Row: TypeAlias = tuple[int, str, int | None, Any]

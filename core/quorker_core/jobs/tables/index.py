@@ -7,26 +7,17 @@ jobs have changed, so that a job which runs at once is listed only where it ends
 
 from __future__ import annotations
 
-from collections import defaultdict
-from operator import attrgetter
-from typing import Any, Final, TypeAlias
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
-from quorker_core.jobs.tables.job_table import (
-    EXPIRES,
-    HAS_SUCCEEDED,
-    IS_WAITING,
-    TASK,
-    JobRow,
-    JobTable,
-    state_and_order,
-)
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, STATES, SUCCEEDED, TAKEABLE
+from quorker_core.jobs.tables.job_map import JobMap
+from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, TAKEABLE
 from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.retention import Expiry, Retention
+from quorker_core.jobs.tables.retention import Retention
 
-CHANGED_MAX: Final = 1024  # changed jobs that a reader may have to wait for
 Listed: TypeAlias = dict[int, str]
 """Job ids by running number. Pairs would keep Python's collector busy."""
 
@@ -44,26 +35,9 @@ class JobIndex:
     is new.
     """
 
-    __slots__ = (
-        "_batches",
-        "_jobs",
-        "_states",
-        "_tags",
-        "_tasks",
-        "changed",
-        "children",
-        "delays",
-        "fetched",
-        "keeps_parents",
-        "read_later",
-        "retention",
-        "retries",
-        "schedule",
-    )  # fmt: skip
-
-    def __init__(self, jobs: JobTable) -> None:
+    def __init__(self, jobs: JobMap) -> None:
         self._jobs = jobs
-        self.changed: dict[str, JobRow | None] = {}
+        self.changed: dict[str, Job | None] = {}
         self._states: dict[str, Timeline] = {name: Timeline() for name in STATES}
         self._tasks: dict[str, Timeline] = {}
         self._tags: dict[str, Timeline] = {}
@@ -75,6 +49,8 @@ class JobIndex:
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
         self.keeps_parents = False
+        self._readers: Counter[str] = Counter()  # becomes `read_later` with `keep_parents`
+        self._restored_children: list[tuple[int, str, str]] = []
         self.children: dict[str, dict[str, None]] = {}
 
     # --- read ---
@@ -103,73 +79,61 @@ class JobIndex:
         timeline = self.states.get(state)
         return len(timeline) if timeline else 0
 
-    # --- kept by Tables ---
+    # --- maintained by `Jobs` ---
 
-    def add_stored(self, job_id: str, row: JobRow) -> None:
-        """A job out of a snapshot. Call `finish_stored` after the last one."""
-        self.changed[job_id] = None
-        if type(row) is Job:
-            self._expire(row)
-        elif len(row) == HAS_SUCCEEDED:
-            self.retention.extend([(row[EXPIRES], row[2], job_id)])
-        if len(self.changed) > CHANGED_MAX:
-            self.update()
-
-    def finish_stored(self, *, keeps_parents: bool) -> None:
-        waiting = [job for job in self._jobs.full.values() if job.due_wt or job.state == AWAITING]
-        for job in sorted(waiting, key=_ORDER):
-            self._wait(job)
-        if keeps_parents:
-            self.keep_parents()
-
-    def keep_parents(self) -> None:
-        """From now on, jobs and members of batches stay while a continuation may read them."""
-        self.keeps_parents = True
-        for job in self._jobs.full.values():
-            if _reads_parent(job):
-                self.pin(job.spec.parent_id, self.read_later)
-
-    def add(self, job: Job) -> None:
-        """A job with the highest `created` and `order` so far."""
-        self.changed.setdefault(job.id)
-        if job.due_wt or job.spec.parent_id:
-            self._wait(job)
-            if self.keeps_parents and _reads_parent(job):
-                self.pin(job.spec.parent_id, self.read_later)
-
-    def list_later(self, ids: list[str]) -> None:
-        """Plain jobs that have just been made. An id may be that of a job that was just removed."""
-        removed = {job_id: self.changed[job_id] for job_id in self.changed.keys() & ids}
-        self.changed |= dict.fromkeys(ids)
-        self.changed |= removed
+    def add(self, jobs: Iterable[Job]) -> None:
+        for job in jobs:
+            self.changed.setdefault(job.id)  # the id may be that of a job that was just removed
+            if job.due_wt or job.spec.parent_id:
+                self._wait(job)
+                self._count_readers(job.spec.parent_id, _reads_parent(job))
 
     def change(self, old: Job, new: Job) -> None:
-        if new.order != old.order:
-            self.move(new.id, old)
+        self.changed.setdefault(new.id, old)
+        if (old.due_wt or new.due_wt or new.spec.parent_id) and new.order != old.order:
             self._wait_no_more(old)
             self._wait(new)
-            if self.keeps_parents and _reads_parent(old) != _reads_parent(new):
-                (self.pin if _reads_parent(new) else self.unpin)(new.spec.parent_id, self.read_later)
-        if (new.expires_lt, new.token) != (old.expires_lt, old.token):
+            self._count_readers(new.spec.parent_id, _reads_parent(new) - _reads_parent(old))
+        if old.expires_lt:
             self._expire_no_more(old)
+        if new.expires_lt:
             self._expire(new)
 
-    def move(self, job_id: str, old: JobRow) -> None:
-        """It enters another state."""
-        self.changed.setdefault(job_id, old)
-
-    def expire(self, ended: list[Expiry]) -> None:
-        """Jobs without a lease have ended."""
-        if self.fetched or self.read_later:
-            ended = [row for row in ended if row[2] not in self.fetched and row[2] not in self.read_later]
-        self.retention.extend(ended)
-
     def remove(self, job: Job) -> None:
-        self.move(job.id, job)
-        self._wait_no_more(job)
+        self.changed.setdefault(job.id, job)
         self._expire_no_more(job)
-        if self.keeps_parents and _reads_parent(job):
-            self.unpin(job.spec.parent_id, self.read_later)
+        if job.due_wt or job.spec.parent_id:
+            self._wait_no_more(job)
+            self._count_readers(job.spec.parent_id, -_reads_parent(job))
+
+    def restore(self, job: Job) -> None:
+        """Add a job of a snapshot. Call `finish_restore` after the last one."""
+        self.add([job])
+        self._expire(job)
+        if job.spec.parent_id and job.state == AWAITING:
+            self._restored_children.append((job.order, job.spec.parent_id, job.id))
+
+    def finish_restore(self) -> None:
+        """Sort continuations by when they began to wait. Snapshots sort jobs by creation."""
+        self.children = {}
+        for _, parent_id, job_id in sorted(self._restored_children):
+            self.children.setdefault(parent_id, {})[job_id] = None
+        self._restored_children.clear()
+
+    def keep_parents(self) -> None:
+        """From now on, keep jobs and members of batches while a continuation may read them."""
+        self.keeps_parents = True
+        for parent_id in self._readers.elements():
+            self.pin(parent_id, self.read_later)
+        self._readers.clear()
+
+    def _count_readers(self, parent_id: str, change: int) -> None:
+        if change and self.keeps_parents:
+            (self.pin if change > 0 else self.unpin)(parent_id, self.read_later)
+        elif change:
+            self._readers[parent_id] += change
+            if not self._readers[parent_id]:
+                del self._readers[parent_id]
 
     def pin(self, reference: str, counts: dict[str, int]) -> None:
         """A job, or the members of a batch, are not evicted until `unpin`. `counts`: `fetched` or
@@ -202,7 +166,7 @@ class JobIndex:
 
     def _expire(self, job: Job) -> None:
         if job.expires_lt and not job.token and not self._is_pinned(job):
-            self.retention.extend([(job.expires_lt, job.created, job.id)])
+            self.retention.add((job.expires_lt, job.created, job.id))
 
     def _expire_no_more(self, job: Job) -> None:
         if job.expires_lt and not job.token and not self._is_pinned(job):
@@ -236,58 +200,48 @@ class JobIndex:
     # --- the lists for readers ---
 
     def update(self) -> None:
-        """Bring the lists to where the jobs are. Then plain jobs can be packed."""
+        """Apply the changes to the lists of states, tasks, tags and batches."""
         if not self.changed:
             return
-        unlisted, self.changed = self.changed, {}
-        plain, full = self._jobs.plain, self._jobs.full
-        entered: defaultdict[str, Listed] = defaultdict(dict)
-        tasks: defaultdict[str, Listed] = defaultdict(dict)
-        waiting, succeeded = entered[ENQUEUED], entered[SUCCEEDED]
-        for job_id, old in unlisted.items():
-            new: Any = plain.get(job_id) or full.get(job_id, ())
-            if old is None and len(new) == HAS_SUCCEEDED:  # nearly all
-                succeeded[new[IS_WAITING]] = tasks[new[1][TASK]][new[2]] = job_id
-                continue
-            if old is None and len(new) == IS_WAITING:
-                waiting[new[2]] = tasks[new[1][TASK]][new[2]] = job_id
-                continue
+        changed, self.changed = self.changed, {}
+        recent = self._jobs.recent  # `Jobs.pack` updates the index first, so it has all of them
+        states: defaultdict[str, Listed] = defaultdict(dict)
+        created: list[Job] = []
+        for job_id, old in changed.items():
+            new = recent.get(job_id)
+            is_same_job = old is not None and new is not None and new.created == old.created
             if old is not None:
-                self._leave(*state_and_order(old))
-                if not new or new[2] != old[2]:
+                self._leave(old.state, old.order)
+                if not is_same_job:
                     self._unlist(old)
-            if not new:
-                continue
-            name, order = state_and_order(new)
-            entered[name][order] = job_id
-            if old is None or new[2] != old[2]:
-                tasks[new[1][TASK]][new[2]] = job_id
-                if type(new) is Job:
-                    self._list_groups(new)
-        _extend(self._states, {name: rows for name, rows in entered.items() if name and rows})
+            if new is not None and new.current is not None:
+                states[new.current.name][new.order] = new.id
+            if new is not None and not is_same_job:
+                created.append(new)
+        _extend(self._states, states)
+        self._list(created)
+
+    def _list(self, jobs: Iterable[Job]) -> None:
+        tasks: defaultdict[str, Listed] = defaultdict(dict)
+        tags: defaultdict[str, Listed] = defaultdict(dict)
+        batches: defaultdict[str, Listed] = defaultdict(dict)
+        for job in jobs:
+            spec = job.spec
+            tasks[spec.task][job.created] = job.id
+            for tag in spec.tags:
+                tags[tag][job.created] = job.id
+            if spec.batch_id:
+                batches[spec.batch_id][job.created] = job.id
         _extend(self._tasks, tasks)
-        self._jobs.pack()
+        _extend(self._tags, tags)
+        _extend(self._batches, batches)
 
-    def catch_up(self) -> None:
-        """With every apply, so that no query has to process more than a bounded number of
-        changes."""
-        if len(self.changed) > CHANGED_MAX:
-            self.update()
-
-    def _list_groups(self, job: Job) -> None:
-        listed = {job.created: job.id}
-        if job.spec.tags:
-            _extend(self._tags, dict.fromkeys(job.spec.tags, listed))
+    def _unlist(self, job: Job) -> None:
+        _remove(self._tasks, job.spec.task, job.created)
+        for tag in dict.fromkeys(job.spec.tags):
+            _remove(self._tags, tag, job.created)
         if job.spec.batch_id:
-            _extend(self._batches, {job.spec.batch_id: listed})
-
-    def _unlist(self, row: JobRow) -> None:
-        _remove(self._tasks, row[1][TASK], row[2])
-        if type(row) is Job:
-            for tag in dict.fromkeys(row.spec.tags):
-                _remove(self._tags, tag, row.created)
-            if row.spec.batch_id:
-                _remove(self._batches, row.spec.batch_id, row.created)
+            _remove(self._batches, job.spec.batch_id, job.created)
 
     def _leave(self, name: str, order: int) -> None:
         if not name:
@@ -305,9 +259,6 @@ def _reads_parent(job: Job) -> bool:
     if not parent_id:
         return False
     return job.state in TAKEABLE or (job.state == AWAITING and parent_id.startswith(BATCH_REFERENCE))
-
-
-_ORDER: Final = attrgetter("order")
 
 
 def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:

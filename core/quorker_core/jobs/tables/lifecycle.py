@@ -36,6 +36,9 @@ WAITING: Final = (ENQUEUED, SCHEDULED, AWAITING)
 NO_SERVER: Final = "no server has its task"
 """Why a job is Scheduled that could run."""
 
+POSTPONED: Final = "put off by its worker"
+"""The reason of a job that its worker released with a delay."""
+
 TAKEABLE: Final = frozenset({ENQUEUED, SCHEDULED, PROCESSING})
 """Dispatch drops the queue entry of a job in any other state."""
 

@@ -7,15 +7,23 @@ and keeps its place. So nothing polls, and no job moves.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.ordered import OrderedRows
+from quorker_core.jobs.ordered import OrderedRows, Timers
 from quorker_core.jobs.tables.records import Queue
 
 LIMITER_BYTES: Final = 600
-LINE_BYTES: Final = 700
+LIMIT_QUEUE_BYTES: Final = 700
 _US: Final = 1000  # in a millisecond
+
+
+class LimitedJob(NamedTuple):
+    """What a limit queue needs to know of a job to decide whether the job may start."""
+
+    id: str
+    limit: int
+    has_rate: bool
 
 
 class LimitQueue:
@@ -28,7 +36,7 @@ class LimitQueue:
         self.queue = queue
         self.key = key
         self.rows: OrderedRows[tuple[int, int]] = OrderedRows()
-        self.entries: dict[int, tuple[str, int, bool]] = {}
+        self.entries: dict[int, LimitedJob] = {}
         self.offer: tuple[int, int, str] | None = None
 
     def copy(self) -> LimitQueue:
@@ -68,9 +76,9 @@ class Limiters:
 
     def __init__(self) -> None:
         self.by_key: dict[str, Limiter] = {}
-        self.due: OrderedRows[tuple[int, str]] = OrderedRows()
+        self.due = Timers()
         self.opened: dict[str, None] = {}
-        self.bytes = 0
+        self.bytes = self.waiting = 0
 
     def of(self, key: str) -> Limiter:
         limiter = self.by_key.get(key)
@@ -83,17 +91,18 @@ class Limiters:
         limiter = self.by_key.get(rules.key)
         return limiter is None or limiter.admits(rules.limit, rules.rate > 0)
 
-    # --- lines ---
+    # --- limit queues ---
 
-    def join(self, queue: Queue, key: str, row: tuple[int, int], entry: tuple[str, int, bool]) -> None:
+    def join(self, queue: Queue, key: str, row: tuple[int, int], entry: LimitedJob) -> None:
         limiter = self.of(key)
         limit_queue = limiter.queues.get(queue.name)
         if limit_queue is None:
             limit_queue = limiter.queues[queue.name] = LimitQueue(queue, key)
-            self.bytes += LINE_BYTES
+            self.bytes += LIMIT_QUEUE_BYTES
         limit_queue.rows.add(row)
         limit_queue.entries[row[1]] = entry
         queue.limited += 1
+        self.waiting += 1
         self._offer(limiter, limit_queue)
 
     def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> str:
@@ -101,12 +110,13 @@ class Limiters:
         limiter = self.by_key[key]
         limit_queue = limiter.queues[queue.name]
         limit_queue.rows.remove(row)
-        job_id = limit_queue.entries.pop(row[1])[0]
+        job_id = limit_queue.entries.pop(row[1]).id
         queue.limited -= 1
+        self.waiting -= 1
         self._offer(limiter, limit_queue)
         if not limit_queue.entries:
             del limiter.queues[queue.name]
-            self.bytes -= LINE_BYTES
+            self.bytes -= LIMIT_QUEUE_BYTES
             self._drop_idle(limiter)
         return job_id
 
@@ -114,8 +124,10 @@ class Limiters:
         """Offer the head of the limit_queue, if its key has room for it."""
         head = limit_queue.rows.head
         offer = None
-        if head is not None and limiter.admits(*limit_queue.entries[head[1]][1:]):
-            offer = (*head, limit_queue.key)
+        if head is not None:
+            urgency, position = head
+            job = limit_queue.entries[position]
+            offer = (urgency, position, limit_queue.key) if limiter.admits(job.limit, job.has_rate) else None
         if offer == limit_queue.offer:
             return
         open_limits = limit_queue.queue.open_limits
@@ -151,25 +163,20 @@ class Limiters:
         limiter.tat_us = max(limiter.tat_us, now_us) + interval_us
         opens_us = limiter.tat_us - (rules.burst - 1) * interval_us
         limiter.closed = opens_us > now_us
-        self.look_again(limiter, _whole_ms(opens_us if limiter.closed else limiter.tat_us))
+        self.check_again_at(limiter, _whole_ms(opens_us if limiter.closed else limiter.tat_us))
         self._offer_all(limiter)
 
-    def look_again(self, limiter: Limiter, lt: int) -> None:
+    def check_again_at(self, limiter: Limiter, lt: int) -> None:
         """0: never."""
-        if limiter.due_lt:
-            self.due.remove((limiter.due_lt, limiter.key))
+        self.due.move(limiter.key, limiter.due_lt, lt)
         limiter.due_lt = lt
-        if lt:
-            self.due.add((lt, limiter.key))
 
     def open_due(self, lt: int, limit: int) -> None:
         """Open up to `limit` keys whose time has come, the earliest first; drop idle ones."""
-        for due_lt, key in self.due.page(0, limit):
-            if due_lt > lt:
-                break
+        for key in self.due.due(lt, limit):
             limiter = self.by_key[key]
             limiter.closed = False
-            self.look_again(limiter, _whole_ms(limiter.tat_us) if limiter.tat_us > lt * _US else 0)
+            self.check_again_at(limiter, _whole_ms(limiter.tat_us) if limiter.tat_us > lt * _US else 0)
             self._offer_all(limiter)
             self._drop_idle(limiter)
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX, INT64_MAX
 
+HISTORY_MAX: Final = 50
 _SECOND: Final = 1000
 _DAY: Final = 24 * 3600 * _SECOND
 
@@ -28,7 +29,7 @@ class Limits:
     max_state_bytes: int = 3 * 2**29
     reserve_percent: int = 125
     max_lost_deliveries: int = 10
-    history_max: int = 50
+    history_max: int = HISTORY_MAX
     succeeded_ttl_ms: int = _DAY
     deleted_ttl_ms: int = _DAY
     failed_ttl_ms: int = 7 * _DAY
@@ -70,7 +71,7 @@ _values: Callable[[Limits], tuple[int, ...]] = attrgetter(*[each.name for each i
 """All of them, in a hundredth of the time of `dataclasses.astuple`."""
 _BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "reserve_percent": (100, 1000),
-    "history_max": (1, 50),
+    "history_max": (1, HISTORY_MAX),
     "succeeded_ttl_ms": (0, DURATION_MAX),
     "deleted_ttl_ms": (0, DURATION_MAX),
     "failed_ttl_ms": (0, DURATION_MAX),

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from functools import lru_cache
+from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.bounds import MISFIRE, Pairs
@@ -17,11 +18,10 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
+from quorker_core.jobs.tables.table import FIRST_WEIGHTS
 
 StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
 
-JOB_BYTES: Final = 900  # of a job with its index rows, without args, result and texts
-STATE_BYTES: Final = 200
 RECURRING_BYTES: Final = 2000
 
 
@@ -64,7 +64,7 @@ class Job(NamedTuple):
     expires_lt: int = 0
     result: bytes | None = None
     parameters: Pairs = ()
-    size: int = JOB_BYTES
+    size: int = FIRST_WEIGHTS.job
 
     @property
     def state(self) -> str:
@@ -106,12 +106,6 @@ class Lease(NamedTuple):
     had_key: bool = False
 
 
-Place: TypeAlias = tuple[str, int, int, str]
-"""Where a job id is in a queue: (queue, priority, position, limit key or ""). Positions ascend;
-those of jobs returned to the head are negative. Not a named tuple, which costs four times as
-much."""
-
-
 class PriorityLevel:
     """The jobs of one priority in a queue: those returned to the head, then those appended."""
 
@@ -123,6 +117,24 @@ class PriorityLevel:
 
     def __len__(self) -> int:
         return len(self.front) + len(self.back)
+
+    def head(self, most: int) -> list[tuple[int, str]]:
+        """Return (position, job id) of one to `most` of the first entries."""
+        return [*(islice(reversed(self.front.items()), most) if self.front else self.back.head(most))]
+
+    def drop_head(self, count: int) -> None:
+        """Remove the first `count` of the entries that `head` has just returned."""
+        if not self.front:
+            self.back.drop_head(count)
+            return
+        for _ in range(count):
+            self.front.popitem()
+
+    def remove(self, position: int) -> None:
+        if position > 0:
+            self.back.remove(position)
+        else:
+            del self.front[position]
 
 
 class Queue:
@@ -347,15 +359,6 @@ class Recurring(NamedTuple):
         texts = (self.id, job.args, self.cron, self.reason, self.error, job.unique_key)
         own = sum(len(name) + len(value) + 100 for name, value in job.headers)
         return RECURRING_BYTES + sum(map(len, texts)) + own + sum(len(tag) + 100 for tag in job.tags)
-
-
-def weigh(record: StateRecord) -> int:
-    """Bytes that count against the limits."""
-    size = STATE_BYTES + len(record.reason)
-    for _, value in record.data:
-        if type(value) is str:
-            size += len(value)
-    return size
 
 
 ALPHABET: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"

@@ -30,11 +30,11 @@ class Retention:
         self._sort_in()
         return chain.from_iterable(starmap(zip, self._buckets))
 
-    def extend(self, rows: list[Expiry]) -> None:
-        """Add rows that are not present."""
-        if rows and (self.head is None or min(rows) < self.head):
-            self.head = min(rows)
-        self._added += rows
+    def add(self, row: Expiry) -> None:
+        """Add a row that is not present."""
+        if self.head is None or row < self.head:
+            self.head = row
+        self._added.append(row)
         if len(self._added) > 2 * BUCKET_ROWS_MAX:
             self._sort_in()
 

@@ -20,7 +20,7 @@ def could_start_wt(job: Job, place: int = WAITING) -> int:
         return job.created_wt
     since_wt = history[place].at_wt
     if behind and history[place - 1].reason == NO_SERVER:
-        data = dict(history[place - 1].data)  # see `dispatch.put_aside`
+        data = dict(history[place - 1].data)  # see `dispatch.defer`
         since_lt, due_lt, due_wt = data.get("since_lt"), data.get("due_lt"), data.get("due_wt")
         if type(since_lt) is int and type(due_lt) is int and type(due_wt) is int:
             return min(since_wt, since_lt + due_wt - due_lt)

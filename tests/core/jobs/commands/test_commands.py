@@ -51,7 +51,6 @@ from quorker_core.jobs.commands.catalogue import (
     grant_to_wire,
 )
 from quorker_core.jobs.commands.new_job import plain_to_wire
-from quorker_core.jobs.commands.plain_form import plain_jobs_in
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.jobs.commands.wire_form import to_wire
 
@@ -364,19 +363,31 @@ SHORT_FIELDS = st.sampled_from(
 )
 
 
-@given(st.lists(SHORT_FIELDS, max_size=4))
-def test_fast_decoding_of_plain_jobs_gives_the_same_job(fields: list[Any]) -> None:
-    short = plain_jobs_in([EnqueueJobs.OP, [["t", b""], fields]])[1:]
+def decoded_jobs(*jobs: Any) -> Any:
+    """Return the decoded jobs, or the reason for refusing them."""
     try:
-        long = commands.decode_at(3, [EnqueueJobs.OP, [fields]], commands.COMMANDS).jobs[0]
-    except BadCommand:
-        long = None
-    assert short == ([long[:3]] if long and 2 <= len(fields) <= 3 else [])
+        return commands.decode_at(3, [EnqueueJobs.OP, [*jobs]], commands.COMMANDS).jobs
+    except BadCommand as error:
+        return error.reason
 
 
-def test_fast_decoding_takes_no_more_jobs_than_any_command() -> None:
-    assert len(plain_jobs_in([EnqueueJobs.OP, [["t", b""]] * 1000])) == 1000
-    assert plain_jobs_in([EnqueueJobs.OP, [["t", b""]] * 1001]) == []
+@given(st.lists(SHORT_FIELDS, max_size=4) | SHORT_FIELDS | st.tuples(SHORT_FIELDS, SHORT_FIELDS))
+def test_job_among_many_is_decoded_as_it_is_alone(job: Any) -> None:
+    alone, other = decoded_jobs(job), NewJob("t")
+    assert decoded_jobs(["t", b""], job, ["t", b""]) == (
+        alone if type(alone) is str else (other, *alone, other)
+    )
+
+
+@pytest.mark.parametrize("options", [[True, 0, [1]], [1.0, 0, [1]], [1, False, [1]], [1, 0, [True]]])
+def test_option_that_only_equals_a_valid_one_is_refused(options: list[Any]) -> None:
+    good, bad = ["t", b"", "q", 1, 0, [1]], ["t", b"", "q", *options]
+    assert "must be a whole number" in decoded_jobs(good, bad, good)
+
+
+def test_command_takes_at_most_1000_jobs() -> None:
+    assert len(decoded_jobs(*[["t", b""]] * 1000)) == 1000
+    assert decoded_jobs(*[["t", b""]] * 1001) == "jobs: must have 1 to 1000 items"
 
 
 @pytest.mark.parametrize(
@@ -413,16 +424,10 @@ def test_plain_jobs_are_encoded_the_fast_way() -> None:
     assert plain_to_wire(NewJob("t", b"a", "q")) == ["t", b"a", "q"]
 
 
-@given(SHORT_FIELDS | st.tuples(SHORT_FIELDS, SHORT_FIELDS))
-def test_fast_decoding_takes_lists_only(value: Any) -> None:
-    assert plain_jobs_in([EnqueueJobs.OP, [value]]) == []
-
-
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])
-def test_only_enqueue_commands_use_the_fast_decoding(number: object) -> None:
+def test_jobs_under_another_number_are_refused(number: object) -> None:
     with pytest.raises(BadCommand):
         commands.decode([number, [["t", b""]]])
-    assert plain_jobs_in([number, [["t", b""]]]) == []
 
 
 def test_only_a_lone_keep_alive_is_a_renewal() -> None:

@@ -45,6 +45,7 @@ def store_with(count: int) -> JobStore:
     for seq, command in enumerate(commands, 1):
         store.apply(seq, encode_entry(0, 0, [encode_group(0, 0, [(seq, command)])]))
     assert store.query("state_counts", {}) == {"Enqueued": count}
+    store.jobs.pack()
     return store
 
 

@@ -245,8 +245,8 @@ class Unscanned(dict[str, Any]):
 @pytest.mark.parametrize("name", sorted(QUERIES))
 def test_no_query_iterates_over_all_jobs(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     store = filled()
-    store.store.jobs.full = Unscanned(store.store.jobs.full)
-    monkeypatch.setattr(type(store.store.jobs), "__iter__", Unscanned.__iter__)
+    store.store.jobs.recent = Unscanned(store.store.jobs.recent)
+    monkeypatch.setattr(type(store.store.jobs), "frozen_jobs", Unscanned.__iter__)
     store.query(name, **arguments_for(store, name))
 
 

@@ -376,7 +376,7 @@ def test_fired_slots_are_kept_in_few_stretches(lone: LoneStore) -> None:
     lone.do(by_cron())
     for nth in range(2 * STRETCHES_MAX):
         lone.pass_time((nth + 2) * 10 * MINUTE)
-    stretches = lone.store.fired_slots["r"]
+    stretches = lone.store.recurring.fired_slots["r"]
     assert len(stretches) == STRETCHES_MAX
     gaps = [after[0] - before[1] for before, after in pairwise(stretches)]
     assert min(gaps) > STRETCHES_MAX * 10 * MINUTE

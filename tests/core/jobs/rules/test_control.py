@@ -75,7 +75,7 @@ def test_job_can_be_deleted_in_any_state(strict: LoneStore, state: str) -> None:
     job = strict.job(job_id)
     assert (job.state, job.token, job.due_wt) == ("Deleted", 0, 0)
     assert job.expires_lt > 0
-    assert not strict.store.jobs.places_of(job_id)
+    assert not strict.store.queues.entries_of(strict.job(job_id))
     assert len(strict.take_cancels()) == (state == "Processing")
 
 
@@ -96,7 +96,7 @@ def test_job_can_be_rescheduled_in_any_state(strict: LoneStore, state: str) -> N
     assert strict.do(RescheduleJob(job_id, FIRST_WT + 9000)) is True
     job = strict.job(job_id)
     assert (job.state, job.due_wt, job.token) == ("Scheduled", FIRST_WT + 9000, 0)
-    assert not strict.store.jobs.places_of(job_id)
+    assert not strict.store.queues.entries_of(strict.job(job_id))
     assert len(strict.take_cancels()) == (state == "Processing")
 
 

@@ -65,7 +65,7 @@ def test_job_that_a_worker_has_or_had_keeps_its_arguments(lone: LoneStore) -> No
 
 
 def test_longer_arguments_need_room() -> None:
-    lone = LoneStore(replace(DEFAULT_LIMITS, max_state_bytes=7000), level=NEWEST)
+    lone = LoneStore(replace(DEFAULT_LIMITS, max_state_bytes=4500), level=NEWEST)
     job_id, *_ = lone.enqueue(NewJob("t", b"x" * 1000), NewJob("t", b"x" * 1000))
     before = lone.store.state_bytes
     lone.do(EditJob(job_id, b"x" * 3000))

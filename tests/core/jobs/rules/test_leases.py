@@ -298,7 +298,7 @@ def test_reported_job_has_no_timeout(lone: LoneStore) -> None:
     worker = lone.worker(ttl_ms=3_600_000)
     (job_id,) = lone.enqueue(NewJob("t", timeout_ms=100))
     lone.do(CompleteJob(job_id, lone.take_grant().token), worker)
-    assert len(lone.store.deadlines) == 0
+    assert len(lone.store.leases.deadlines) == 0
     lone.pass_time(600_000)
     assert lone.state(job_id) == "Succeeded"
 

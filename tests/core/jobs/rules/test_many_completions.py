@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, NewJob, Subscribe
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.tables.index import CHANGED_MAX
+from quorker_core.jobs.tables.jobs import RECENT_MAX
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 
-PLAIN = NewJob("a", b"x")
-JOBS = st.sampled_from((*[PLAIN] * 4, NewJob("b", b"x", "low"), NewJob("a", b"x", priority=2)))
+SIMPLE = NewJob("a", b"x")
+JOBS = st.sampled_from((*[SIMPLE] * 4, NewJob("b", b"x", "low"), NewJob("a", b"x", priority=2)))
 REPORTS = st.tuples(st.integers(0, 5), st.sampled_from((0, 0, 0, 1000)))
 """Which of the granted jobs, and what is added to its token."""
 
@@ -44,7 +44,7 @@ def test_one_command_acts_like_one_for_each_job(jobs, reports, weights) -> None:
 def test_each_token_needs_a_result() -> None:
     lone = LoneStore(level=NEWEST)
     lone.worker()
-    (job_id,) = lone.enqueue(PLAIN)
+    (job_id,) = lone.enqueue(SIMPLE)
     with pytest.raises(Rejected, match="one result for each token"):
         lone.do(CompleteJobs((lone.take_grant().token, 7), (b"",)))
     assert lone.state(job_id) == "Processing"
@@ -53,8 +53,8 @@ def test_each_token_needs_a_result() -> None:
 def test_queries_are_right_after_many_unread_changes() -> None:
     lone = LoneStore(careful=False)
     worker = lone.worker(slots=8)
-    for _ in range(CHANGED_MAX // 4):
-        lone.enqueue(*[PLAIN] * 8)
+    for _ in range(RECENT_MAX // 4):
+        lone.enqueue(*[SIMPLE] * 8)
         lone.entry(*[(worker, CompleteJob(each.job_id, each.token, b"x")) for each in lone.take_grants()[:7]])
     check_store(lone.store)
-    assert lone.store.index.count("Succeeded") == 7 * CHANGED_MAX // 4
+    assert lone.store.index.count("Succeeded") == 7 * RECENT_MAX // 4

@@ -92,7 +92,7 @@ def test_pauses_of_absent_servers_are_dropped_at_a_limit(
         lone.do(SetServerPaused(name, True))
         if name != "a":
             lone.do(CloseSession(), session)
-    assert list(lone.store.paused_servers) == ["a", "d"]
+    assert list(lone.store.paused_workers) == ["a", "d"]
 
 
 def test_suspended_session_keeps_its_job_and_takes_none_until_it_sends_a_command(lone: LoneStore) -> None:

@@ -166,7 +166,9 @@ def test_removed_schedule_stops_firing_and_its_jobs_stay(lone: LoneStore) -> Non
     assert lone.do(RemoveRecurring("r")) is False
     assert lone.pass_time(MINUTE) == 0
     assert slots(lone) == [1000]
-    assert lone.store.state_bytes == sum(job.size for job in lone.store.jobs.values()) + 1800
+    assert (
+        lone.store.state_bytes == sum(job.size for job in lone.store.jobs.values()) + lone.store.queues.size()
+    )
 
 
 def test_trigger_enqueues_a_job_and_keeps_the_plan(lone: LoneStore) -> None:

@@ -345,7 +345,7 @@ def test_no_name_is_kept_for_good() -> None:
         lone.pass_time(1000)
     lone.pass_time(40 * 24 * HOUR)
     store = lone.store
-    names = store.queues, store.index.tasks, store.index.tags, store.limiters.by_key, store.unique_keys
+    names = store.queues, store.index.tasks, store.index.tags, store.queues.limiters.by_key, store.unique_keys
     assert [*map(len, names)] == [0] * len(names)
     assert store.state_bytes - empty < 400, "only the count of all jobs is left"
 

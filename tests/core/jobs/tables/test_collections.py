@@ -295,7 +295,7 @@ def test_keys_expire_at_their_instant(tables: Collections) -> None:
     assert tables.sets.expire("set", 10)
     assert tables.lists.expire("list", 20)
     assert tables.hashes.expire("hash", 30)
-    assert tables.next_due() == 10
+    assert tables.next_expiry() == 10
     assert tables.due(9, 10) == []
     assert tables.due(40, 10) == [
         (KIND_SET, "set"),
@@ -306,13 +306,13 @@ def test_keys_expire_at_their_instant(tables: Collections) -> None:
     assert tables.expire_due(30, 2) == 2
     assert ("set" in tables.sets, "list" in tables.lists, "hash" in tables.hashes) == (False, False, True)
     assert tables.expire_due(100, 10) == 2
-    assert tables.next_due() is None
+    assert tables.next_expiry() is None
 
 
 def test_expire_and_persist_ignore_missing_keys(tables: Collections) -> None:
     assert not tables.sets.expire("k", 10)
     assert not tables.sets.persist("k")
-    assert tables.next_due() is None
+    assert tables.next_expiry() is None
 
 
 def test_persisted_key_does_not_expire(tables: Collections) -> None:
@@ -350,21 +350,21 @@ def test_keys_of_two_tables_expire_independently(tables: Collections) -> None:
 
 
 def test_removed_values_free_their_bytes(tables: Collections) -> None:
-    assert tables.state_bytes == 0
+    assert tables.size() == 0
     one_of_each(tables)
     tables.hashes.merge("hash", {"a": "long value", "b": None})
     tables.hashes.merge("hash", {"a": None})
     tables.lists.prepend("list", "b")
     tables.lists.trim("list", 0, 0)
-    used = tables.state_bytes
+    used = tables.size()
     tables.servers.announce(server("s"))
-    assert used == tables.state_bytes > 1000
+    assert used == tables.size() > 1000
     tables.servers.remove("s")
     tables.sets.remove("set", "a")
     tables.lists.remove("list", "b")
     tables.hashes.drop("hash")
     tables.expire_due(40, 1)
-    assert tables.state_bytes == 0
+    assert tables.size() == 0
 
 
 # Canonical rows -----------------------------------------------------------------------------------
@@ -391,8 +391,14 @@ def perform(tables: Collections, operation: tuple[int, str, str, int, int]) -> N
     calls[which]()
 
 
+def loaded(rows) -> Collections:
+    tables = Collections()
+    tables.load(rows)
+    return tables
+
+
 def rows_of(tables: Collections) -> list[Any]:
-    return list(tables.freeze().rows())
+    return list(tables.view().rows())
 
 
 @pytest.mark.slow
@@ -404,15 +410,15 @@ def test_frozen_copy_never_changes_and_restores_the_same_rows(
     for operation in before:
         perform(live, operation)
     expected = rows_of(live)
-    view = live.freeze()
-    restored = Collections.restore(view.rows())
+    view = live.view()
+    restored = loaded(view.rows())
     for operation in after:
         perform(live, operation)
         perform(restored, operation)
-    assert rows_of(Collections.restore(view.rows())) == expected
+    assert rows_of(loaded(view.rows())) == expected
     assert rows_of(restored) == rows_of(live)
     assert restored.due(100, 100) == live.due(100, 100)
-    assert restored.state_bytes == live.state_bytes
+    assert restored.size() == live.size()
 
 
 def test_rows_do_not_depend_on_the_order_of_insertion() -> None:
@@ -436,7 +442,7 @@ def test_long_keys_are_split_into_segments_and_joined_again(tables: Collections)
     assert [(row[0], len(row[3])) for row in rows] == [
         (kind, size) for kind in (KIND_SET, KIND_LIST) for size in (SEGMENT_ITEMS, SEGMENT_ITEMS, 1)
     ]
-    restored = Collections.restore(rows)
+    restored = loaded(rows)
     assert rows_of(restored) == rows
     assert restored.sets.expires_at("k") == 7
 
@@ -447,14 +453,14 @@ def test_large_values_get_their_own_segments(tables: Collections) -> None:
     tables.lists.prepend("k", "y")
     rows = rows_of(tables)
     assert [len(row[3]) for row in rows] == [1, 1, 1, 1, 1]
-    assert rows_of(Collections.restore(rows)) == rows
+    assert rows_of(loaded(rows)) == rows
 
 
 def test_full_segment_is_followed_by_another_key(tables: Collections) -> None:
     for key in ("a", "b"):
         for number in range(SEGMENT_ITEMS):
             tables.lists.prepend(key, str(number))
-    assert rows_of(Collections.restore(rows_of(tables))) == rows_of(tables)
+    assert rows_of(loaded(rows_of(tables))) == rows_of(tables)
 
 
 GOOD_SERVER = [1, ["q"], 0, 0, 0]
@@ -500,7 +506,7 @@ DAMAGED: list[list[Any]] = [
 @pytest.mark.parametrize("rows", DAMAGED)
 def test_damaged_rows_are_refused(rows: list[object]) -> None:
     with pytest.raises(ValueError, match="collections: "):
-        Collections.restore(rows)
+        loaded(rows)
 
 
 json_like = st.recursive(
@@ -532,5 +538,5 @@ def test_rows_of_every_kind_are_restored() -> None:
     one_of_each(tables)
     kinds = [row[0] for row in rows_of(tables)]
     assert kinds == [KIND_SET, KIND_LIST, KIND_HASH, KIND_COUNTER, KIND_SERVER]
-    values = chain.from_iterable(row[3:] for row in rows_of(Collections.restore(rows_of(tables))))
+    values = chain.from_iterable(row[3:] for row in rows_of(loaded(rows_of(tables))))
     assert list(values) == [[("a", 1.5)], ["a"], [("a", None)], 3, (5, ("default",), 1_000, 0, 1_000)]

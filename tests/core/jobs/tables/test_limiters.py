@@ -32,9 +32,10 @@ from quorker_core.jobs.commands.catalogue import (
     grant_from_wire,
 )
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy, StartRules
-from quorker_core.jobs.snapshot_rows import job_row, lease_row
+from quorker_core.jobs.tables.job_formats import full_row
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Lease
+from quorker_core.jobs.tables.sessions import lease_row
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 MUTEX = StartRules("k", 1)
@@ -343,7 +344,7 @@ def test_state_of_a_rate_is_dropped_when_it_no_longer_matters(lone: LoneStore) -
     assert lone.pass_time(999) == 0
     lone.pass_time(1)
     assert lone.store.query("limits", {}) == []
-    assert lone.store.limiters.bytes == 0
+    assert lone.store.queues.limiters.bytes == 0
 
 
 def test_start_counts_even_if_the_job_is_released(lone: LoneStore) -> None:
@@ -472,7 +473,7 @@ def test_jobs_without_limits_add_nothing_to_the_wire_form(lone: LoneStore) -> No
     lone.do(FetchJobs(("default",), 1), session)
     (job,) = [job for job in lone.store.jobs.values() if job.spec.task == "plain"]
     (lease,) = lone.store.leases.values()
-    assert len(job_row(job)[2]) == NewJob._fields.index("start")
+    assert len(full_row(job).spec) == NewJob._fields.index("start")
     assert len(lease_row(lease)) == 1 + Lease._fields.index("limit_key")
 
 

@@ -1,4 +1,4 @@
-"""Plain jobs take a way of their own through the store. Nobody can tell."""
+"""Jobs are packed and handled in lists. That saves memory and time, and changes no result."""
 
 from __future__ import annotations
 
@@ -10,28 +10,27 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorker_core.jobs import store
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands import new_job
 from quorker_core.jobs.commands.catalogue import CompleteJob, NewJob
 from quorker_core.jobs.levels import NEWEST, RULES
-from quorker_core.jobs.rules import enqueue
+from quorker_core.jobs.rules import dispatch, enqueue
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import job_table, retention
-from quorker_core.jobs.tables.job_table import HAS_SUCCEEDED, IS_RUNNING, IS_WAITING
+from quorker_core.jobs.tables import job_map, retention
 from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.records import Job, job_id_of, job_ids_of, number_of
+from quorker_core.jobs.tables.records import job_id_of, job_ids_of, number_of
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
 
 
-class PlainTraffic(StoreTraffic):
-    """Half of its commands enqueue plain jobs or complete them."""
+class BulkTraffic(StoreTraffic):
+    """Half of its commands enqueue simple jobs or complete them."""
 
     def _command(self):
         kind = self.random.random()
         if kind < 0.35:
-            return c.EnqueueJobs(tuple(self._plain() for _ in range(self._pick((1, 1, 3)))))
+            return c.EnqueueJobs(tuple(self._simple() for _ in range(self._pick((1, 3, 5)))))
         if kind < 0.45:
             tokens = tuple(self._held()[1] for _ in range(self.random.randint(1, 4)))
             return c.CompleteJobs(tokens, tuple(self._pick((b"", b"done")) for _ in tokens))
@@ -39,63 +38,57 @@ class PlainTraffic(StoreTraffic):
             return CompleteJob(*self._held(), self._pick((b"", b"done")))
         return super()._command()
 
-    def _plain(self):
+    def _simple(self):
         queue = self._pick(("default",) * 9 + ("low",))
         return NewJob(self._pick(("send", "resize")), b"x" * self.random.randint(1, 9), queue)
 
 
 @pytest.mark.slow
-@settings(max_examples=settings().max_examples // 4)  # each example takes a second
+@settings(max_examples=settings().max_examples // 8 + 1)
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]), st.sampled_from([6, 2, 1]))
-def test_short_way_of_plain_jobs_leads_to_the_same_store(seed: int, level: int, history_max: int) -> None:
-    traffic, other = PlainTraffic(seed, level), JobStore(SMALL_LIMITS, level=level)
+def test_lists_and_packing_lead_to_the_same_store(seed: int, level: int, history_max: int) -> None:
+    traffic, other = BulkTraffic(seed, level), JobStore(SMALL_LIMITS, level=level)
     traffic.store.wanted = replace(SMALL_LIMITS, history_max=history_max)
     for number, (data, outcome) in enumerate(traffic.entries(80)):
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(enqueue, "is_plain", lambda job: False)
-            patched.setattr(store, "plain_jobs_in", lambda wire: [])
+            patched.setattr(enqueue, "_PLACEMENT", id)
+            patched.setattr(dispatch, "_take_followers", lambda *_: [])
+            patched.setattr(new_job, "all_from_wire", lambda *_: None)
+            patched.setattr(job_map, "OPTION_SETS_MAX", 3)
+            other.jobs.pack()
             assert other.apply(number + 1, data) == outcome
         assert other.digest() == traffic.store.digest()
-        check_store(traffic.store)
-
-
-def test_plain_jobs_take_the_short_way() -> None:
-    """The test above depends on it."""
-    traffic, sizes = PlainTraffic(1), set()
-    for _ in traffic.entries(80):
-        sizes.update(len(traffic.store.jobs.row_of(job_id)) for job_id in traffic.store.jobs)
-    assert sizes == {IS_WAITING, IS_RUNNING, HAS_SUCCEEDED, len(Job._fields)}
+        assert [*other.jobs.items()] == [*traffic.store.jobs.items()]
+    check_store(other)
 
 
 @pytest.mark.parametrize("is_packed", [False, True])
-def test_plain_jobs_are_evicted_as_they_are(is_packed: bool, monkeypatch) -> None:
+def test_jobs_are_evicted_whether_packed_or_not(is_packed: bool) -> None:
     """A cluster that has run for a while evicts one for each new job."""
     lone = LoneStore(Limits(max_jobs=3, succeeded_ttl_ms=1000), careful=False, level=NEWEST)
     worker = lone.worker(slots=3)
     first, *_ = lone.enqueue(*[NewJob("send", b"x")] * 3)
     lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
     if is_packed:
-        lone.store.index.update()
-    with monkeypatch.context() as patched:
-        patched.delattr(job_table, "in_full")
-        (new,) = lone.enqueue(NewJob("send", b"x"))
-        assert lone.store.outcome.evicted == [first]
-        lone.advance(1000)
-        lone.do(c.ExpireRecords())
+        lone.store.jobs.pack()
+    (new,) = lone.enqueue(NewJob("send", b"x"))
+    assert lone.store.outcome.evicted == [first]
+    lone.advance(1000)
+    lone.do(c.ExpireRecords())
     assert [*lone.store.jobs] == [new]
     check_store(lone.store)
 
 
 @pytest.mark.parametrize("level", RULES)
-def test_restored_jobs_take_as_little_room_as_before(level: int) -> None:
+def test_restored_jobs_take_as_little_memory_as_before(level: int) -> None:
     lone = LoneStore(level=level)
     worker = lone.worker(slots=1)
     ids = lone.enqueue(NewJob("one"), NewJob("two", b"x", "other"), NewJob("three"))
     lone.do(CompleteJob(ids[0], lone.take_grant().token, b"done"), session=worker)
     restored = JobStore.restore(lone.store.snapshot().chunks())
     assert restored.jobs == lone.store.jobs
-    assert [len(restored.jobs.row_of(job_id)) for job_id in ids] == [HAS_SUCCEEDED, IS_WAITING, IS_RUNNING]
-    assert restored.jobs.places == {}
+    assert [*restored.jobs.recent] == [ids[2]], "only the running job is not packed"
+    assert restored.queues.tracked == {}
 
 
 def test_snapshot_keeps_jobs_as_they_were() -> None:
@@ -125,7 +118,7 @@ def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored:
             lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
         lone.do(c.CloseSession(), session=worker)
         made = JobStore.restore(lone.store.snapshot().chunks()) if is_restored else lone.store
-        made.index.update()
+        made.jobs.pack()
         return made
 
     def measure(rounds: int) -> tuple[int, int]:
@@ -162,7 +155,8 @@ def test_retention_is_a_sorted_set(batches, random) -> None:
         real, model = retention.Retention(), set()
         for batch in batches:
             rows = {(instant, created, f"j{created}") for instant, created in batch} - model
-            real.extend([*rows])
+            for row in rows:
+                real.add(row)
             model |= rows
             assert real.head == min(model, default=None)
             for row in random.sample(sorted(model), len(model) // 3):

@@ -1,0 +1,75 @@
+"""The table of batches."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final
+
+from quorker_core.jobs.ordered import Timeline, Timers
+from quorker_core.jobs.tables.jobs import Jobs
+from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.tables.records import JobBatch
+from quorker_core.jobs.tables.table import FrozenRows, RowReaders, Table, require
+
+BATCH_ROW: Final = 13
+BATCH_BYTES: Final = 1500
+MEMBER_COUNTS: Final = {
+    SUCCEEDED: "succeeded",
+    FAILED: "failed",
+    DELETED: "deleted",
+    QUARANTINED: "quarantined",
+}
+"""The field of `JobBatch` that counts the members in a state. All other states are `pending`."""
+
+
+class Batches(dict[str, JobBatch], Table):
+    """Batches by id. `by_creation` lists their ids for paging."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self.by_creation = Timeline()
+        self.expiry = Timers()
+
+    def add(self, batch: JobBatch) -> None:
+        self[batch.id] = batch
+        self.by_creation.put(batch.created, batch.id)
+        self._bytes += BATCH_BYTES + len(batch.name)
+        self.expiry.move(batch.id, 0, batch.expires_lt)
+
+    def change(self, old: JobBatch, new: JobBatch) -> None:
+        self[new.id] = new
+        self.expiry.move(new.id, old.expires_lt, new.expires_lt)
+
+    def remove(self, batch: JobBatch) -> None:
+        del self[batch.id]
+        self.by_creation.remove(batch.created)
+        self._bytes -= BATCH_BYTES + len(batch.name)
+        self.expiry.move(batch.id, batch.expires_lt, 0)
+
+    def next_expiry(self) -> int | None:
+        return self.expiry.earliest()
+
+    def freeze(self) -> FrozenRows:
+        batches = list(self.values())
+        return lambda: ((BATCH_ROW, *batch) for batch in batches)
+
+    def readers(self) -> RowReaders:
+        return {BATCH_ROW: self._read}
+
+    def _read(self, *fields: Any) -> None:
+        batch = JobBatch(*fields)
+        require(batch.id not in self, "a batch twice")
+        self.add(batch)
+
+    def problems(self) -> Iterator[str]:
+        """Compare the counts with the members. Evicted members still count, but not as pending."""
+        jobs = self._jobs.values() if self else ()
+        found = Counter((job.spec.batch_id, MEMBER_COUNTS.get(job.state, "pending")) for job in jobs)
+        for batch in self.values():
+            for name in ("pending", *MEMBER_COUNTS.values()):
+                counted, stored = getattr(batch, name), found[batch.id, name]
+                if counted < stored or (name == "pending" and counted > stored):
+                    yield f"batch {batch.id} says that {counted} are {name}, {stored} are"
+            if bool(batch.pending) == bool(batch.completed_wt and batch.expires_lt):
+                yield f"batch {batch.id} with {batch.pending} pending says that it ended at {batch.completed_wt}"

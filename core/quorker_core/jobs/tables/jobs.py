@@ -1,0 +1,268 @@
+"""The table of jobs, and the small tables that hold more about some of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from operator import attrgetter
+from typing import Final
+from weakref import proxy
+
+from quorker_core.jobs.commands.journal import CHARS_MAX, LINES_MAX, JobProgress, Journal, JournalLine
+from quorker_core.jobs.ordered import Timers
+from quorker_core.jobs.tables import job_formats
+from quorker_core.jobs.tables.index import JobIndex
+from quorker_core.jobs.tables.job_map import JobMap, PackedJob, as_job, as_packed
+from quorker_core.jobs.tables.lifecycle import POSTPONED, PROCESSING, SCHEDULED, WAITING
+from quorker_core.jobs.tables.limits import HISTORY_MAX
+from quorker_core.jobs.tables.queues import Queues
+from quorker_core.jobs.tables.records import Job, UniqueKey, number_of
+from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, require, segments
+
+JOB_ROW: Final = 3
+UNIQUE_KEY_ROW: Final = 7
+UNRESOLVED_ROW: Final = 9
+START_BY_ROW: Final = 22
+JOURNAL_ROW: Final = 23
+PLAIN_JOB_ROW: Final = 27
+PACKED_JOB_ROW: Final = 28
+
+RECENT_MAX: Final = 512  # bounds the time that one entry or query spends on indexing and packing
+START_BY_BYTES: Final = 250
+_SIZE: Final = attrgetter("size")
+
+
+class Jobs(JobMap, Table):
+    """Jobs by id, with their `index`. `row_names` are the optional rows that the level has."""
+
+    def __init__(self, queues: Queues) -> None:
+        super().__init__()
+        self.index = JobIndex(proxy(self))  # a cycle would keep a replaced store in memory
+        self.row_names: frozenset[str] = frozenset()
+        self._queues = queues
+        self._pack_above = RECENT_MAX
+        self.restorable_numbers = range(0)  # that the next generated id in a snapshot can have
+        self._restored_bodies: dict[str, bytes] = {}
+        self._row_cache: dict[str, tuple[object, Row]] | None = None
+
+    def add(self, jobs: Sequence[Job], *, is_named: bool = False) -> None:
+        """Add new jobs. `is_named` says that a caller chose their ids."""
+        self._insert({job.id: job for job in jobs}, is_named=is_named)
+        self._bytes += sum(map(_SIZE, jobs))
+        self.index.add(jobs)
+
+    def change(self, old: Job, new: Job) -> None:
+        self.recent[new.id] = new
+        self._bytes += new.size - old.size
+        self.index.change(old, new)
+
+    def remove(self, job: Job) -> None:
+        del self[job.id]
+        self._bytes -= job.size
+        self.index.remove(job)
+
+    def pack_if_due(self) -> None:
+        if len(self.recent) > self._pack_above or len(self.index.changed) > 2 * RECENT_MAX:
+            self.pack()
+
+    def pack(self) -> None:
+        """Index the recent changes, and pack all jobs that do not run."""
+        self.index.update()
+        self._pack(self._restored_bodies)
+        self._restored_bodies.clear()
+        self._pack_above = len(self.recent) + RECENT_MAX
+
+    def size(self) -> int:
+        index, weights = self.index, self.weights
+        rows = index.schedule.size + index.delays.size
+        return self._bytes + rows * weights.schedule_row + len(index.children) * weights.awaited_parent
+
+    def next_expiry(self) -> int | None:
+        first = self.index.retention.head
+        return first[0] if first else None
+
+    def cache_rows(self) -> None:
+        """Keep each job's snapshot row from now on, for tests that digest after every entry."""
+        self._row_cache = self._row_cache or {}
+
+    def freeze(self) -> FrozenRows:
+        jobs, names = self.frozen_jobs(), self.row_names
+        return lambda: (self._cached_row(stored, names) for stored in jobs())
+
+    def _cached_row(self, stored: Job | PackedJob, names: frozenset[str]) -> Row:
+        if self._row_cache is None:
+            return _row(stored, names)
+        source, row = self._row_cache.get(stored.id, (None, ()))
+        if source != (stored, names):
+            row = _row(stored, names)
+            self._row_cache[stored.id] = (stored, names), row
+        return row
+
+    def readers(self) -> RowReaders:
+        return {JOB_ROW: self._read_full, PLAIN_JOB_ROW: self._read_short, PACKED_JOB_ROW: self._read_packed}
+
+    def _read_full(self, *fields: object) -> None:
+        self._restore(job_formats.from_full_row(fields))
+
+    def _read_short(self, *fields: object) -> None:
+        self._restore(job_formats.from_short_row(fields))
+
+    def _read_packed(self, job_id: str, options: Row, created: int, body: bytes) -> None:
+        self._restored_bodies[job_id] = body
+        self._restore(job_formats.unpack_job(job_id, job_formats.options_from_row(options), created, body))
+
+    def _restore(self, job: Job) -> None:
+        """Add a job of a snapshot. An id counts as generated if its number is in sequence."""
+        number = number_of(job.id)
+        is_generated = number in self.restorable_numbers
+        require(is_generated or job.id not in self, "a job twice")
+        if is_generated:
+            self.restorable_numbers = range(number + 1, self.restorable_numbers.stop)
+        job_id = self._queues.claim_first_entry(job)
+        if job_id is not job.id:
+            job = job._replace(id=job_id)
+        self._insert({job_id: job}, is_named=not is_generated)
+        self._bytes += job.size
+        self.index.restore(job)
+        self.pack_if_due()
+
+    def finish_restore(self) -> None:
+        self.index.finish_restore()
+        self.pack()
+
+    def problems(self) -> Iterator[str]:
+        for job in self.values():
+            if job.token and job.state != PROCESSING:
+                yield f"{job.id} has token {job.token} but is {job.state}"
+            if job.due_wt and job.state != SCHEDULED:
+                yield f"{job.id} is due but {job.state}"
+            if len(job.history) > HISTORY_MAX:
+                yield f"{job.id} has too long a history"
+
+
+def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
+    """Return the most compact row that the level has for a job."""
+    if "PACKED_JOB" in names:
+        packed = as_packed(stored)
+        return PACKED_JOB_ROW, packed.id, job_formats.options_row(packed.options), packed.created, packed.body
+    job = as_job(stored)
+    short = job_formats.short_row(job) if "PLAIN_JOB" in names else None
+    return (JOB_ROW, *job_formats.full_row(job)) if short is None else (PLAIN_JOB_ROW, *short)
+
+
+class UniqueKeys(dict[str, UniqueKey], Table):
+    """The unique keys that jobs hold."""
+
+    def __init__(self) -> None:
+        self.expiry = Timers()
+
+    def add(self, key: str, job_id: str, expires_lt: int) -> None:
+        self[key] = UniqueKey(key, job_id, expires_lt)
+        self._bytes += len(key)
+        self.expiry.move(key, 0, expires_lt)
+
+    def remove(self, unique: UniqueKey) -> None:
+        del self[unique.key]
+        self._bytes -= len(unique.key)
+        self.expiry.move(unique.key, unique.expires_lt, 0)
+
+    def size(self) -> int:
+        return self._bytes + len(self) * self.weights.unique_key
+
+    def next_expiry(self) -> int | None:
+        return self.expiry.earliest()
+
+    def expire_due(self, lt: int, limit: int) -> int:
+        due = self.expiry.due(lt, limit)
+        for key in due:
+            self.remove(self[key])
+        return len(due)
+
+    def freeze(self) -> FrozenRows:
+        keys = list(self.values())
+        return lambda: ((UNIQUE_KEY_ROW, *unique) for unique in keys)
+
+    def readers(self) -> RowReaders:
+        return {UNIQUE_KEY_ROW: self.add}
+
+
+class JobLogs(dict[str, Journal], Table):
+    """The progress and the log lines that tasks have reported, by job id."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+
+    def put(self, job_id: str, log: Journal) -> None:
+        self._bytes += log.size - (self[job_id].size if job_id in self else 0)
+        self[job_id] = log
+
+    def discard(self, job_id: str) -> None:
+        if job_id in self:
+            self._bytes -= self.pop(job_id).size
+
+    def freeze(self) -> FrozenRows:
+        logs = self.copy()
+        return lambda: ((JOURNAL_ROW, job_id, *log) for job_id, log in logs.items())
+
+    def readers(self) -> RowReaders:
+        return {JOURNAL_ROW: self._read}
+
+    def _read(self, job_id: str, progress: Row | None, lines: Row, dropped: int, chars: int) -> None:
+        require(job_id in self._jobs, "a log of no job")
+        reported = None if progress is None else JobProgress(*progress)
+        self.put(job_id, Journal(reported, tuple([JournalLine(*line) for line in lines]), dropped, chars))
+
+    def problems(self) -> Iterator[str]:
+        for job_id, log in self.items():
+            if job_id not in self._jobs:
+                yield f"{job_id} is gone, but not its log"
+            if log.chars != sum(len(line.text) for line in log.lines):
+                yield f"the log of {job_id} says it has {log.chars} characters"
+            if len(log.lines) > LINES_MAX or log.chars > CHARS_MAX:
+                yield f"the log of {job_id} is too long"
+
+
+class StartDeadlines(dict[str, int], Table):
+    """The wall time at which a job is deleted unless it has started, by job id."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self.timers = Timers()
+
+    def put(self, job_id: str, start_by_wt: int) -> None:
+        """Set the deadline of a job, or remove it with 0."""
+        self.timers.move(job_id, self.pop(job_id, 0), start_by_wt)
+        if start_by_wt:
+            self[job_id] = start_by_wt
+        self._bytes = len(self) * START_BY_BYTES
+
+    def freeze(self) -> FrozenRows:
+        deadlines = self.copy()
+        return lambda: ((START_BY_ROW, segment) for segment in segments(deadlines.items()))
+
+    def readers(self) -> RowReaders:
+        return {START_BY_ROW: self._read}
+
+    def _read(self, deadlines: Row) -> None:
+        for job_id, start_by_wt in deadlines:
+            self.put(job_id, start_by_wt)
+
+    def problems(self) -> Iterator[str]:
+        for job in map(self._jobs.__getitem__, self):
+            has_run = job.deliveries and all(record.reason != POSTPONED for record in job.history)
+            if job.state not in WAITING or has_run:
+                yield f"{job.id} can become too late, and is {job.state} after {job.deliveries} starts"
+
+
+class UnresolvedParents(dict[str, None], Table):
+    """The ended jobs and batches whose continuations have yet to be released or deleted, in the
+    order in which they ended. It has no index, so rules change it like any dict."""
+
+    def freeze(self) -> FrozenRows:
+        parent_ids = list(self)
+        return lambda: ((UNRESOLVED_ROW, segment) for segment in segments(parent_ids))
+
+    def readers(self) -> RowReaders:
+        return {UNRESOLVED_ROW: self._read}
+
+    def _read(self, parent_ids: Row) -> None:
+        self.update(dict.fromkeys(parent_ids))

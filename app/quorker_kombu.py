@@ -15,4 +15,4 @@ from kombu.transport import TRANSPORT_ALIASES
 TRANSPORT_ALIASES.setdefault("quorker", "quorker.contrib.celery.transport:Transport")
 
 SERIALIZER: Final = (json.dumps, json.loads, "application/x-quorker-json", "utf-8")
-"""Nothing uses it. Workers refuse its content type unless `accept_content` has it."""
+"""This serializer is never used. Workers refuse its content type unless `accept_content` has it."""

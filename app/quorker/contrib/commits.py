@@ -1,4 +1,4 @@
-"""What `enqueue_on_commit` does in the same way for Django and SQLAlchemy."""
+"""Implements the part of `enqueue_on_commit` that Django and SQLAlchemy share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The dashboard at an address of a Django project."""
+"""Mounts the dashboard in the URLs of a Django project."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def dashboard(
     app: App, *, allow: SyncAllow | None = None, connection: ConnectionContext | None = None
 ) -> list[URLPattern]:
-    """The dashboard as patterns: `path("quorker/", include(dashboard(app)))`.
+    """Return the URL patterns of the dashboard: `path("quorker/", include(dashboard(app)))`.
 
     `allow` gets the request of Django and returns what that of `quorker.dashboard.asgi` returns.
     `connection` is opened at the first request, unless the process has connected `app` already.
@@ -66,6 +66,6 @@ def _protocol_of(request: HttpRequest) -> str:
 
 
 def _user_of(request: HttpRequest) -> str:
-    """The name of the user that Django's authentication knows, or ""."""
+    """Return the name of the logged-in user, or "" if there is none."""
     user = getattr(request, "user", None)
     return user.get_username() if user is not None and user.is_authenticated else ""

@@ -1,4 +1,4 @@
-"""Flask: the first request of each process opens the node or client."""
+"""Integrates with Flask. The first request of each process opens the member or client."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ def init_flask(
 
 
 def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:
-    """A blueprint with the pages: `web.register_blueprint(dashboard(app), url_prefix="/quorker")`.
+    """Return a blueprint with the dashboard: `web.register_blueprint(dashboard(app),
+    url_prefix="/quorker")`.
 
     `allow` gets the request of Flask and returns what that of `quorker.dashboard.asgi` returns.
     Raises `ConfigurationError` without the extra `dashboard`.

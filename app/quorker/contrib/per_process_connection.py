@@ -1,6 +1,6 @@
-"""A node or client that each process opens at its first use and closes when it exits.
+"""Opens a member or client in each process at its first use, and closes it at exit.
 
-For servers that fork their workers and have no startup hook.
+This suits web servers that fork their processes and have no startup hook.
 """
 
 from __future__ import annotations
@@ -66,9 +66,10 @@ class PerProcessConnection:
                 self._connection.__exit__(None, None, None)
 
     def _is_open(self) -> bool:
-        """A connection of the parent process does not count: its thread stayed in the parent."""
+        """Return whether the App is connected in this process. A connection from before a fork does
+        not count, because its thread stayed in the parent."""
         return self._opened_by == os.getpid() or (not self._opened_by and self.app.is_connected)
 
     def _forget_lock(self) -> None:
-        """The thread that held the lock is not in this process."""
+        """Replace the lock after a fork, because the thread that held it is not in this process."""
         self._lock = threading.Lock()

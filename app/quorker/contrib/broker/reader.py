@@ -1,26 +1,36 @@
-"""Takes messages from queues for a worker, and holds them while its tasks run."""
+"""Receives messages for a worker, and holds them until the worker reports their outcome.
+
+A session runs in its own thread, so its lease is renewed even while a task blocks the worker.
+Completions wait a moment for each other, because they then share one entry of the log.
+"""
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeAlias
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple
 
 import trio
 
 from quorker.client.gateway import LoopGateway
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection
 from quorker.contrib.broker.client import open_session
+from quorker.contrib.broker.messages import failed
 from quorker.runtime.environment import ClientSettings
-from quorker_core.jobs.commands.bounds import SESSION_SLOTS_MAX
+from quorker.values.failure import describe
+from quorker_core.errors import OperationError, Rejected
+from quorker_core.jobs.commands.bounds import QUEUES_PER_COMMAND_MAX, SESSION_SLOTS_MAX
 from quorker_core.jobs.commands.catalogue import (
-    STRICT_ORDER,
+    AddJobState,
     Command,
     CompleteJob,
     JobGrant,
     KeepAlive,
+    ReleaseJob,
     SlotAllocation,
 )
 from quorker_transport.client.client import Client
@@ -28,153 +38,274 @@ from quorker_transport.client.session_driver import JobReceiver
 
 log = logging.getLogger("quorker.broker")
 
+ACKNOWLEDGED: Final = "Acknowledged"
+"""This record in a job's history says that its task has started and must not start again."""
 SETTLE_SECONDS: Final = 0.1
-"""A worker asks for one message more for each task with an ETA, and takes it back at once."""
-GATHER_SECONDS: Final = 0.01  # an acknowledgement waits at most so long for others
-REPORT_SECONDS: Final = 2.0
-Slots: TypeAlias = int | tuple[int, ...]
-"""How many messages to hold at a time: from all queues in turns, or from each one."""
+"""A new prefetch count applies after this time, as Celery raises it briefly for each ETA task."""
+COALESCE_SECONDS: Final = 0.01  # an acknowledgement waits at most this long
+RESUBSCRIBE_SECONDS: Final = 5.0
+CLOSE_SECONDS: Final = 2.0
+_NOT_HELD: Final = frozenset(
+    {"lease_lost", "not_found", "wrong_state", "precondition_failed", "session_expired"}
+)
+
+
+class Prefetch(NamedTuple):
+    """Limits how many messages a session holds, in all or from each queue. The queues take turns
+    unless `in_order` is set."""
+
+    total: int = SESSION_SLOTS_MAX
+    by_queue: Mapping[str, int] | None = None
+    in_order: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Lease:
+    """Represents a job that a worker holds. Its methods work in any thread and do not wait.
+
+    If the cluster takes the job back, `lost_reason` is set and `on_lost` is called in the session's
+    thread. The job must be reported even then, because the session may have survived.
+    """
+
+    grant: JobGrant
+    _session: _Session
+    lost_reason: str = ""
+    on_lost: Callable[[], None] | None = field(default=None, repr=False)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.lost_reason == "deleted"
+
+    def report(self, outcome: Command, then: Command | None = None) -> None:
+        """End the lease with `outcome`, and send the command `then` directly after it."""
+        self.on_lost = None
+        self._session.call_soon(self._session.add_report, _Report(self, outcome, then))
+
+    def release(self, delay_ms: int = 0) -> None:
+        """Return the job to the head of its queue, or to the end after a delay."""
+        self.report(ReleaseJob(self.grant.job_id, self.grant.token, delay_ms))
+
+    def acknowledge_early(self) -> None:
+        """Record `ACKNOWLEDGED`, and stop counting the job as prefetched while its task runs."""
+        self._session.call_soon(self._session.add_acknowledgement, self.grant)
+
+
+class _Report(NamedTuple):
+    lease: Lease
+    outcome: Command
+    then: Command | None
 
 
 class QueueReader:
-    """A session of its own, whose lease its own thread renews, also while a task blocks all others.
+    """Reads any number of queues, with one session for each 64 of them.
 
-    `on_arrival` is called in that thread. In a forked process it does nothing: the reader stayed in
-    the parent.
+    `on_arrival` is called in the threads of the sessions.
     """
+
+    def __init__(self, settings: ClientSettings, on_arrival: Callable[[list[Lease]], None]) -> None:
+        self._settings = settings
+        self._on_arrival = on_arrival
+        self._sessions: list[_Session] = []
+
+    def subscribe(self, queues: tuple[str, ...], prefetch: Prefetch, *, at_once: bool = True) -> None:
+        """Replace the queues and the prefetch limit. Messages that are held stay held."""
+        size = QUEUES_PER_COMMAND_MAX
+        for session in self._sessions:
+            session.change(queues[:size], prefetch, at_once=at_once)
+            queues = queues[size:]
+        for start in range(0, len(queues), size):
+            self._sessions.append(
+                _Session(self._settings, queues[start : start + size], prefetch, self._on_arrival)
+            )
+
+    def close(self) -> None:
+        """Send the pending reports, and return all other messages to their queues."""
+        while self._sessions:
+            self._sessions.pop().close()
+
+
+class _Session:
+    """Runs one subscription in its own thread. It does nothing in a forked child process."""
 
     def __init__(
         self,
         settings: ClientSettings,
         queues: tuple[str, ...],
-        slots: Slots,
-        on_arrival: Callable[[list[JobGrant]], None],
+        prefetch: Prefetch,
+        on_arrival: Callable[[list[Lease]], None],
     ) -> None:
+        self._leases: dict[int, Lease] = {}  # by token
         self._settings = settings
-        self._wanted = queues, slots
+        self._wanted = queues, prefetch
         self._on_arrival = on_arrival
-        self._lost: set[int] = set()
-        self._limited: trio.Event
-        self._reports: list[tuple[JobGrant, Command]] = []
-        self._reported: trio.Event
+        self._reports: list[_Report] = []
         self._report_at = 0.0
+        self._acknowledged: set[int] = set()  # tokens
+        self._unrecorded: dict[int, float] = {}  # when to record an acknowledgement, by token
+        self._extra_slots = 0
+        self._slots_max = SESSION_SLOTS_MAX
+        self._changed, self._has_pending = trio.Event(), trio.Event()
         self._client: Client
         self._receiver: JobReceiver
         self._process = os.getpid()
         self._thread = LoopThread(self._open)
-        self._token = self._thread.start().token
+        self._thread.start()
 
-    def change(self, queues: tuple[str, ...], slots: Slots) -> None:
-        """Read these queues instead, and hold up to `slots` messages."""
-        self._wanted = queues, slots
-        self._run_there(self._ask)
-
-    def limit(self, slots: int) -> None:
-        """Hold up to `slots` messages, if that is still wanted in a moment."""
-        queues, _ = self._wanted
-        self._wanted = queues, slots
-        self._run_there(lambda: self._limited.set())
-
-    def has_lost(self, grant: JobGrant) -> bool:
-        """Whether the message went back to its queue before it was delivered."""
-        return grant.token in self._lost
-
-    def report(self, grant: JobGrant, command: Command) -> None:
-        """The session repeats the command until it is answered."""
-        self._run_there(lambda: self._gather(grant, command))
+    def change(self, queues: tuple[str, ...], prefetch: Prefetch, *, at_once: bool) -> None:
+        self._wanted = queues, prefetch
+        self.call_soon(self._subscribe if at_once else lambda: self._changed.set())
 
     def close(self) -> None:
-        """Report what is reported, and return all other messages to their queues."""
         if os.getpid() == self._process:
             self._thread.stop()
 
-    def _run_there(self, act: Callable[[], object]) -> None:
+    def call_soon(self, function: Callable[..., object], *args: object) -> None:
         if os.getpid() == self._process:
             with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(act)
+                self._token.run_sync_soon(function, *args)
 
-    # ------------------------------------------------------------------ in its thread
+    # ------------------------------------------------------------------ in the session's thread
 
     @asynccontextmanager
     async def _open(self) -> AsyncGenerator[OpenConnection]:
-        self._limited, self._reported = trio.Event(), trio.Event()
-        queues, slots = self._asked = self._wanted
+        self._token = trio.lowlevel.current_trio_token()
+        queues, slots, allocation = self._subscribed = self._subscription()
         async with (
             open_session(self._settings) as self._client,
-            self._client.worker(
-                queues, _total(slots), self._on_lost, _shares(queues, slots)
-            ) as self._receiver,
+            self._client.worker(queues, slots, self._on_lost, allocation) as self._receiver,
             trio.open_nursery() as nursery,
         ):
-            self._receiver.on_arrival = self._on_arrival
-            await self._client.submit(KeepAlive())  # it follows the subscription
-            nursery.start_soon(self._follow)
-            nursery.start_soon(self._report_late)
+            self._receiver.on_arrival = self._on_grants
+            await self._client.submit(KeepAlive())  # its reply follows that of the subscription
+            nursery.start_soon(self._keep_subscribed)
+            nursery.start_soon(self._send_when_due)
             yield OpenConnection(LoopGateway(self._client, nursery, NO_MEMBERS), "", 0)
             self._send_reports()
-            with trio.move_on_after(REPORT_SECONDS):
+            with trio.move_on_after(CLOSE_SECONDS):
                 await self._receiver.wait_reported()
             nursery.cancel_scope.cancel()
 
-    async def _follow(self) -> None:
-        while True:
-            await self._limited.wait()
-            await trio.sleep(SETTLE_SECONDS)
-            self._limited = trio.Event()
-            self._ask()
+    def _subscription(self) -> tuple[tuple[str, ...], int, SlotAllocation]:
+        queues, prefetch = self._wanted
+        if prefetch.by_queue is not None:
+            limits = tuple([min(prefetch.by_queue[queue], SESSION_SLOTS_MAX) for queue in queues])
+            return queues, min(sum(limits), self._slots_max), SlotAllocation(slots_by_queue=limits)
+        weights = () if prefetch.in_order or len(queues) == 1 else (1,) * len(queues)
+        return queues, min(prefetch.total + self._extra_slots, self._slots_max), SlotAllocation(weights)
 
-    def _gather(self, grant: JobGrant, command: Command) -> None:
-        """Acknowledgements share an entry of the log. Half of the slots stay free for messages."""
+    def _subscribe(self) -> None:
+        if (wanted := self._subscription()) != self._subscribed:
+            self._subscribed = wanted
+            self._receiver.change(*wanted)
+
+    async def _keep_subscribed(self) -> None:
+        """Apply a new prefetch limit, and repeat a subscription that the store has refused."""
+        while True:
+            if not self._receiver.takes_jobs:
+                with suppress(OperationError):
+                    self._slots_max = (await self._client.query("store_limits", {})).value[
+                        "max_session_leases"
+                    ]
+                    self._subscribed = self._subscription()
+                    self._receiver.change(*self._subscribed)
+            with trio.move_on_after(RESUBSCRIBE_SECONDS):
+                await self._changed.wait()
+            await trio.sleep(SETTLE_SECONDS)
+            self._changed = trio.Event()
+            self._subscribe()
+
+    def _on_grants(self, grants: list[JobGrant]) -> None:
+        arrived = {grant.token: Lease(grant, self) for grant in grants}
+        self._leases |= arrived
+        self._on_arrival([*arrived.values()])
+
+    def _on_lost(self, token: int, reason: str) -> None:
+        if (lease := self._leases.get(token)) is not None:
+            log.warning("the cluster took back job %s: %s", lease.grant.job_id, reason)
+            lease.lost_reason = reason
+            if on_lost := lease.on_lost:
+                on_lost()
+
+    def add_acknowledgement(self, grant: JobGrant) -> None:
+        """Add a slot for a running task. The slot is kept for the next task that acknowledges
+        early, and a task that ends within `COALESCE_SECONDS` needs no record."""
+        self._acknowledged.add(grant.token)
+        self._unrecorded[grant.token] = trio.current_time() + COALESCE_SECONDS
+        self._has_pending.set()
+        if len(self._acknowledged) > self._extra_slots:
+            self._extra_slots += 1
+            self._subscribe()
+
+    def add_report(self, report: _Report) -> None:
+        """Queue a report. Completions wait for others unless they occupy half of the slots."""
+        token = report.lease.grant.token
+        self._leases.pop(token, None)
+        self._unrecorded.pop(token, None)
+        if token not in self._acknowledged and self._extra_slots:
+            self._extra_slots = len(self._acknowledged)
+            self._subscribe()
+        self._acknowledged.discard(token)
         if not self._reports:
-            self._report_at = trio.current_time() + GATHER_SECONDS
-        self._reports.append((grant, command))
-        if isinstance(command, CompleteJob) and 2 * len(self._reports) < self._fewest_slots:
-            self._reported.set()
+            self._report_at = trio.current_time() + COALESCE_SECONDS
+        self._reports.append(report)
+        if (
+            isinstance(report.outcome, CompleteJob)
+            and 2 * len(self._reports) < self._fewest_slots - self._extra_slots
+        ):
+            self._has_pending.set()
         else:
             self._send_reports()
 
-    async def _report_late(self) -> None:
-        while True:
-            await self._reported.wait()
-            await trio.sleep_until(self._report_at)
-            if trio.current_time() >= self._report_at:  # else they were sent, and newer ones wait
-                self._reported = trio.Event()
-                self._send_reports()
-
-    def _send_reports(self) -> None:
-        """While messages flow and slots are free, these can share the entry of the next message."""
-        reports, self._reports = self._reports, []
-        may_wait = len(reports) > 1 and self._receiver.held < self._fewest_slots
-        for grant, command in reports:
-            self._receiver.report_nowait(grant, command, _log_refusal)
-        if may_wait and all(isinstance(command, CompleteJob) for _, command in reports):
-            self._client.send_without_hurry()
-
     @property
     def _fewest_slots(self) -> int:
-        _, slots = self._asked
-        return slots if isinstance(slots, int) else min(slots, default=0)
+        _, slots, allocation = self._subscribed
+        return min(allocation.slots_by_queue, default=slots)
 
-    def _ask(self) -> None:
-        if self._wanted != self._asked:
-            queues, slots = self._asked = self._wanted
-            self._receiver.change(queues, _total(slots), _shares(queues, slots))
+    async def _send_when_due(self) -> None:
+        while True:
+            await self._has_pending.wait()
+            while deadlines := [*self._unrecorded.values(), *([self._report_at] if self._reports else [])]:
+                await trio.sleep_until(min(deadlines))
+                self._send_due(trio.current_time())
+            self._has_pending = trio.Event()
 
-    def _on_lost(self, token: int, reason: str) -> None:
-        self._lost.add(token)
-        log.warning("the cluster took back message %s, but its task may run here: %s", token, reason)
+    def _send_due(self, now: float) -> None:
+        if now >= self._report_at:
+            self._send_reports()
+        for token in [token for token, due in self._unrecorded.items() if due <= now]:
+            del self._unrecorded[token]
+            record = AddJobState(self._leases[token].grant.job_id, ACKNOWLEDGED, "the task has started", ())
+            self._client.submit_nowait(record, _log_refusal)
 
+    def _send_reports(self) -> None:
+        """Send the queued reports. While slots are free, the leader may keep completions until it
+        appends the next message."""
+        reports, self._reports = self._reports, []
+        may_wait = len(reports) > 1 and self._receiver.held < self._fewest_slots
+        for report in reports:
+            self._receiver.report_nowait(
+                report.lease.grant, report.outcome, partial(self._on_reported, report.lease)
+            )
+            if report.then is not None and not report.lease.lost_reason:
+                self._client.submit_nowait(report.then, _log_refusal)
+        if may_wait and all(isinstance(report.outcome, CompleteJob) for report in reports):
+            self._client.send_without_hurry()
 
-def _total(slots: Slots) -> int:
-    return slots if isinstance(slots, int) else min(sum(slots), SESSION_SLOTS_MAX)
-
-
-def _shares(queues: tuple[str, ...], slots: Slots) -> SlotAllocation:
-    if not isinstance(slots, int):
-        return SlotAllocation(slots_by_queue=slots)
-    return SlotAllocation(weights=(1,) * len(queues)) if len(queues) > 1 else STRICT_ORDER
+    def _on_reported(self, lease: Lease, _: object, error: Exception | None) -> None:
+        """End the lease in another way if the report was refused, so that no slot stays taken."""
+        if error is None:
+            return
+        grant, reason = lease.grant, error.reason if isinstance(error, Rejected) else ""
+        if not lease.lost_reason:
+            log.warning("the outcome of job %s was not stored: %s", grant.job_id, error)
+        if reason == "bad_command":
+            self.call_soon(self._client.submit_nowait, failed(grant, describe(error)), _log_refusal)
+        elif reason not in _NOT_HELD:
+            self.call_soon(
+                self._client.submit_nowait, ReleaseJob(grant.job_id, grant.token, 1000), _log_refusal
+            )
 
 
 def _log_refusal(_: object, error: Exception | None) -> None:
     if error is not None:
-        log.warning("a message was acknowledged too late, and its task may run again: %s", error)
+        log.warning("a change of a message's job was not stored: %s", error)

@@ -1,99 +1,143 @@
-"""Values that processes wait for without polling.
+"""Stores results as hashes, reads many at once, and waits for one to change.
 
-The store can tell when a job ends, but not when a hash changes. So whoever waits for a value
-creates a job without a task, and storing the value ends that job in the same step.
+A member can notify a client when a job ends, but not when a hash changes. So a process that waits
+creates a placeholder job, and the transaction that stores the value ends that job. The placeholder
+is created only if the value is still the one that was read, so no final value is missed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from typing import Final, TypeAlias
 
 import trio
 
-from quorker_core.errors import OperationError
-from quorker_core.jobs.commands.catalogue import CreateJob, ExpireJob, SetJobState
+from quorker.contrib.broker.client import ClusterClient
+from quorker.contrib.broker.messages import shortened
+from quorker_core.errors import OperationError, Rejected
+from quorker_core.jobs.commands.bounds import VALUES_PER_COMMAND_MAX
+from quorker_core.jobs.commands.catalogue import (
+    CreateJob,
+    ExpireHash,
+    ExpireJob,
+    HashFieldIs,
+    RemoveHash,
+    SetJobState,
+    SetRangeInHash,
+    Transaction,
+)
 from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE
-from quorker_core.jobs.commands.storage_api import StorageCall
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
-from quorker_transport.connection import Connection
 
 Stored: TypeAlias = Mapping[str, str | None]
-"""The fields of a hash: a text as `value`, and others."""
-IsFinal: TypeAlias = Callable[[Stored], bool]
+"""A stored result is a hash. Its field `value` has the serialized result."""
 
-TASK: Final = "quorker.result"
+EVICTABLE_FIELD: Final = "quorker:evictable"
+PLACEHOLDER_TASK: Final = "quorker.result"
+VALUE: Final = "value"
+BYTES_AS_TEXT: Final = "latin-1"  # one character for each byte
 WAIT_SECONDS: Final = 3600.0
-AGAIN_SECONDS: Final = 1.0
-READS_MAX: Final = 100
+RETRY_SECONDS: Final = 1.0
+KEYS_CHARS_MAX: Final = 100_000  # of the keys in one request
+SINGLE_READS_MAX: Final = 100
 
 
-async def wait_result(connection: Connection, key: str, waits: trio.Semaphore, is_final: IsFinal) -> Stored:
-    """The value once it is final. Goes on while no member can be reached."""
-    while True:
-        with suppress(OperationError):
-            found = await _final(connection, key, is_final) or await _wait_final(
-                connection, key, waits, is_final
-            )
-            if found is not None:
-                return found
-            continue
-        await trio.sleep(AGAIN_SECONDS)
+def store_value(
+    client: ClusterClient, key: str, fields: Stored, ttl_ms: int | None, *, evictable: bool
+) -> None:
+    """Replace a hash, and wake the processes that wait for it. A full store may remove an evictable
+    hash before `ttl_ms` is over, but never one without an expiry."""
+    key, job_id = shortened(key), _placeholder_id(key)
+    if evictable and ttl_ms is not None:
+        fields = {**fields, EVICTABLE_FIELD: str(ttl_ms)}
+    calls = (
+        RemoveHash(key),
+        SetRangeInHash(key, tuple(fields.items())),
+        *([] if ttl_ms is None else [ExpireHash(key, ttl_ms)]),
+        SetJobState(job_id, SUCCEEDED, "", ()),
+        ExpireJob(job_id, 0),
+    )
+    client.submit_patiently(Transaction((), calls))
 
 
-async def _wait_final(
-    connection: Connection, key: str, waits: trio.Semaphore, is_final: IsFinal
-) -> Stored | None:
-    """None if it has to be asked again."""
-    try:
-        waits.acquire_nowait()
-    except trio.WouldBlock:
-        await trio.sleep(AGAIN_SECONDS)
-        return None
-    try:
-        job_id = _waiting_job(key)
-        await connection.submit(CreateJob(job_id, TASK, b"", DEFAULT_QUEUE, (), int(WAIT_SECONDS * 2000)))
-        found = await _final(connection, key, is_final)  # it may have been stored before there was the job
-        if found is None:
-            with suppress(trio.TooSlowError):
-                await connection.wait_finished(job_id, WAIT_SECONDS)
-        return found
-    finally:
-        waits.release()
+async def read_value(client: ClusterClient, key: str) -> Stored | None:
+    found: Stored | None = (await client.connection.query("hash_entries", {"key": shortened(key)})).value
+    return found
 
 
-async def _final(connection: Connection, key: str, is_final: IsFinal) -> Stored | None:
-    found: Stored | None = (await connection.query("hash_entries", {"key": key})).value
-    return found if found is not None and is_final(found) else None
-
-
-async def read_results(connection: Connection, keys: Sequence[str]) -> list[Stored | None]:
-    found: list[Stored | None] = [None] * len(keys)
-    errors: list[OperationError] = []
-    limit = trio.CapacityLimiter(READS_MAX)
-
-    async def read(place: int) -> None:
+async def read_values(client: ClusterClient, keys: Sequence[str]) -> list[Stored | None]:
+    """Return the hash of each key, or None if it is missing. A request reads thousands of keys."""
+    keys = [*map(shortened, keys)]
+    count = min(KEYS_CHARS_MAX // max(map(len, keys), default=1), VALUES_PER_COMMAND_MAX)
+    found: list[Stored | None] = []
+    while chunk := keys[len(found) : len(found) + count]:
         try:
-            async with limit:
-                found[place] = (await connection.query("hash_entries", {"key": keys[place]})).value
+            found += (await client.connection.query("many_hash_entries", {"keys": chunk})).value
+        except Rejected:  # members of 0.2.0 do not have this query
+            found += await _read_singly(client, chunk[:SINGLE_READS_MAX])
+    return found
+
+
+async def _read_singly(client: ClusterClient, keys: Sequence[str]) -> list[Stored | None]:
+    found: dict[str, Stored | None] = {}
+    errors: list[OperationError] = []
+
+    async def read(key: str) -> None:
+        try:
+            found[key] = await read_value(client, key)
         except OperationError as error:
             errors.append(error)
 
     async with trio.open_nursery() as nursery:
-        for place in range(len(keys)):
-            nursery.start_soon(read, place)
+        for key in keys:
+            nursery.start_soon(read, key)
     if errors:
         raise errors[0]
-    return found
+    return [found[key] for key in keys]
 
 
-def wake_waiters(key: str) -> tuple[StorageCall, ...]:
-    """Part of the transaction that stores a final value. Without waiters it does nothing."""
-    job_id = _waiting_job(key)
-    return SetJobState(job_id, SUCCEEDED, "", ()), ExpireJob(job_id, 0)
+def wait_value(client: ClusterClient, key: str, seconds: float) -> Stored | None:
+    """Block until a key has a hash and return it. Return None if the time is over first."""
+
+    async def wait() -> Stored | None:
+        with trio.move_on_after(seconds):
+            return await wait_changed(client, key, None)
+        return None
+
+    return client.call(wait if seconds > 0 else partial(read_value, client, key))
 
 
-def _waiting_job(key: str) -> str:
+async def wait_changed(client: ClusterClient, key: str, seen: Stored | None) -> Stored:
+    """Return the hash of a key once it differs from `seen`. Keep waiting during an outage."""
+    while True:
+        try:
+            found = await read_value(client, key)
+            if found is not None and found != seen:
+                return found
+            await _wait_written(client, key, found)
+        except (OperationError, trio.WouldBlock) as error:
+            if not (isinstance(error, Rejected) and error.reason == "precondition_failed"):
+                await trio.sleep(RETRY_SECONDS)
+
+
+async def _wait_written(client: ClusterClient, key: str, current: Stored | None) -> None:
+    """Wait for the next write. A changing hash needs a short field that changes with its value."""
+    expected = {name: text for name, text in current.items() if name != VALUE} if current else {VALUE: None}
+    unchanged = tuple([HashFieldIs(shortened(key), name, text) for name, text in expected.items()])
+    placeholder = CreateJob(
+        _placeholder_id(key), PLACEHOLDER_TASK, b"", DEFAULT_QUEUE, (), int(WAIT_SECONDS * 2000)
+    )
+    client.waits.acquire_nowait()
+    try:
+        await client.connection.submit(Transaction(unchanged, (placeholder,)))
+        with suppress(trio.TooSlowError):
+            await client.connection.wait_finished(placeholder.job_id, WAIT_SECONDS)
+    finally:
+        client.waits.release()
+
+
+def _placeholder_id(key: str) -> str:
     return f"result-{sha256(key.encode()).hexdigest()[:40]}"

@@ -1,4 +1,4 @@
-"""The URLs of brokers and result backends: `quorker://a:7701,b:7701,c:7701?cluster=shop`."""
+"""Parses broker and result backend URLs such as `quorker://a:7701,b:7701,c:7701?cluster=shop`."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ _SECRET: Final = re.compile(r"(?<=//)[^/?]*@")
 
 
 def read_urls(urls: Iterable[str]) -> ClientSettings:
-    """The cluster whose members these URLs name. Without any address, the environment names them,
-    as for `app.connect()`. Raises `InvalidInput` or `ConfigurationError`."""
+    """Return the settings for the cluster that the URLs name. A bare `quorker://` reads the
+    environment, like `app.connect()`. Raises `InvalidInput` or `ConfigurationError`."""
     addresses: list[str] = []
     options: dict[str, str] = {}
     for url in urls:
@@ -49,5 +49,5 @@ def read_urls(urls: Iterable[str]) -> ClientSettings:
 
 
 def without_secret(url: str) -> str:
-    """For people and logs, also if the URL is wrong."""
+    """Return a URL with its password masked, even if the URL is invalid."""
     return _SECRET.sub("**@", url)

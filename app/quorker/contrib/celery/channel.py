@@ -1,33 +1,41 @@
-"""A channel of kombu: sends messages as jobs, and receives them with a session of its own.
-
-Only the messages of mailboxes are no jobs: see `mailboxes.py`.
-"""
+"""Implements a channel of kombu, which sends messages as jobs and receives them."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # The classes of kombu and Celery have no types.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import celery._state  # type: ignore[import-untyped]
 import kombu.exceptions
+import kombu.transport.base
 import kombu.transport.virtual
 
-from quorker.contrib.broker.queue_names import stored_queue
-from quorker.contrib.broker.reader import QueueReader
-from quorker.contrib.celery.mailboxes import OF_REMOTE_CONTROL, Mail, Mailboxes, binding_of, topic_of
-from quorker.contrib.celery.messages import NOT_HELD, job_of, mail_of, message_in, message_of
-from quorker.queues import purge_matches, waiting_search
+from quorker.contrib.broker.messages import failed, stored_queue
+from quorker.contrib.broker.reader import Lease, Prefetch, QueueReader
+from quorker.contrib.celery import deliveries, messages
+from quorker.contrib.celery.deliveries import Delivery
+from quorker.contrib.celery.options import warn_about_queue_arguments
+from quorker.contrib.celery.routing import (
+    REMOTE_CONTROL_SUFFIX,
+    Mailboxes,
+    StoredBindings,
+    binding_of,
+    broadcast,
+    topic_of,
+)
+from quorker.values.failure import Failure
 from quorker_core.errors import OperationError
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, SESSION_SLOTS_MAX
 from quorker_core.jobs.commands.catalogue import (
     Command,
-    CompleteJob,
-    EnqueueJobs,
-    FailJob,
     FetchJobs,
-    JobGrant,
+    NewJob,
     ReleaseJob,
 )
 from quorker_core.jobs.commands.new_job import grant_from_wire
@@ -38,7 +46,10 @@ if TYPE_CHECKING:
 
 _virtual: Any = kombu.transport.virtual
 OperationalError: Final[Any] = kombu.exceptions.OperationalError
-Report: TypeAlias = Callable[[JobGrant, Command], None]
+_base: Any = kombu.transport.base
+_celery_state: Any = celery._state
+
+TRANSIENT: Final = 1  # the delivery mode of events
 
 
 class Consumer(NamedTuple):
@@ -48,7 +59,7 @@ class Consumer(NamedTuple):
 
 
 def _as_kombu(request: Callable[..., Any], *args: object) -> Any:
-    """With the error that kombu expects."""
+    """Call a function, and convert errors of the cluster to kombu's `OperationalError`."""
     try:
         return request(*args)
     except OperationError as error:
@@ -56,21 +67,26 @@ def _as_kombu(request: Callable[..., Any], *args: object) -> Any:
 
 
 class Channel(_virtual.Channel):  # type: ignore[misc]
-    """`connection` is the transport."""
+    """Publishes and consumes messages. As in all virtual transports, `connection` is the
+    transport."""
 
     do_restore = False  # the session returns messages to their queues
     body_encoding = None
+    Message = deliveries.Message
     closed: bool
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._prefix: str = connection.prefix
         self._prefetch = 0
+        self._process = os.getpid()
         self._reader: QueueReader | None = None
-        self._passing: dict[str, bool] = {}  # queues that end with their consumer: are they durable
         self._mailboxes: Mailboxes | None = None
+        self._bindings = StoredBindings(lambda: connection.cluster, self._prefix)
+        self._auto_delete: dict[str, bool] = {}  # whether each such queue is durable
         self._consuming: dict[str, Consumer] = {}  # by consumer tag
-        self._held: dict[int, tuple[JobGrant, Report]] = {}  # by delivery tag
+        self._by_queue: dict[str, Consumer] = {}  # by stored queue, without mailboxes
+        self._held: dict[int, Delivery] = {}  # by delivery tag
 
     @property
     def cluster(self) -> ClusterClient:
@@ -84,172 +100,240 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
     # ------------------------------------------------------------------ sending
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
-        """One command for all queues. Returns when it is on the disks of a majority."""
+        """Store a message in all its queues, and return when a majority has it on disk."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
-        jobs = [job_of(message, self._stored(queue)) for queue in self._queues_for(exchange, routing_key)]
+        if self._prefix:
+            message[messages.PREFIX] = self._prefix
+        _as_kombu(self._publish, message, exchange, routing_key)
+
+    def _publish(self, message: dict[str, Any], exchange: str, routing_key: str) -> None:
         is_task, kind = "task" in message["headers"], self._type_of(exchange)
-        if is_task and not jobs and kind != "fanout":
+        is_control = exchange.endswith(REMOTE_CONTROL_SUFFIX)
+        is_event = (
+            not is_task and kind != "direct" and message["properties"].get("delivery_mode") == TRANSIENT
+        )
+        queues = [] if is_control else self._queues_for(exchange, routing_key, is_event)
+        if is_task and not queues and kind != "fanout":
             raise OperationalError(
-                f"no queue is known here for exchange {exchange!r} and routing key {routing_key!r}, so the task was "
+                f"no queue is bound to exchange {exchange!r} with routing key {routing_key!r}, so the task was "
                 "not sent: name its queue, as in apply_async(queue=...)"
             )
+        jobs = tuple([messages.job_of(message, self._stored(queue)) for queue in queues])
         for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
-            self._submit(EnqueueJobs(tuple(jobs[start : start + JOBS_PER_COMMAND_MAX])))
-        if kind == "fanout" or (kind == "topic" and not is_task) or exchange.endswith(OF_REMOTE_CONTROL):
-            topic = topic_of(self._prefix + exchange, routing_key)
-            _as_kombu(self.cluster.broadcast, topic, mail_of(message))
+            self._enqueue(jobs[start : start + JOBS_PER_COMMAND_MAX])
+        if kind == "fanout" or (kind == "topic" and not is_task) or is_control:
+            broadcast(
+                self.cluster,
+                topic_of(self._prefix + exchange, routing_key),
+                messages.encode_broadcast(message),
+            )
+        if is_control and kind == "fanout":
+            for task_id in filter(None, messages.revoked_ids(message)):
+                messages.revoke_waiting(self.cluster, self._prefix, task_id)
+
+    def _enqueue(self, jobs: tuple[NewJob, ...]) -> None:
+        """Enqueue jobs. If the store is full, delete unread replies first. What a running task
+        sends, such as a retry or the next step of a chain, may then use the store's reserve."""
+        is_follow_up = _celery_state.get_current_worker_task() is not None
+        while refusal := self.cluster.try_enqueue(jobs, is_follow_up=is_follow_up):
+            if messages.evict_replies(self.cluster):
+                continue
+            if not is_follow_up:
+                raise refusal
+            self.cluster.enqueue_in_reserve(jobs)
+            return
 
     def _submit(self, command: Command) -> Any:
         return _as_kombu(self.cluster.submit, command)
 
     def _type_of(self, exchange: str) -> str:
-        return str(self.state.exchanges.get(exchange, {}).get("type", "direct"))
+        if declared := self.state.exchanges.get(exchange):
+            return str(declared["type"])
+        return "fanout" if exchange and self._bindings.is_fanout(exchange) else "direct"
 
-    def _queues_for(self, exchange: str, routing_key: str) -> list[str]:
-        """Those that are bound in this process."""
+    def _queues_for(self, exchange: str, routing_key: str, is_event: bool) -> list[str]:
         if not exchange:
             return [routing_key]
-        return sorted(self._lookup(exchange, routing_key)) if exchange in self.state.exchanges else []
+        queues = self._bindings.queues_for(exchange, routing_key, is_event)
+        if exchange in self.state.exchanges:
+            queues.update(self.typeof(exchange).lookup(self.get_table(exchange), exchange, routing_key, None))
+        return sorted(queues) or ([self.deadletter_queue] if self.deadletter_queue and not is_event else [])
 
     # ------------------------------------------------------------------ queues
 
+    def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
+        return _base.to_rabbitmq_queue_arguments(arguments, **options)
+
     def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:
         if kwargs.get("auto_delete"):
-            self._passing[queue] = bool(kwargs.get("durable"))
+            self._auto_delete[queue] = bool(kwargs.get("durable"))
+        elif not queue.endswith(REMOTE_CONTROL_SUFFIX):
+            warn_about_queue_arguments(kwargs.get("arguments") or {})
         return super().queue_declare(queue, passive, **kwargs)
 
     def queue_bind(
         self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **kwargs: Any
     ) -> None:
-        """A mailbox exists from now on, so that a reply can arrive before its consumer reads."""
+        """Bind a queue. A mailbox listens at once, as a reply can arrive before its consumer
+        starts."""
         kind = self._type_of(exchange)
-        is_passing = queue in self._passing and (kind == "fanout" or not self._passing[queue])
-        if exchange.endswith(OF_REMOTE_CONTROL) or (is_passing and kind != "direct"):
-            mailboxes = self._mailboxes = self._mailboxes or self.connection.open_mailboxes(self)
-            mailboxes.bind(queue, binding_of(self._prefix + exchange, kind, routing_key))
+        is_temporary = queue in self._auto_delete and (kind == "fanout" or not self._auto_delete[queue])
+        if exchange.endswith(REMOTE_CONTROL_SUFFIX) or (is_temporary and kind != "direct"):
+            self._mailboxes = self._mailboxes or self._open_mailboxes()
+            self._mailboxes.bind(queue, binding_of(self._prefix + exchange, kind, routing_key))
+            if kind == "fanout" and not exchange.endswith(REMOTE_CONTROL_SUFFIX):
+                self._bindings.add_fanout(exchange)
         else:
             super().queue_bind(queue, exchange, routing_key, arguments, **kwargs)
+            self._bindings.add(exchange, kind, routing_key, queue)
+
+    def queue_unbind(
+        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **kwargs: Any
+    ) -> None:
+        super().queue_unbind(queue, exchange, routing_key, arguments, **kwargs)
+        self._bindings.remove(exchange, self._type_of(exchange), routing_key, queue)
 
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **kwargs: Any
     ) -> None:
         if self._mailboxes is not None and queue in self._mailboxes:
             self._mailboxes.remove(queue)
-        else:
-            super().queue_delete(queue, if_unused, if_empty, **kwargs)
+        elif not (if_empty and self._size(queue)):
+            for binding in list(self.state.queue_bindings(queue)):
+                self.queue_unbind(queue, binding.exchange, binding.routing_key, binding.arguments)
+            self._purge(queue)
 
     def _size(self, queue: str) -> int:
         waiting, _ = self.cluster.query("queue_counts", queue=self._stored(queue))
         return int(waiting)
 
     def _purge(self, queue: str) -> int:
-        """Value: how many messages were deleted. Those that wait for their ETA stay."""
-        return self.cluster.run(purge_matches(waiting_search(self._stored(queue), ENQUEUED, "")))
+        """Delete the messages that are due, and return their number. Messages with a later ETA
+        stay."""
+        return self.cluster.purge(self._stored(queue), (ENQUEUED,))
 
     # ------------------------------------------------------------------ receiving
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
-        if self._reader is not None and self._consuming:
-            self._reader.limit(self._slots)
-
-    @property
-    def _slots(self) -> int:
-        """Celery's 0 means no limit."""
-        return min(self._prefetch or SESSION_SLOTS_MAX, SESSION_SLOTS_MAX)
+        self._subscribe(at_once=False)
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **_: Any
     ) -> None:
         self._consuming[consumer_tag] = Consumer(queue, no_ack, callback)
-        self._follow()
+        self._subscribe()
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if self._consuming.pop(consumer_tag, None) is not None:
-            self._follow()
+            self._subscribe()
 
-    def _follow(self) -> None:
-        """Read the queues that are consumed now."""
-        consumed = [each.queue for each in self._consuming.values()]
-        queues = tuple(dict.fromkeys(self._stored(each) for each in consumed if not self._is_mailbox(each)))
-        slots = self._slots if queues else 0
+    def _subscribe(self, *, at_once: bool = True) -> None:
+        """Read the queues that are consumed now. A prefetch count of 0 means no limit."""
+        consumers = [each for each in self._consuming.values() if each.queue not in (self._mailboxes or ())]
+        self._by_queue = {self._stored(each.queue): each for each in consumers}
+        if self._reader is None and consumers:
+            self._reader = self._open_reader()
         if self._reader is not None:
-            self._reader.change(queues, slots)
-        elif queues:
-            self._reader = self.connection.open_reader(queues, slots, self)
+            order = self.connection.queue_order
+            queues = sorted(self._by_queue) if order == "sorted" else list(self._by_queue)
+            prefetch = Prefetch(self._prefetch or SESSION_SLOTS_MAX, in_order=order != "round_robin")
+            self._reader.subscribe(tuple(queues), prefetch, at_once=at_once)
 
-    def _is_mailbox(self, queue: str) -> bool:
-        return self._mailboxes is not None and queue in self._mailboxes
+    def _open_reader(self) -> QueueReader:
+        inbox = self.connection.inbox
+        return QueueReader(
+            self.connection.settings,
+            lambda leases: inbox.put([partial(self._deliver, each) for each in leases]),
+        )
 
-    def deliver(self, grant: JobGrant) -> None:
-        """Called where the connection is drained, like `deliver_mail`."""
-        if self._reader is None or self._reader.has_lost(grant):
-            return
-        readers = (each for each in self._consuming.values() if self._stored(each.queue) == grant.queue)
-        if (consumer := next(readers, None)) is None:  # it was cancelled meanwhile
-            self._report_read(grant, ReleaseJob(grant.job_id, grant.token))
-        elif (message := self._take(grant, self._report_read, consumer.no_ack)) is not None:
-            consumer.callback(message)
+    def _open_mailboxes(self) -> Mailboxes:
+        inbox = self.connection.inbox
+        return Mailboxes(
+            self.cluster, lambda queue, data: inbox.offer(partial(self._deliver_broadcast, queue, data))
+        )
 
-    def deliver_mail(self, mail: Mail) -> None:
-        """Without a consumer, it is dropped."""
-        if consumer := next((each for each in self._consuming.values() if each.queue == mail.queue), None):
-            consumer.callback(self.Message(message_in(mail.data), channel=self))
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """Run a function in the thread that drains the connection."""
+        if not self.closed:
+            self.connection.inbox.put([function])
+
+    def _deliver(self, lease: Lease) -> None:
+        consumer = self._by_queue.get(lease.grant.queue)
+        if self.closed or consumer is None or lease.lost_reason:
+            lease.release()
+        elif (message := self._take(Delivery(lease.grant, lease, self), consumer.no_ack)) is not None:
+            message.delivery.receive(message, consumer.callback)
+
+    def _deliver_broadcast(self, queue: str, data: bytes) -> None:
+        if consumer := next((each for each in self._consuming.values() if each.queue == queue), None):
+            consumer.callback(self.Message(messages.decode_broadcast(data), channel=self))
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
-        """The next message, or None."""
-        for wire in self._submit(FetchJobs((self._stored(queue),), 1)):
-            return self._take(grant_from_wire(wire), self._report_fetched, no_ack)
+        """Return the next message of a queue, or None if the queue is empty."""
+        while grants := self._submit(FetchJobs((self._stored(queue),), 1)):
+            if (message := self._take(Delivery(grant_from_wire(grants[0]), None, self), no_ack)) is not None:
+                return message
         return None
 
-    def _take(self, grant: JobGrant, report: Report, no_ack: bool) -> Any:
-        """None for a job that is no message. It is kept as a failed job."""
+    def _take(self, delivery: Delivery, no_ack: bool) -> Any:
+        """Return the message of a job. If it must not be delivered, report why and return None."""
+        grant = delivery.grant
         try:
-            message = self.Message(message_of(grant), channel=self)
+            stored = messages.message_of(grant)
+            message = self.Message(stored, channel=self)
+            has_started = grant.deliveries > 1 and deliveries.has_started(
+                self.cluster.history_of(grant.job_id)
+            )
+        except OperationError:
+            return delivery.report(ReleaseJob(grant.job_id, grant.token))
         except ValueError as error:
             why = f"queue {grant.queue} belongs to Celery, and this job does not: {error}"
-            report(grant, FailJob(grant.job_id, grant.token, "NotForCelery", why, "", final=True))
-            return None
+            return delivery.report(failed(grant, Failure(("NotForCelery",), why, "")))
+        if has_started:
+            return delivery.report(failed(grant, deliveries.INTERRUPTED))
+        if stored.get(messages.REVOKED):
+            deliveries.worker_state().revoked.add(stored["headers"]["id"])
+        message.delivery = self._held[grant.token] = delivery
         if no_ack:
-            report(grant, CompleteJob(grant.job_id, grant.token))
-        else:
-            self._held[grant.token] = grant, report
+            delivery.acknowledge()
         return message
 
-    def _report_read(self, grant: JobGrant, command: Command) -> None:
-        assert self._reader is not None
-        self._reader.report(grant, command)
-
-    def _report_fetched(self, grant: JobGrant, command: Command) -> None:
-        self._submit(command)
+    def end_delivery(self, delivery: Delivery, outcome: Command) -> None:
+        """Send the outcome of a message."""
+        self._held.pop(delivery.grant.token, None)
+        if delivery.lease is not None:
+            delivery.lease.report(outcome)
+            return
+        try:
+            self._submit(outcome)
+        except OperationalError:  # the session outlives this channel, and must not keep the job
+            with suppress(OperationError):
+                self.cluster.submit(ReleaseJob(delivery.grant.job_id, delivery.grant.token))
+            raise
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
-        """Consumers without acknowledgement may send one, too."""
-        if delivery_tag in self._held:
-            grant, report = self._held.pop(delivery_tag)
-            report(grant, CompleteJob(grant.job_id, grant.token))
+        if delivery := self._held.get(delivery_tag):
+            delivery.acknowledge()
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
-        """Without `requeue`, it is kept as a failed job, which people can requeue."""
-        if delivery_tag == NOT_HELD:
-            return
-        grant, report = self._held.pop(delivery_tag)
-        if requeue:
-            report(grant, ReleaseJob(grant.job_id, grant.token))
-        else:
-            why = "the worker rejected this message"
-            report(grant, FailJob(grant.job_id, grant.token, "Rejected", why, "", final=True))
+        if delivery := self._held.get(delivery_tag):
+            delivery.reject(requeue=requeue)
 
     def basic_recover(self, requeue: bool = False) -> None:
         for delivery_tag in list(self._held):
             self.basic_reject(delivery_tag, requeue=requeue)
 
     def close(self) -> None:
-        """Messages without acknowledgement return to their queues."""
+        """Close the channel. Unacknowledged messages return to their queues."""
         if self.closed:
             return
         self.closed = True
         self._consuming.clear()
+        if os.getpid() == self._process:
+            with suppress(OperationalError):
+                for delivery in reversed(list(self._held.values())):
+                    delivery.close()
         if self._mailboxes is not None:
             self._mailboxes.remove()
         if self._reader is not None:

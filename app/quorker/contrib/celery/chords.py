@@ -19,6 +19,7 @@ import celery.result  # type: ignore[import-untyped]
 from celery.states import EXCEPTION_STATES, PROPAGATE_STATES  # type: ignore[import-untyped]
 
 from quorker.contrib.broker.client import ClusterClient
+from quorker.contrib.broker.messages import shortened, whole_ms
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import (
     AddToSet,
@@ -37,27 +38,30 @@ _canvas: Any = celery.canvas
 _errors: Any = celery.exceptions
 _results: Any = celery.result
 
-STORE_SECONDS: Final = 60.0  # the task has run, so its result is worth waiting for
 WEEK_MS: Final = 7 * 24 * 3600 * 1000  # for chords without an expiry
 ROWS_MAX: Final = 500  # of a query or a transaction
-LAST_PLACE: Final = 1e15  # of a part that does not know its own
+LAST_POSITION: Final = 1e15  # of a part that does not know its own
 
 
 class Chord:
-    """Under its key are a set of the finished parts, in the order of the header; a counter of those
-    minus the parts that were added later; and a hash with its `size`, and whether it is `over`."""
+    """Tracks one chord in the store.
+
+    Three records have the chord's key. A set holds the finished parts in the order of the header. A
+    counter holds their number, minus the parts that were added later. A hash holds the chord's
+    `size`, and whether it is `over`.
+    """
 
     def __init__(self, backend: Any, group_id: str) -> None:
         self._backend = backend
         self._client: ClusterClient = backend.client
         self._group_id = group_id
-        self._key: str = backend.get_key_for_chord(group_id)
+        self._key = shortened(backend.get_key_for_chord(group_id))
         seconds = getattr(backend, "chord_expires", backend.expires)  # Celery 5.7 has a setting for chords
-        self._expires_ms = int((seconds or 0) * 1000) or WEEK_MS
+        self._expires_ms = whole_ms("result_expires", (seconds or 0) * 1000) or WEEK_MS
 
     def begin(self, results: Any) -> None:
-        """A frozen chord keeps its id, and its parts count again each time it is applied. The
-        callback gets nested lists for groups inside the header, so that is kept."""
+        """Reset the chord, because a frozen chord keeps its id each time it is applied. Save a
+        header that contains groups, because the callback gets their results as nested lists."""
         key = self._key
         if self._client.query("set_count", key=key):
             number = self._client.query("counter", key=key)
@@ -70,58 +74,57 @@ class Chord:
             self._backend.expire(self._backend.get_key_for_group(self._group_id), self._expires_ms / 1000)
 
     def set_size(self, size: int) -> None:
-        """Called before the last part is sent."""
-        self._note("size", str(size))
+        """Store the number of parts. Celery calls this before it sends the last part."""
+        self._set_field("size", str(size))
 
     def add_part(self) -> None:
-        """Called by a part that still runs."""
-        self._client.submit(IncrementCounter(self._key, -1, self._expires_ms), STORE_SECONDS)
+        """Expect one more part. Only a part that is still running may call this."""
+        self._client.submit_patiently(IncrementCounter(self._key, -1, self._expires_ms))
 
     def finish_part(self, request: Any, state: str, result: Any) -> None:
-        """A part that runs twice counts once. If a worker died with the last part, the next run of
-        that part sends the callback."""
+        """Count a finished part once, and send the callback after the last part. If a worker dies
+        before it has sent the callback, the next run of that part sends it."""
         finished = self._count(request, state, result)
-        if self._read_note("size") != str(finished):
+        if self._read_field("size") != str(finished):
             return
         keys = {part: self._key_of(part) for part in self._parts()}
         outcomes = dict(zip(keys, self._backend.mget([*keys.values()]), strict=True))
-        if self._read_note("over") is not None:  # only now: another process may have removed them
+        if self._read_field("over") is not None:  # only now: another process may have removed them
             return
         self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), outcomes)
-        self._note("over", "")
+        self._set_field("over", "")
         removals = tuple(map(RemoveHash, keys.values()))
         for start in range(0, len(removals), ROWS_MAX):
             self._client.submit(Transaction((), removals[start : start + ROWS_MAX]))
 
-    def _read_note(self, name: str) -> str | None:
-        note: str | None = self._client.query("hash_value", key=self._key, field=name)
-        return note
+    def _read_field(self, name: str) -> str | None:
+        value: str | None = self._client.query("hash_value", key=self._key, field=name)
+        return value
 
-    def _note(self, name: str, value: str) -> None:
+    def _set_field(self, name: str, value: str) -> None:
         calls = SetRangeInHash(self._key, ((name, value),)), ExpireHash(self._key, self._expires_ms)
-        self._client.submit(Transaction((), calls), STORE_SECONDS)
+        self._client.submit_patiently(Transaction((), calls))
 
     def _key_of(self, part: str) -> str:
-        """Of its outcome. Its own result may be ignored, or expire sooner."""
-        return f"{self._key}.{part}"
+        """Return the key of a part's outcome. The part's own result may be ignored or expire
+        sooner."""
+        return shortened(f"{self._key}.{part}")
 
     def _count(self, request: Any, state: str, result: Any) -> int:
         backend, key, expires_ms = self._backend, self._key, self._expires_ms
         own_key = self._key_of(request.id)
         outcome = backend.text_of(backend.encode([state, backend.encode_result(result, state)]))
-        place = LAST_PLACE if request.group_index is None else float(request.group_index)
+        position = LAST_POSITION if request.group_index is None else float(request.group_index)
         calls = (
             SetRangeInHash(own_key, (("value", outcome),)),
             ExpireHash(own_key, expires_ms),
-            AddToSet(key, request.id, place),
+            AddToSet(key, request.id, position),
             ExpireSet(key, expires_ms),
             ExpireHash(key, expires_ms),
             IncrementCounter(key, 1, expires_ms),
         )
         try:
-            values = self._client.submit(
-                Transaction((SetHolds(key, request.id, False),), calls), STORE_SECONDS
-            )
+            values = self._client.submit_patiently(Transaction((SetHolds(key, request.id, False),), calls))
         except Rejected as refused:
             if refused.reason != "precondition_failed":
                 raise
@@ -137,7 +140,7 @@ class Chord:
         return found
 
     def _call_back(self, callback: Any, outcomes: dict[str, Any]) -> None:
-        """Or fails it, as Celery does."""
+        """Send the callback with the results of all parts, or fail it as Celery does."""
         try:
             callback.delay(self._results(outcomes))
         except Exception as error:  # a part failed, its result is unreadable, or nothing can be sent
@@ -146,7 +149,7 @@ class Chord:
             self._backend.chord_error_from_stack(callback, failed)
 
     def _results(self, outcomes: dict[str, Any]) -> list[Any]:
-        """Raises `ChordError` for the first part that failed."""
+        """Return the results of all parts. Raises `ChordError` for the first part that failed."""
         backend = self._backend
         flat = [self._result(part, *backend.decode(each)) for part, each in outcomes.items()]
         nested = _results.GroupResult.restore(self._group_id, backend=backend, app=backend.app)

@@ -1,105 +1,184 @@
-"""Messages of kombu as jobs of quorker or as mail, and back."""
+"""Converts messages of kombu to jobs and back, and changes messages that wait in the store."""
+
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+# The classes of kombu and Celery have no types.
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from datetime import datetime
+from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any, Final
 
+import celery  # type: ignore[import-untyped]
+import kombu.serialization
 import kombu.utils.json
 
+from quorker.client.gateway import SubmitEach
+from quorker.contrib.broker.client import ClusterClient
+from quorker.contrib.broker.messages import TAG_CHARS_MAX, message_args, message_job, shortened, whole_ms
+from quorker.errors import BadPayload
 from quorker.values.payload import decode_call, decode_result
-from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
-from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands.catalogue import DeleteJob, EditJob, JobGrant, NewJob, RequeueJob
+from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.tables.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_core.wire.records import pack
 
 _json: Any = kombu.utils.json  # writes dates, decimals and UUIDs, too
+_celery: Any = celery
+_serialization: Any = kombu.serialization
 
-ACKNOWLEDGED_MS: Final = 10 * 60 * 1000  # the store keeps it for people; memory limits how long
-TAG_CHARS_MAX: Final = 64  # of a job
-NOT_HELD: Final = 0  # the delivery tag of mail, which no grant has
+NOT_HELD: Final = 0  # the delivery tag of a broadcast, which no grant has
 NO_TASK: Final = "celery.message"
-_NOT_IN_TASK: Final = re.compile(r"[^A-Za-z0-9_.:-]")
-_SHOWN: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
-"""Shown arguments of the job, and the headers that have them."""
+REPLY_TASK: Final = "celery.reply"
+PREFIX: Final = "quorker-prefix"
+REVOKED: Final = "quorker-revoked"
+"""These two keys of a stored message name the sender's prefix, and mark the task as revoked."""
+REPLIES_PER_EVICTION: Final = 100
+_REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_LABELS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
+"""The dashboard shows these headers as the arguments of the job."""
 
 
 def job_of(message: Mapping[str, Any], queue: str) -> NewJob:
-    headers: dict[str, Any] = dict(message["headers"])
-    properties: Mapping[str, Any] = message["properties"]
-    task, task_id = str(headers.get("task") or NO_TASK), str(headers.get("id") or "")
-    shown = {name: str(headers.pop(header, "")) for name, header in _SHOWN.items()}
-    rest = {**message, "headers": headers}
-    body = rest.pop("body")
-    args = pack(((), {**shown, "message": (_packed(rest), body)}))  # a call, of text and bytes only
-    if len(args) > bounds.WIDE_VALUE_MAX:
-        raise InvalidInput(
-            f"the message of task {task} has {len(args)} bytes, at most {bounds.WIDE_VALUE_MAX}: store large "
-            "data elsewhere and pass its key"
+    """Return the job that stores a message. Raises `InvalidInput` if the message is too large."""
+    headers, properties = message["headers"], message["properties"]
+    task, start = str(headers.get("task") or NO_TASK), None
+    if task == NO_TASK and (backend := _rpc_backend(properties)) is not None:
+        task, start = (
+            REPLY_TASK,
+            StartRules(within_ms=whole_ms("result_expires", (backend.expires or 0) * 1000)),
         )
-    return NewJob(
-        _NOT_IN_TASK.sub("-", task)[: bounds.TASK_CHARS_MAX],
-        args,
-        queue,
-        priority=_priority(properties),
-        at_wt=_due_wt(headers.get("eta")),
-        headers=((HIDDEN_HEADER, "message"),),
-        tags=tags_of(task_id),
-        retention_ms=ACKNOWLEDGED_MS,
+    task_id, priority = str(headers.get("id") or ""), properties.get("priority")
+    return message_job(
+        task, _args_of(message), queue, task_id, priority, at_wt=_due_wt(headers.get("eta")), start=start
     )
 
 
+def _rpc_backend(properties: Mapping[str, Any]) -> Any:
+    """Return the `rpc://` backend whose reply has these properties, or None. Only the caller
+    declares the reply queue with its expiry, so the worker takes it from its own settings."""
+    if not properties.get("correlation_id") or not _REPLY_QUEUE.fullmatch(
+        properties["delivery_info"]["routing_key"]
+    ):
+        return None
+    backend = (_celery.current_task or _celery.current_app).backend
+    return backend if hasattr(backend, "destination_for") else None
+
+
+def _args_of(message: Mapping[str, Any]) -> bytes:
+    headers: dict[str, Any] = dict(message["headers"])
+    labels = {name: str(headers.pop(header, "")) for name, header in _LABELS.items()}
+    envelope = {**message, "headers": headers}
+    body = envelope.pop("body")
+    return message_args(f"task {headers.get('task') or NO_TASK}", labels, (_packed(envelope), body))
+
+
 def _packed(envelope: Mapping[str, Any]) -> bytes | str:
-    """JSON takes three times as long, but only it knows dates and the types that users register."""
+    """Serialize an envelope with msgpack if possible. kombu's JSON takes three times as long, but
+    knows dates and the types that users register."""
     try:
         return pack(envelope)
     except InvalidInput:
         return str(_json.dumps(envelope))
 
 
-def tags_of(task_id: str) -> tuple[str, ...]:
-    """By which the job of a task is found."""
-    return (task_id,) if 0 < len(task_id) <= TAG_CHARS_MAX else ()
+def _due_wt(eta: Any) -> int | None:
+    """Return an ETA in ms since the epoch. Celery reads a time without a zone as UTC. An invalid
+    ETA is left to the worker, which rejects the task."""
+    if not isinstance(eta, str):
+        return None
+    try:
+        due = datetime.fromisoformat(eta)
+    except ValueError:
+        return None
+    return max(0, int(due.replace(tzinfo=due.tzinfo or UTC).timestamp() * 1000))
 
 
 def message_of(grant: JobGrant) -> dict[str, Any]:
-    """Raises `BadPayload` or `ValueError` for a job that is no message."""
-    _, shown = decode_call(grant.args)
-    try:
-        rest, body = shown["message"]
-        message: dict[str, Any] = _json.loads(rest) if type(rest) is str else decode_result(rest)
-        info = message["properties"]["delivery_info"]
-    except (KeyError, TypeError) as error:
-        raise ValueError("it was not sent by Celery") from error
-    message["body"] = body
-    message["headers"] |= {header: shown[name] for name, header in _SHOWN.items() if shown.get(name)}
+    """Return the message of a granted job. Raises `ValueError` if the job is not a message."""
+    message = _stored_message(grant.args)
     message["properties"]["delivery_tag"] = grant.token
     if grant.deliveries > 1:
-        info["redelivered"] = True
+        message["properties"]["delivery_info"]["redelivered"] = True
     return message
 
 
-def mail_of(message: Mapping[str, Any]) -> bytes:
+def _stored_message(args: bytes) -> dict[str, Any]:
+    try:
+        _, fields = decode_call(args)
+        envelope, body = fields["message"]
+        message: dict[str, Any] = _json.loads(envelope) if type(envelope) is str else decode_result(envelope)
+        message["properties"].setdefault("delivery_info", {})
+        message["headers"] |= {header: fields[name] for name, header in _LABELS.items() if fields.get(name)}
+    except (AttributeError, BadPayload, KeyError, TypeError) as error:
+        raise ValueError("it was not sent by Celery") from error
+    return message | {"body": body}
+
+
+def encode_broadcast(message: Mapping[str, Any]) -> bytes:
     return str(_json.dumps(message)).encode()
 
 
-def message_in(mail: bytes) -> dict[str, Any]:
-    message: dict[str, Any] = _json.loads(mail)
+def decode_broadcast(data: bytes) -> dict[str, Any]:
+    message: dict[str, Any] = _json.loads(data)
     message["properties"]["delivery_tag"] = NOT_HELD
     return message
 
 
-def _priority(properties: Mapping[str, Any]) -> int:
-    priority = properties.get("priority") or 0
-    return max(-bounds.PRIORITY_MAX, min(int(priority), bounds.PRIORITY_MAX))
+# --- messages that wait in the store ---
 
 
-def _due_wt(eta: object) -> int | None:
-    """The instant in ms. The worker waits for one without a time zone, which only it knows."""
-    if not isinstance(eta, str):
-        return None
-    due = datetime.fromisoformat(eta)
-    return None if due.tzinfo is None else max(0, int(due.timestamp() * 1000))
+def revoked_ids(message: Mapping[str, Any]) -> list[str]:
+    """Return the tasks that a remote control message of this process revokes on all workers."""
+    command = _serialization.loads(
+        message["body"], message["content-type"], message["content-encoding"], force=True
+    )
+    if (
+        command.get("method") not in ("revoke", "terminate")
+        or command.get("destination")
+        or command.get("pattern")
+    ):
+        return []
+    ids: Any = command["arguments"].get("task_id") or []
+    return [ids] if isinstance(ids, str) else [*map(str, ids)]
+
+
+def revoke_waiting(cluster: ClusterClient, prefix: str, task_id: str) -> None:
+    """Mark the waiting messages of a task as revoked, and end their countdown.
+
+    Workers forget a revocation when they restart. The message is not deleted, because a worker has
+    to discard it: that stores the state REVOKED and fails the task's chord.
+    """
+    found = cluster.query("jobs_by_tag", "linearizable", tag=shortened(task_id, TAG_CHARS_MAX))
+    for row in found["rows"]:
+        job = cluster.query("job_details", job_id=row["id"]) if row["state"] in WAITING else None
+        with suppress(ValueError, Rejected):  # it is not a message, or a worker has it by now
+            if job is not None and (message := _stored_message(job["args"])).get(PREFIX, "") == prefix:
+                _mark_revoked(cluster, row["id"], message)
+
+
+def _mark_revoked(cluster: ClusterClient, job_id: str, message: dict[str, Any]) -> None:
+    try:
+        cluster.submit(EditJob(job_id, _args_of(message | {REVOKED: True})))
+    except (Rejected, InvalidInput):  # the mark does not fit
+        cluster.submit(DeleteJob(job_id, WAITING))
+    else:
+        if message["headers"].get("eta"):
+            cluster.submit(RequeueJob(job_id, (SCHEDULED,)))
+
+
+def evict_replies(cluster: ClusterClient) -> bool:
+    """Delete the oldest `rpc://` replies that no caller is reading, to make capacity in a full
+    store. Return whether there were any."""
+    after = None
+    while True:
+        page = cluster.query(
+            "jobs_by_task", task=REPLY_TASK, newest_first=False, count=REPLIES_PER_EVICTION, after=after
+        )
+        if unread := [DeleteJob(row["id"], (ENQUEUED,)) for row in page["rows"] if row["state"] == ENQUEUED]:
+            return any(cluster.gateway.request_blocking(SubmitEach(tuple(unread))))
+        if (after := page["next"]) is None:
+            return False

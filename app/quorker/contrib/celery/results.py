@@ -1,4 +1,9 @@
-"""Waits for results in the background, and wakes those who have asked for them."""
+"""Waits for results in the background, and wakes the callers of `get`.
+
+The store notifies this process about the results that were requested last, up to `WATCHED_MAX` of
+them. Watching costs a write, so the other results of a large group are read together instead, about
+once a second. A group's last tasks usually finish last, so its end is still noticed at once.
+"""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # The classes of kombu and Celery have no types.
@@ -7,28 +12,33 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections import deque
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final, TypeAlias
 
 import celery.backends.asynchronous  # type: ignore[import-untyped]
 from celery.states import READY_STATES  # type: ignore[import-untyped]
 
 from quorker.client.gateway import RunThere
-from quorker.contrib.broker.results import Stored, wait_result
+from quorker.contrib.broker.client import ClusterClient
+from quorker.contrib.broker.results import Stored, read_values, wait_changed
 from quorker_core.errors import QuorkerError
 
 _asynchronous: Any = celery.backends.asynchronous
 
+Found: TypeAlias = dict[str, Stored | None]  # by task id
 
-def _is_ready(stored: Stored) -> bool:
-    return stored.get("state") in READY_STATES
+WATCHED_MAX: Final = 32
+SWEEP_SECONDS: Final = 0.9  # just below the interval at which Celery calls `drain_events`
+SWEPT_PER_SECOND: Final = 2000  # larger groups are read less often
 
 
 class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
-    """Waits in the thread of the connection for all results that this process has asked for."""
+    """Passes each new state of the requested tasks to Celery. Several threads may drain it."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -36,13 +46,17 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
 
     def on_after_fork(self) -> None:
         self._process = os.getpid()
-        self._wanted: set[str] = set()
-        self._asked: dict[str, Future[Any]] = {}
-        self._arrived: deque[tuple[str, Future[Any]]] = deque()
+        self._wanted: Found = {}  # the last known state of each task, in the order of the requests
+        self._watches: dict[str, Future[Found]] = {}
+        self._sweep: Future[Found] | None = None
+        self._sweep_at = 0.0
+        self._watches_since_sweep = 0
+        self._arrived: deque[Future[Found]] = deque()
+        self._undelivered: deque[tuple[str, Stored]] = deque()
         self._changed = threading.Condition()
 
     def _notice_fork(self) -> None:
-        """Not every fork is one of Celery's pools."""
+        """Start anew after a fork that Celery does not know of, such as that of a web server."""
         if self._process != os.getpid():
             self.on_after_fork()
 
@@ -50,49 +64,115 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
         self.consume_from(initial_task_id)
 
     def consume_from(self, task_id: str) -> None:
-        """Only notes it, as most results are never waited for."""
+        """Note a task without contacting the cluster, because most results are never waited for."""
         self._notice_fork()
-        self._wanted.add(task_id)
+        self._wanted[task_id] = self._wanted.pop(task_id, None)
+
+    def on_wait_for_pending(self, result: Any, **_: Any) -> None:
+        """Prefer the results that a caller is about to wait for."""
+        if hasattr(result, "results"):
+            self._sweep_at = 0.0
+            for each in result.results:
+                self.on_wait_for_pending(each)
+        elif result.id in self._wanted:
+            self.consume_from(result.id)
 
     def cancel_for(self, task_id: str) -> None:
-        """Called by the garbage collector, too, so it must not wait."""
+        """Stop waiting for a task. The garbage collector calls this too, so it must not block."""
         self._notice_fork()
-        self._wanted.discard(task_id)
-        future = self._asked.pop(task_id, None)
-        if future is not None:
-            future.cancel()
+        self._wanted.pop(task_id, None)
+        self._unwatch(task_id)
+
+    def _unwatch(self, task_id: str) -> None:
+        if (watch := self._watches.pop(task_id, None)) is not None:
+            watch.cancel()
 
     def drain_events(self, timeout: float | None = None) -> None:
-        """Wait for any result, and give those that arrived to all who wait for them."""
+        """Wait until any task has a new state, and pass the new states to Celery."""
         self._notice_fork()
         with self._changed:
-            for task_id in self._wanted - self._asked.keys():
-                self._ask(task_id)
             if not self._arrived:
+                self._request(list(self._wanted))
+            if not self._arrived and not self._undelivered:
                 self._changed.wait(timeout)
-        while self._arrived:
-            with suppress(IndexError):  # another thread has taken it
-                self._deliver(*self._arrived.popleft())
+            self._undelivered += self._take_changes()
+        while True:
+            try:
+                task_id, stored = self._undelivered.popleft()
+            except IndexError:
+                return
+            self._deliver(task_id, stored)
+
+    def _deliver(self, task_id: str, stored: Stored) -> None:
+        try:
+            self.on_state_change(self.backend.decode_result(self.backend.payload_of(stored)), None)
+        except Exception:  # of `on_message`, for example; the next `get` must still find the result
+            self.consume_from(task_id)
+            raise
         with self._changed:
             self._changed.notify_all()
 
-    def _ask(self, task_id: str) -> None:
-        client = self.backend.client
-        key = self.backend.get_key_for_task(task_id)
-        waiting = partial(wait_result, client.gateway.connection, key, client.waits, _is_ready)
-        future = self._asked[task_id] = client.gateway.start(RunThere(waiting)).future
-        future.add_done_callback(partial(self._on_answer, task_id))
+    def _request(self, wanted: list[str]) -> None:
+        watched, others = wanted[-WATCHED_MAX:], wanted[:-WATCHED_MAX]
+        for task_id in set(self._watches).difference(watched):
+            self._unwatch(task_id)
+        for task_id in set(watched).difference(self._watches):
+            self._watches[task_id] = self._start(self._watch, task_id, self._wanted.get(task_id))
+            self._watches_since_sweep += 1
+        now, has_progressed = (
+            time.monotonic(),
+            self._watches_since_sweep >= max(WATCHED_MAX, len(others) // 20),
+        )
+        if others and self._sweep is None and (now >= self._sweep_at or has_progressed):
+            self._sweep_at, self._watches_since_sweep = (
+                now + max(SWEEP_SECONDS, len(others) / SWEPT_PER_SECOND),
+                0,
+            )
+            self._sweep = self._start(self._read, others)
 
-    def _on_answer(self, task_id: str, future: Future[Any]) -> None:
+    def _start(self, function: Callable[..., Awaitable[Found]], *args: object) -> Future[Found]:
+        client: ClusterClient = self.backend.client
+        future = client.gateway.start(RunThere(partial(function, client, *args))).future
+        future.add_done_callback(self._on_done)
+        return future
+
+    async def _watch(self, client: ClusterClient, task_id: str, seen: Stored | None) -> Found:
+        return {task_id: await wait_changed(client, self.backend.get_key_for_task(task_id), seen)}
+
+    async def _read(self, client: ClusterClient, task_ids: list[str]) -> Found:
+        keys = [self.backend.get_key_for_task(each) for each in task_ids]
+        return dict(zip(task_ids, await read_values(client, keys), strict=True))
+
+    def _on_done(self, future: Future[Found]) -> None:
         if not future.cancelled():
             with self._changed:
-                self._arrived.append((task_id, future))
+                self._arrived.append(future)
                 self._changed.notify_all()
 
-    def _deliver(self, task_id: str, future: Future[Any]) -> None:
-        try:
-            stored = future.result()
-        except QuorkerError:  # the connection was closed: ask again over the next one
-            self._asked.pop(task_id, None)
+    def _take_changes(self) -> list[tuple[str, Stored]]:
+        """Return the new states. A request whose connection was closed is repeated later."""
+        changes: list[tuple[str, Stored]] = []
+        while self._arrived:
+            future = self._arrived.popleft()
+            self._watches = {
+                task_id: each for task_id, each in self._watches.copy().items() if each is not future
+            }
+            if future is self._sweep:
+                self._sweep = None
+            with suppress(QuorkerError):
+                changes += [
+                    (task_id, stored)
+                    for task_id, stored in future.result().items()
+                    if stored and self._update(task_id, stored)
+                ]
+        return changes
+
+    def _update(self, task_id: str, stored: Stored) -> bool:
+        """Remember the state of a task, and return whether the state is new and still wanted."""
+        if self._wanted.get(task_id, stored) == stored:
+            return False
+        if stored.get("state") in READY_STATES:
+            self.cancel_for(task_id)
         else:
-            self.on_state_change(self.backend.decode_result(self.backend.payload_of(stored)), None)
+            self._wanted[task_id] = stored
+        return True

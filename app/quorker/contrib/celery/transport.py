@@ -1,38 +1,90 @@
-"""The kombu transport behind `quorker://`."""
+"""Implements the kombu transport for `quorker://` URLs."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # The classes of kombu and Celery have no types.
 
 from __future__ import annotations
 
+import socket
+import sys
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from importlib.metadata import version
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
-import celery.signals  # type: ignore[import-untyped]
 import kombu.exceptions
 import kombu.transport.virtual
 
 from quorker.contrib.broker.client import ClusterClient, client_of
-from quorker.contrib.broker.reader import QueueReader
 from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery.channel import Channel as QuorkerChannel
-from quorker.contrib.celery.failures import on_task_failure
-from quorker.contrib.celery.inbox import Inbox
-from quorker.contrib.celery.mailboxes import Mail, Mailboxes
-from quorker.contrib.celery.options import name_prefix, warn_about_broker_settings
-from quorker.contrib.celery.pools import refuse_pools
+from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 from quorker_core.errors import NotApplied
-from quorker_core.jobs.commands.catalogue import JobGrant
 
 _virtual: Any = kombu.transport.virtual
 _errors: Any = kombu.exceptions
-Arrival: TypeAlias = tuple[QuorkerChannel, JobGrant | Mail]
+Arrival: TypeAlias = Callable[[], None]
+"""Calling an arrival delivers one message to its consumer."""
 
-celery.signals.task_failure.connect(on_task_failure)  # a worker loads its transport before it forks
+OFFERS_MAX: Final = 10_000
+
+
+class Inbox:
+    """Passes messages from the receiving threads to the thread that drains the connection. Its file
+    descriptor is readable while a message waits."""
+
+    def __init__(self) -> None:
+        self._items: deque[Arrival] = deque()
+        self._ours, self._theirs = socket.socketpair()
+        self._ours.setblocking(False)
+        self._theirs.setblocking(False)
+
+    def fileno(self) -> int:
+        return self._ours.fileno()
+
+    def put(self, items: list[Arrival]) -> None:
+        self._items.extend(items)
+        with suppress(OSError):  # full, so it is readable; or closed
+            self._theirs.send(b"\0")
+
+    def offer(self, item: Arrival) -> None:
+        """Add an item, or drop it if too many wait, as when a long task blocks a solo worker."""
+        if len(self._items) < OFFERS_MAX:
+            self.put([item])
+
+    def take(self, timeout: float | None) -> Arrival:
+        """Wait for the oldest item and return it. Raises `TimeoutError`."""
+        while not self._items:
+            self._ours.settimeout(timeout)
+            try:
+                self._ours.recv(4096)
+            except BlockingIOError:
+                raise TimeoutError("no message has arrived") from None
+            finally:
+                self._ours.setblocking(False)
+            if len(self._items) > 1:
+                self.put([])  # readable for the others
+        return self._items.popleft()
+
+    def take_all(self) -> Iterator[Arrival]:
+        """Yield the items that wait now. If the caller fails, the descriptor stays readable."""
+        with suppress(BlockingIOError):
+            self._ours.recv(4096)
+        try:
+            for _ in range(len(self._items)):
+                yield self._items.popleft()
+        finally:
+            if self._items:
+                self.put([])
+
+    def close(self) -> None:
+        self._ours.close()
+        self._theirs.close()
 
 
 class Transport(_virtual.Transport):  # type: ignore[misc]
-    """Its connection is the transport itself, as for all virtual transports."""
+    """Connects kombu to a cluster. Like all virtual transports, it is its own connection."""
 
     Channel = QuorkerChannel
     can_parse_url = True  # of several members, too
@@ -42,19 +94,21 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
     )
 
     connection_errors = (_errors.OperationalError, NotApplied, OSError)
-    """The worker connects again after these."""
+    """A worker reconnects after these errors."""
 
     recoverable_connection_errors = (NotApplied,)
-    """kombu connects again after these. An error of sending is none, as the client has repeated the
-    command already."""
+    """kombu retries after these errors. Failed sends are not among them, because the client has
+    already repeated the command."""
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         refuse_pools()
         super().__init__(client, **kwargs)
-        self._settings = read_urls(client.alt or [client.hostname])
+        self.settings = read_urls(client.alt or [client.hostname])
         self.prefix = name_prefix(client.transport_options)
-        warn_about_broker_settings(client)
-        self._inbox: Inbox[Arrival] | None = None
+        self.queue_order = queue_order(client.transport_options)
+        check_broker_settings(client, self.settings)
+        _enable_mingle_and_gossip()
+        self._inbox: Inbox | None = None
 
     def driver_version(self) -> str:
         return version("quorker")
@@ -68,7 +122,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
 
     @property
     def cluster(self) -> ClusterClient:
-        return client_of(self._settings)
+        return client_of(self.settings)
 
     def establish_connection(self) -> Transport:
         self.cluster.wait_connected()
@@ -84,38 +138,28 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
     # ------------------------------------------------------------------ receiving
 
     @property
-    def inbox(self) -> Inbox[Arrival]:
+    def inbox(self) -> Inbox:
         if self._inbox is None:
             self._inbox = Inbox()
         return self._inbox
 
-    def open_reader(self, queues: tuple[str, ...], slots: int, channel: QuorkerChannel) -> QueueReader:
-        inbox = self.inbox
-
-        def put(grants: list[JobGrant]) -> None:
-            inbox.put([(channel, grant) for grant in grants])
-
-        return QueueReader(self._settings, queues, slots, put)
-
-    def open_mailboxes(self, channel: QuorkerChannel) -> Mailboxes:
-        inbox = self.inbox
-        return Mailboxes(self.cluster, lambda mail: inbox.offer((channel, mail)))
-
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
         """Deliver one message, as on Redis: callers count these calls. Raises `TimeoutError`."""
-        _deliver(*self.inbox.take(timeout))
+        self.inbox.take(timeout)()
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
         loop.add_reader(self.inbox.fileno(), self._on_readable)
 
     def _on_readable(self) -> None:
-        """Only what waits now, so that a flood does not hold up the worker's other work."""
+        """Deliver only the messages that wait now, so that a flood does not block the event
+        loop."""
         for arrival in self.inbox.take_all():
-            _deliver(*arrival)
+            arrival()
 
 
-def _deliver(channel: QuorkerChannel, arrived: JobGrant | Mail) -> None:
-    if isinstance(arrived, Mail):
-        channel.deliver_mail(arrived)
-    elif not channel.closed:
-        channel.deliver(arrived)
+def _enable_mingle_and_gossip() -> None:
+    """Let a new worker learn the revoked tasks from the others. Celery enables these steps only for
+    transports that it knows, and creates the transport before it checks."""
+    if consumer := sys.modules.get("celery.worker.consumer"):
+        for step in (consumer.Mingle, consumer.Gossip):
+            step.compatible_transports.add(Transport.driver_type)

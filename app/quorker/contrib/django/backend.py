@@ -70,7 +70,8 @@ class QuorkerBackend(BaseTaskBackend):
 
     @cached_property
     def app(self) -> App:
-        """The App. It is imported when the first task is defined; only workers load its imports."""
+        """Return the App. It is imported when the first task is defined; only workers load its
+        imports."""
         found = import_attribute(self.options["app"])
         if not isinstance(found, App):
             raise ConfigurationError(f"{self.options['app']} is a {type(found).__name__}, not an App")
@@ -145,7 +146,7 @@ class QuorkerBackend(BaseTaskBackend):
         return self._enqueued(result, self.app_task(task).enqueue(*args, **kwargs).id)
 
     async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
-        """Like `enqueue`, for async code."""
+        """Enqueue a job from async code, like `enqueue`."""
         result = self._prepare(task, args, kwargs)
         await self._aopen_connection()
         return self._enqueued(result, (await self.app_task(task).aenqueue(*args, **kwargs)).id)
@@ -172,7 +173,7 @@ class QuorkerBackend(BaseTaskBackend):
         return result_of(run_operation_sync(read_details(result_id), self.app.gateway()), self.alias)
 
     async def aget_result(self, result_id: str) -> AnyResult:
-        """Like `get_result`, for async code."""
+        """Read a result from async code, like `get_result`."""
         await self._aopen_connection()
         return result_of(await run_async(self.app, read_details(result_id)), self.alias)
 

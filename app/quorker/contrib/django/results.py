@@ -45,7 +45,7 @@ def read_details(job_id: str) -> Operation[dict[str, Any]]:
 
 
 def task_at(path: str) -> AnyTask:
-    """The Django task at this path. Raises `TaskResultDoesNotExist`."""
+    """Return the Django task at a dotted path. Raises `TaskResultDoesNotExist`."""
     try:
         found: Any = import_string(path)
     except ImportError:
@@ -58,7 +58,7 @@ def task_at(path: str) -> AnyTask:
 def new_result(
     task: Task[P, R], job_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> TaskResult[P, R]:
-    """The result of a task that was just enqueued."""
+    """Return the result object of a task that was just enqueued."""
     return TaskResult(
         task=task,
         id=job_id,
@@ -78,8 +78,8 @@ def new_result(
 def running_result(
     task: AnyTask, job: JobContext, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> AnyResult:
-    """The result of an attempt that starts here. Names of earlier workers are unknown here, so they
-    are empty."""
+    """Return the result object of an attempt that starts in this process. The names of earlier
+    workers are unknown, so they are empty."""
     result = new_result(task, job.id, args, kwargs)
     start = now()
     change(
@@ -90,13 +90,14 @@ def running_result(
 
 
 def change(result: AnyResult, **fields: Any) -> None:
-    """Results are frozen for users, so this bypasses the check."""
+    """Set fields of a result object, which Django has frozen."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
 
 def error_of(error_type: str, trace: str) -> TaskError:
-    """Django imports the class by its path. If that fails, the error has a class of quorker."""
+    """Return an error as Django's `TaskError`. If its class cannot be imported, a class of quorker
+    replaces it."""
     path = error_type
     if "." not in error_type:
         path = f"builtins.{error_type}" if hasattr(builtins, error_type) else OTHER_ERRORS
@@ -104,7 +105,7 @@ def error_of(error_type: str, trace: str) -> TaskError:
 
 
 def result_of(details: dict[str, Any], backend: str) -> AnyResult:
-    """The result from a reply to `job_details`."""
+    """Return the result object for a reply to the query `job_details`."""
     task = task_at(details["task"]).using(
         priority=details["priority"], queue_name=details["queue"], backend=backend
     )
@@ -146,6 +147,6 @@ def _status(state: str | None) -> TaskResultStatus:
 
 
 def _instant(seconds: float) -> datetime:
-    """With a time zone if the project uses time zones."""
+    """Return a timestamp as a datetime, which has a time zone if the project uses time zones."""
     found = datetime.fromtimestamp(seconds, UTC)
     return found if settings.USE_TZ else make_naive(found)

@@ -63,6 +63,7 @@ def run_django_task(*args: Any, **kwargs: Any) -> Any:
 
 
 def _finish(sender: type[BaseTaskBackend], result: AnyResult, status: TaskResultStatus) -> None:
-    """The store does not know the result yet: if this worker dies now, the task runs again."""
+    """Send Django's signal for a finished task. The store does not have the result yet, so the task
+    runs again if the worker dies now."""
     change(result, status=status, finished_at=now())
     task_finished.send(sender, task_result=result)

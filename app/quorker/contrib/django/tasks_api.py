@@ -1,4 +1,4 @@
-"""The names of Django's Tasks framework: from `django.tasks` in Django 6, and from its backport
+"""Imports Django's Tasks framework: from `django.tasks` in Django 6, and from its backport
 `django-tasks` in earlier versions."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The broker of Dramatiq on quorker."""
+"""Implements Dramatiq's `Broker` on a quorker cluster."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # Half of Dramatiq has types.
@@ -6,31 +6,29 @@
 from __future__ import annotations
 
 import os
-import threading
 import time
 from typing import Any, Final
 
 from dramatiq import Broker, Middleware
 from dramatiq.errors import BrokerError, ConnectionClosed, QueueJoinTimeout
+from dramatiq.middleware import SkipMessage
 
 from quorker.admin.search import JobSearch, search_page
 from quorker.contrib.broker.client import ClusterClient, client_of
-from quorker.contrib.broker.queue_names import stored_queue
+from quorker.contrib.broker.messages import stored_queue, whole_ms
 from quorker.contrib.broker.url import read_urls
-from quorker.contrib.dramatiq.inbox import Inbox, QueueConsumer
-from quorker.contrib.dramatiq.messages import AnyMessage, HeldMessage, job_of
-from quorker.queues import purge_matches
+from quorker.contrib.dramatiq.consumers import Inbox, QueueConsumer
+from quorker.contrib.dramatiq.messages import AnyMessage, HeldMessage, finishing, job_of, noting_failure
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import OperationError, Rejected
-from quorker_core.jobs.commands.catalogue import EnqueueJobs
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
 
 
 class QuorkerBroker(Broker):
     """Sends messages to a cluster, and receives them for `dramatiq` workers.
 
-    `url`: the members, as in `quorker://a:7701,b:7701,c:7701?secret_file=PATH`. `quorker://` reads
-    the environment. It connects when it is first used, in each process anew.
+    `url` names the members, as in `quorker://a:7701,b:7701,c:7701?secret_file=PATH`. A bare
+    `quorker://` reads the environment. Each process connects when it first uses the broker.
     """
 
     def __init__(self, url: str = "quorker://", *, middleware: list[Middleware] | None = None) -> None:
@@ -39,20 +37,19 @@ class QuorkerBroker(Broker):
         self.queues: set[str] = set()
         self._settings: Final = read_urls([url])
         self._inbox = Inbox(self._settings)
-        self._thread = threading.local()
 
     @property
     def client(self) -> ClusterClient:
         return client_of(self._settings)
 
     def close(self) -> None:
-        """Messages without acknowledgement return to their queues."""
+        """Stop receiving. Unacknowledged messages return to their queues."""
         self._inbox.close()
 
     # ------------------------------------------------------------------ queues
 
     def declare_queue(self, queue_name: str) -> None:
-        """There is no queue for delayed messages: they wait in the store."""
+        """Declare a queue. It needs no delay queue, because delayed messages wait in the store."""
         if queue_name not in self.queues:
             self.emit_before("declare_queue", queue_name)
             self.queues.add(queue_name)
@@ -62,18 +59,17 @@ class QuorkerBroker(Broker):
         return self.queues.copy()
 
     def flush(self, queue_name: str) -> None:
-        """Delete the messages that wait, also for their time. Those that run stay."""
-        waiting = JobSearch(states=(ENQUEUED, SCHEDULED), queue=stored_queue(queue_name))
-        self.client.run(purge_matches(waiting))
+        """Delete the waiting and delayed messages of a queue. Messages that workers hold stay."""
+        self.client.purge(stored_queue(queue_name), (ENQUEUED, SCHEDULED))
 
     def flush_all(self) -> None:
         for queue_name in self.queues:
             self.flush(queue_name)
 
     def join(self, queue_name: str, *, interval: int = 100, timeout: int | None = None) -> None:
-        """For tests: wait until no message of the queue waits or runs. Raises `QueueJoinTimeout`.
+        """Wait until no message of the queue waits or runs. This is meant for tests.
 
-        `interval`, `timeout`: in ms.
+        `interval` and `timeout` are in milliseconds. Raises `QueueJoinTimeout`.
         """
         deadline = None if timeout is None else time.monotonic() + timeout / 1000
         unfinished = JobSearch(states=(ENQUEUED, SCHEDULED, PROCESSING), queue=stored_queue(queue_name))
@@ -90,39 +86,65 @@ class QuorkerBroker(Broker):
     # ------------------------------------------------------------------ messages
 
     def enqueue(self, message: AnyMessage, *, delay: int | None = None) -> AnyMessage:
-        """Returns when the message is on the disks of a majority. `delay`: in ms.
+        """Store a message, and return it once a majority has it on disk. `delay` is in
+        milliseconds.
 
         Raises `ConnectionClosed` if no majority answers, and `BrokerError` if it refuses.
         """
+        delay_ms = whole_ms("delay", delay or 0)
         sent: AnyMessage = message.copy()
         self.emit_before("enqueue", sent, delay)
-        if not (isinstance(message, HeldMessage) and message.retry(sent, delay or 0)):
-            self._send(sent, delay or 0)
-        self.emit_after("enqueue", sent, delay)
-        return sent
-
-    def emit_after(self, signal: str, *args: Any, **kwargs: Any) -> None:
-        """After an actor, middleware sends the next message of a pipeline, for example. Dramatiq
-        only logs it if that fails. Here the actor runs again, so that the pipeline continues."""
-        if signal != "process_message":
-            return super().emit_after(signal, *args, **kwargs)
-        self._thread.has_failed = False
-        super().emit_after(signal, *args, **kwargs)
-        if self._thread.has_failed and isinstance(args[0], HeldMessage):
-            args[0].must_return = True
-        return None
-
-    def _send(self, message: AnyMessage, delay_ms: int) -> None:
         try:
-            self.client.submit(EnqueueJobs((job_of(message, delay_ms),)))
+            if not (isinstance(message, HeldMessage) and message.retry(sent, delay_ms)):
+                self._send(sent, delay_ms)
         except Rejected as error:
             raise BrokerError(str(error)) from error
         except OperationError as error:
-            self._thread.has_failed = True
             raise ConnectionClosed(str(error)) from error
+        self.emit_after("enqueue", sent, delay)
+        return sent
+
+    def _send(self, message: AnyMessage, delay_ms: int) -> None:
+        with noting_failure():
+            jobs, is_follow_up = (job_of(message, delay_ms),), finishing.get() is not None
+            if refusal := self.client.try_enqueue(jobs, is_follow_up=is_follow_up):
+                if not is_follow_up:
+                    raise refusal
+                self.client.enqueue_in_reserve(jobs)
+
+    def emit_before(self, signal: str, *args: Any, **kwargs: Any) -> None:
+        """Call the middleware. Skip a prefetched message whose job the cluster has taken back."""
+        message = args[0] if signal == "process_message" else None
+        if not isinstance(message, HeldMessage):
+            return super().emit_before(signal, *args, **kwargs)
+        if message.lease.lost_reason:
+            message.is_skipped = True
+            if message.lease.is_cancelled:
+                message.fail()
+            raise SkipMessage(f"the cluster took back its job: {message.lease.lost_reason}")
+        super().emit_before(signal, *args, **kwargs)
+        return message.set_running(True)
+
+    def emit_after(self, signal: str, *args: Any, **kwargs: Any) -> None:
+        """Call the middleware, and note on a finished message what it could not store."""
+        message = args[0] if signal in ("process_message", "skip_message") else None
+        if not isinstance(message, HeldMessage):
+            return super().emit_after(signal, *args, **kwargs)
+        if message.is_skipped:  # by `emit_before`, so no middleware has seen it
+            return None
+        message.set_running(False)
+        message.is_skipped = signal == "skip_message"
+        if message.lease.is_cancelled and kwargs.get("exception") is not None:
+            message.fail()  # stores the error as its result
+        before = finishing.set(message)
+        try:
+            return super().emit_after(signal, *args, **kwargs)
+        finally:
+            finishing.reset(before)
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30000) -> QueueConsumer:
-        """`timeout`: how long to wait for a message, in ms."""
+        """Return a consumer of a queue, which waits up to `timeout` milliseconds for each
+        message."""
         if self._inbox.process != os.getpid():
             self._inbox = Inbox(self._settings)
         return QueueConsumer(self._inbox, queue_name, prefetch, timeout)

@@ -1,70 +1,79 @@
-"""Messages of Dramatiq as jobs of quorker, and back."""
+"""Converts messages of Dramatiq to jobs and back, and decides the outcome of each attempt."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # Half of Dramatiq has types.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping
+import threading
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from dramatiq import Message, MessageProxy
+from dramatiq.middleware import Interrupt, raise_thread_exception
 
-from quorker.contrib.broker.queue_names import stored_queue
+from quorker.contrib.broker.messages import (
+    MESSAGE_HEADER,
+    REJECTED,
+    discarded,
+    failed,
+    message_args,
+    message_job,
+    stored_queue,
+)
+from quorker.contrib.broker.reader import Lease
 from quorker.values.failure import describe
-from quorker.values.payload import decode_call, encode_call
-from quorker_core.errors import InvalidInput
+from quorker.values.payload import decode_call
+from quorker_core.errors import OperationError, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import Command, CompleteJob, FailJob, JobGrant, NewJob, ReleaseJob
-from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, RetryPolicy
+from quorker_core.jobs.commands.catalogue import (
+    Command,
+    CompleteJob,
+    EditJob,
+    JobGrant,
+    NewJob,
+    ReleaseJob,
+)
 from quorker_core.jobs.tables.lifecycle import FAILED
 
 AnyMessage: TypeAlias = Message[Any]
 
-ACKNOWLEDGED_MS: Final = 10 * 60 * 1000  # the store keeps it for people; memory limits how long
-SHOWN_CHARS: Final = 1000
-_NOT_IN_TASK: Final = re.compile(r"[^A-Za-z0-9_.:-]")
-_SENT: Final = (HIDDEN_HEADER, "message")
-_OF_RETRIES: Final = frozenset({"retries", "traceback", "requeue_timestamp"})
-"""See `retry_options`."""
+LABEL_CHARS: Final = 1000
+RUN_AGAIN_MS: Final = 1000
+_RETRY_OPTIONS: Final = frozenset({"retries", "traceback", "requeue_timestamp"})
+"""The `Retries` middleware sets these options. `retry_options` derives them from the job."""
 
 
 def job_of(message: AnyMessage, delay_ms: int) -> NewJob:
-    """People see the arguments as text. The worker gets the message as Dramatiq encoded it."""
-    shown = {"args": repr(message.args)[:SHOWN_CHARS], "kwargs": repr(message.kwargs)[:SHOWN_CHARS]}
-    args = encode_call((), {**shown, "message": message.encode()}, bytes_max=bounds.INT64_MAX)
-    if len(args) > bounds.WIDE_VALUE_MAX:
-        raise InvalidInput(
-            f"the message of actor {message.actor_name} has {len(args)} bytes, at most {bounds.WIDE_VALUE_MAX}: "
-            "store large data elsewhere and pass its key"
-        )
-    return NewJob(
-        _NOT_IN_TASK.sub("-", message.actor_name)[: bounds.TASK_CHARS_MAX],
-        args,
-        stored_queue(message.queue_name),
-        priority=min(int(message.options.get("broker_priority") or 0), bounds.PRIORITY_MAX),
-        retry=RetryPolicy(bounds.RETRIES_MAX),  # the middleware of Dramatiq decides
-        delay_ms=delay_ms,
-        headers=(_SENT,),
-        tags=(message.message_id,) if 0 < len(message.message_id) <= 64 else (),
-        retention_ms=ACKNOWLEDGED_MS,
+    """Return the job that stores a message. Raises `InvalidInput` if the message is too large."""
+    queue, priority = stored_queue(message.queue_name), message.options.get("broker_priority")
+    return message_job(
+        message.actor_name, _args_of(message), queue, str(message.message_id), priority, delay_ms=delay_ms
     )
 
 
+def _args_of(message: AnyMessage) -> bytes:
+    labels = {"args": repr(message.args)[:LABEL_CHARS], "kwargs": repr(message.kwargs)[:LABEL_CHARS]}
+    return message_args(f"actor {message.actor_name}", labels, message.encode())
+
+
 def message_of(grant: JobGrant, queue_name: str) -> AnyMessage:
-    """Any other job calls the actor with the name of its task. Raises `BadPayload` or
-    `DecodeError`."""
+    """Return the message of a job. A job that Dramatiq did not send becomes a call of the actor
+    with the name of its task. Raises `BadPayload` or `DecodeError`."""
     args, kwargs = decode_call(grant.args)
-    if _SENT in grant.headers:
+    if MESSAGE_HEADER in grant.headers:
         return Message.decode(kwargs.get("message", b""))
     return Message(queue_name, grant.task, tuple(args), kwargs, {}, grant.job_id, grant.created_wt)
 
 
 def retry_options(
-    grant: JobGrant, sent: Mapping[str, Any], history: Iterable[dict[str, Any]]
+    grant: JobGrant, sent: Mapping[str, Any], history: Iterable[Mapping[str, Any]]
 ) -> dict[str, Any]:
-    """What `Retries` adds to a message when it sends it again. `history`: newest first."""
+    """Return the options that `Retries` would have added to the message. `history` has the newest
+    state first."""
     retries = {"retries": sent.get("retries", 0) + grant.attempt - 1}
     last = next((each for each in history if each["name"] == FAILED), None)
     if last is None:
@@ -72,45 +81,102 @@ def retry_options(
     return retries | {"requeue_timestamp": last["at_wt"], "traceback": last["data"].get("trace", "")}
 
 
-class HeldMessage(MessageProxy):
-    """A message that a worker has received.
+class Cancelled(Interrupt):
+    """This interrupt is raised in an actor whose job was cancelled, as a time limit would be."""
 
-    If it fails, `Retries` sends it again and acknowledges it. Here it stays the same job, so that
-    no retry is lost, and people see each error.
+
+class HeldMessage(MessageProxy):
+    """Represents a message that a worker has received, and reports its outcome.
+
+    The `Retries` middleware sends a failed message again and then acknowledges it. Here the retry
+    stays the same job, so that it cannot be lost and the job's history has every error.
     """
 
-    def __init__(self, message: AnyMessage, grant: JobGrant) -> None:
+    def __init__(self, message: AnyMessage, lease: Lease) -> None:
         super().__init__(message)
-        self.grant = grant
-        self.must_return = False
-        self._sent_options = _lasting(message.options)
+        self.lease = lease
+        self.is_skipped = False
+        self.follow_up_error: Exception | None = None  # why its result or next message was not stored
         self._retry_ms: int | None = None
+        self._edit: EditJob | None = None
+        self._is_replaced = False
+        self._thread_id: int | None = None
+        self._interrupting = threading.Lock()
+        lease.on_lost = self._interrupt_if_cancelled
+
+    def set_running(self, is_running: bool) -> None:
+        """Note that the actor starts or ends in the current thread."""
+        with self._interrupting:
+            self._thread_id = threading.get_ident() if is_running else None
+
+    def _interrupt_if_cancelled(self) -> None:
+        with self._interrupting:
+            if self.lease.is_cancelled and self._thread_id is not None:
+                raise_thread_exception(self._thread_id, Cancelled)
 
     def retry(self, message: AnyMessage, delay_ms: int) -> bool:
-        """Whether sending `message` means to run this one again. It does once this is
-        acknowledged."""
-        is_retry = (
-            self._exception is not None
-            and self._retry_ms is None
-            and self.grant.attempt <= bounds.RETRIES_MAX
-            and _lasting(message.options) == self._sent_options
+        """Plan to run this job again as `message`, with the changes that middleware has made.
+        Return False if the message needs a job of its own."""
+        grant = self.lease.grant
+        if self._exception is None or self._retry_ms is not None:
+            return False
+        stored = message_of(grant, message.queue_name)
+        options = {name: value for name, value in message.options.items() if name not in _RETRY_OPTIONS}
+        options |= {name: value for name, value in stored.options.items() if name in _RETRY_OPTIONS}
+        edited = replace(message, options=options)
+        is_edited = edited != stored
+        if grant.attempt > bounds.RETRIES_MAX or (is_edited and MESSAGE_HEADER not in grant.headers):
+            self._is_replaced = True
+            return self.lease.is_cancelled
+        self._edit = EditJob(grant.job_id, _args_of(edited)) if is_edited else None
+        self._retry_ms = delay_ms
+        return True
+
+    def report(self, *, is_dead: bool = False) -> None:
+        """End this attempt. A dead letter is kept as a failed job."""
+        self.lease.report(self._outcome(is_dead), self._edit)
+
+    def _outcome(self, is_dead: bool) -> Command:
+        grant, error = self.lease.grant, self.follow_up_error
+        if self.is_skipped and self.lease.lost_reason:
+            return ReleaseJob(grant.job_id, grant.token)
+        if error is not None:
+            return failed(grant, describe(error), RUN_AGAIN_MS if _is_temporary(error) else self._retry_ms)
+        if self._exception is not None:
+            failure = describe(self._exception)
+            return (
+                discarded(grant, "retried as a new job", failure)
+                if self._is_replaced
+                else failed(grant, failure, self._retry_ms)
+            )
+        if is_dead:
+            return failed(grant, REJECTED)
+        return (
+            discarded(grant, "skipped by middleware")
+            if self.is_skipped
+            else CompleteJob(grant.job_id, grant.token)
         )
-        if is_retry:
-            self._retry_ms = delay_ms
-        return is_retry
-
-    def report(self, *, is_dead: bool = False) -> Command:
-        """The command that ends this attempt."""
-        job_id, token, *_ = self.grant
-        if self.must_return:
-            return ReleaseJob(job_id, token)
-        if not is_dead and self._retry_ms is None:
-            return CompleteJob(job_id, token)
-        if self._exception is None:
-            return FailJob(job_id, token, "Rejected", "the worker rejected this message", "", final=True)
-        why, is_final = describe(self._exception), self._retry_ms is None
-        return FailJob(job_id, token, why.kind, why.message, why.trace, is_final, self._retry_ms)
 
 
-def _lasting(options: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in options.items() if name not in _OF_RETRIES}
+def _is_temporary(error: Exception) -> bool:
+    return (
+        error.reason in ("store_full", "session_expired")
+        if isinstance(error, Rejected)
+        else isinstance(error, OperationError)
+    )
+
+
+finishing: Final[ContextVar[HeldMessage | None]] = ContextVar("finishing", default=None)
+"""This is the message whose actor has ended, while middleware stores its result and follow-ups."""
+
+
+@contextmanager
+def noting_failure() -> Generator[None]:
+    """Note an error on the finishing message. Dramatiq only logs the errors of middleware, so the
+    job would succeed although its pipeline ends there."""
+    try:
+        yield
+    except Exception as error:
+        if (message := finishing.get()) is not None:
+            message.follow_up_error = error
+        raise

@@ -1,4 +1,4 @@
-"""The backend of Dramatiq's rate limiters, barriers and group callbacks on quorker."""
+"""Implements the backend for Dramatiq's rate limiters, barriers and group callbacks."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from typing import Final
 
 from dramatiq.rate_limits import RateLimiterBackend
 
-from quorker.client.gateway import RunThere
 from quorker.contrib.broker.client import ClusterClient, client_of
-from quorker.contrib.broker.results import read_results
+from quorker.contrib.broker.messages import shortened, whole_ms
+from quorker.contrib.broker.results import VALUE, read_values, store_value, wait_value
 from quorker.contrib.broker.url import read_urls
-from quorker.contrib.dramatiq.values import FIELD, store_value, wait_value
+from quorker.contrib.dramatiq.messages import noting_failure
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import ExpireHash, HashFieldIs, SetRangeInHash, Transaction
 
 
 class QuorkerRateLimits(RateLimiterBackend):
-    """`url`: as for `QuorkerBroker`. Times are in ms.
+    """Keeps the counters of rate limiters in the cluster that `url` names. Times are in
+    milliseconds.
 
     A change applies only if nobody has changed its keys meanwhile. Otherwise it reads them again.
     """
@@ -32,29 +33,32 @@ class QuorkerRateLimits(RateLimiterBackend):
         return client_of(self._settings)
 
     def add(self, key: str, value: int, ttl: int) -> bool:
-        """Whether there was no such key."""
+        """Store a value unless its key exists, and return whether it was stored."""
         return self._swap(key, None, {key: value}, ttl)
 
     def incr(self, key: str, amount: int, maximum: int, ttl: int) -> bool:
         return self._change(key, key, amount, ttl, lambda total: total <= maximum)
 
     def decr(self, key: str, amount: int, minimum: int, ttl: int) -> bool:
-        return self._change(key, key, -amount, ttl, lambda total: total >= minimum)
+        with noting_failure():  # a group counts its finished messages this way
+            return self._change(key, key, -amount, ttl, lambda total: total >= minimum)
 
     def incr_and_sum(
         self, key: str, keys: Callable[[], Sequence[str]], amount: int, maximum: int, ttl: int
     ) -> bool:
-        """The keys of a window are its name, "@" and a second."""
+        """Add to a key unless the sum of all keys would exceed `maximum`, and return whether it was
+        added. A window's keys consist of its name, "@" and a second."""
         changes = f"{key.rpartition('@')[0]}@changes"
         return self._change(changes, key, amount, ttl, lambda total: total <= maximum, keys)
 
     def wait(self, key: str, timeout: int | None) -> bool:
-        """Whether `wait_notify` was called for this key before or in time."""
+        """Return whether `wait_notify` is called for this key before the timeout, or was called
+        earlier."""
         seconds = math.inf if timeout is None else timeout / 1000
         return wait_value(self.client, _stored(key), seconds) is not None
 
     def wait_notify(self, key: str, ttl: int) -> None:
-        store_value(self.client, _stored(key), "", ttl)
+        store_value(self.client, _stored(key), {VALUE: ""}, whole_ms("ttl", ttl), evictable=False)
 
     def _change(
         self,
@@ -65,9 +69,10 @@ class QuorkerRateLimits(RateLimiterBackend):
         is_allowed: Callable[[int], bool],
         keys: Callable[[], Sequence[str]] = tuple,
     ) -> bool:
-        """Whether the new sum of all keys is allowed. Then `key` changes, and so does `guard`."""
+        """Add to `key` if the new sum of all keys is allowed, and return whether it is. Each change
+        also changes the key `guard`, which reveals concurrent changes."""
         while True:
-            before = self.client.query("hash_value", "linearizable", key=_stored(guard), field=FIELD)
+            before = self.client.query("hash_value", "linearizable", key=_stored(guard), field=VALUE)
             value, *others = map(_number, self._read(list(dict.fromkeys((key, *keys())))))
             value += amount
             if not is_allowed(value + sum(others)):
@@ -76,9 +81,8 @@ class QuorkerRateLimits(RateLimiterBackend):
                 return True
 
     def _read(self, keys: Sequence[str]) -> list[str | None]:
-        gateway = self.client.gateway
-        reading = partial(read_results, gateway.connection, [_stored(key) for key in keys])
-        return [found and found[FIELD] for found in gateway.request_blocking(RunThere(reading))]
+        found = self.client.call(partial(read_values, self.client, [_stored(key) for key in keys]))
+        return [each[VALUE] if each else None for each in found]
 
     def _swap(self, guard: str, before: str | None, values: Mapping[str, int], ttl: int) -> bool:
         """Store the values, unless `guard` has changed."""
@@ -86,12 +90,12 @@ class QuorkerRateLimits(RateLimiterBackend):
             each
             for key, value in values.items()
             for each in (
-                SetRangeInHash(_stored(key), ((FIELD, str(value)),)),
-                ExpireHash(_stored(key), ttl),
+                SetRangeInHash(_stored(key), ((VALUE, str(value)),)),
+                ExpireHash(_stored(key), whole_ms("ttl", ttl)),
             )
         ]
         try:
-            self.client.submit(Transaction((HashFieldIs(_stored(guard), FIELD, before),), tuple(store)))
+            self.client.submit(Transaction((HashFieldIs(_stored(guard), VALUE, before),), tuple(store)))
         except Rejected as refused:
             if refused.reason != "precondition_failed":
                 raise
@@ -100,7 +104,7 @@ class QuorkerRateLimits(RateLimiterBackend):
 
 
 def _stored(key: str) -> str:
-    return f"dramatiq-limit:{key}"
+    return shortened(f"dramatiq-limit:{key}")
 
 
 def _number(text: str | None) -> int:

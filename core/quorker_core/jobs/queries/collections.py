@@ -14,6 +14,7 @@ from quorker_core.jobs.queries.form import QueryError, query
 from quorker_core.jobs.tables.tables import Tables
 
 NO_EXPIRY_MS: Final = -1
+REPLY_CHARS_MAX: Final = 512 * 1024
 
 Rank: TypeAlias = Annotated[int, bounds.whole("rank", -(2**63), bounds.INT64_MAX)]
 Score: TypeAlias = Annotated[float, bounds.real("score")]
@@ -90,6 +91,20 @@ def hash_entries(tables: Tables, key: Key) -> dict[str, str | None] | None:
     return tables.collections.hashes.entries(key)
 
 
+def many_hash_entries(tables: Tables, keys: Keys) -> list[dict[str, str | None] | None]:
+    """Return `hash_entries` for each key. The list ends early once it is large, but has at least
+    one item, so a caller continues with the remaining keys."""
+    found: list[dict[str, str | None] | None] = []
+    chars = 0
+    for key in keys:
+        found.append(entries := tables.collections.hashes.entries(key))
+        if entries:
+            chars += sum(len(name) + len(value or "") + 2 for name, value in entries.items())
+        if chars >= REPLY_CHARS_MAX:
+            break
+    return found
+
+
 def hash_value(
     tables: Tables, key: Key, field: Annotated[str, bounds.text("field", 0, bounds.KEY_CHARS_MAX)]
 ) -> str | None:
@@ -123,5 +138,6 @@ QUERIES: Final = {
     for each in (
         set_items, set_range, set_scores, set_lowest, set_count, set_count_limited, set_contains, set_ttl,
         list_items, list_range, list_count, list_ttl, hash_entries, hash_value, hash_count, hash_ttl, counter, counter_ttl,
+        many_hash_entries,
     )
 }  # fmt: skip

@@ -52,9 +52,26 @@ def start_worker(url):
         yield lambda *options: workers.enter_context(_worker(url, *options))
 
 
+@pytest.fixture(scope="module")
+def shared_worker(url):
+    """One prefork worker runs for all tests of a module."""
+    with _worker(url):
+        yield
+
+
 @contextmanager
 def _worker(url, *options):
-    command = [sys.executable, "-m", "celery", "-A", "shop_tasks", "worker", "--concurrency=1", *options]
+    command = [
+        sys.executable,
+        "-m",
+        "celery",
+        "-A",
+        "shop_tasks",
+        "worker",
+        "--concurrency=1",
+        "--without-mingle",
+        *options,
+    ]
     worker = subprocess.Popen(command, cwd=HERE, env=os.environ | {"SHOP_URL": url}, start_new_session=True)
     try:
         yield worker

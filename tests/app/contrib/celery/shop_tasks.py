@@ -5,8 +5,10 @@ import time
 from pathlib import Path
 
 from celery import Celery
+from celery.exceptions import Ignore, Reject
 
 app = Celery("shop", broker=os.environ["SHOP_URL"], backend=os.environ["SHOP_URL"])
+app.conf.worker_lost_wait = 0.1
 if os.environ.get("SHOP_BEATS"):
     app.conf.beat_schedule = {
         "often": {"task": "shop_tasks.tick", "schedule": 0.2, "options": {"queue": "beats"}}
@@ -48,3 +50,26 @@ def run_long(log):
     if is_first:
         time.sleep(3600)
     return Path(log).read_text()
+
+
+@app.task
+def hold(path):
+    """Create a file, and run until it is removed."""
+    Path(path).touch()
+    while Path(path).exists():
+        time.sleep(0.02)
+
+
+@app.task(bind=True)
+def end_by(self, how):
+    if not self.request.retries:
+        raise (
+            self.retry(exc=KeyError("busy"), countdown=0)
+            if how == "retry"
+            else {"ignore": Ignore, "reject": Reject}[how]()
+        )
+
+
+@app.task(acks_late=True, reject_on_worker_lost=True)
+def crash():
+    os._exit(1)

@@ -1,19 +1,24 @@
 """Messages of kombu are jobs of quorker."""
 
 import math
+import random
 from datetime import UTC, datetime, timedelta
+from uuid import uuid4
 
 import pytest
+from celery import Celery
+from celery.app.task import Context
 from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from quorker import App, InvalidInput, JobFailed
 from quorker.contrib.broker import reader
-from quorker.contrib.broker.queue_names import stored_queue
+from quorker.contrib.broker.messages import stored_queue
 from quorker.contrib.broker.url import read_urls, without_secret
-from quorker.contrib.celery import inbox
+from quorker.contrib.celery import transport
 from quorker_core.errors import ConfigurationError
+from quorker_core.jobs.commands.catalogue import ReleaseJob
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 
@@ -76,11 +81,11 @@ def test_closing_returns_messages_without_acknowledgement(url, channel):
 @pytest.mark.parametrize(("prefetch", "entries"), [(2, 6), (8, 2)])
 def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, entries):
     """With 8 slots, four go together, and the last two when the channel closes."""
-    monkeypatch.setattr(reader, "GATHER_SECONDS", math.inf)
+    monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
     sent, name = [], f"gathered-{prefetch}"
-    send_reports = reader.QueueReader._send_reports
+    send_reports = reader._Session._send_reports
     monkeypatch.setattr(
-        reader.QueueReader,
+        reader._Session,
         "_send_reports",
         lambda self: (sent.append(len(self._reports)), send_reports(self)),
     )
@@ -97,10 +102,10 @@ def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, ent
 
 @pytest.mark.parametrize(("waiting", "kept"), [(4, 1), (24, 0)])
 def test_leader_may_keep_acknowledgements_only_while_slots_are_free(url, channel, monkeypatch, waiting, kept):
-    monkeypatch.setattr(reader, "GATHER_SECONDS", math.inf)
-    unhurried, name, held = [], f"kept-{waiting}", []
+    monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
+    deferred, name, held = [], f"kept-{waiting}", []
     flush = Client.send_without_hurry
-    monkeypatch.setattr(Client, "send_without_hurry", lambda client: unhurried.append(flush(client)))
+    monkeypatch.setattr(Client, "send_without_hurry", lambda client: deferred.append(flush(client)))
     for number in range(waiting):
         send(channel, name, number)
     with Connection(url) as connection:
@@ -112,7 +117,7 @@ def test_leader_may_keep_acknowledgements_only_while_slots_are_free(url, channel
                 message.ack()
             counts = [max(0, waiting - 16), 8 if waiting > 8 else 0]
             until(lambda: channel.cluster.query("queue_counts", queue=name) == counts, "they are applied")
-            assert len(unhurried) == kept
+            assert len(deferred) == kept
 
 
 def test_purge_deletes_what_waits(channel):
@@ -154,7 +159,7 @@ def test_mailbox_gets_what_matches_its_pattern(channel):
 
 
 def test_mailbox_that_is_not_drained_stays_bounded(channel, monkeypatch):
-    monkeypatch.setattr(inbox, "OFFERS_MAX", 3)
+    monkeypatch.setattr(transport, "OFFERS_MAX", 3)
     news = Exchange("flood", type="fanout")
     received = []
     with channel.Consumer(
@@ -169,7 +174,7 @@ def test_mailbox_that_is_not_drained_stays_bounded(channel, monkeypatch):
             channel.connection.client.drain_events(timeout=0)
 
 
-def test_passing_queue_of_a_direct_exchange_keeps_messages(url):
+def test_auto_delete_queue_of_a_direct_exchange_keeps_messages(url):
     with Connection(url) as one, Connection(url) as other:
         one.SimpleBuffer("buffer").put("a")
         assert other.SimpleBuffer("buffer").get(timeout=60).payload == "a"
@@ -177,7 +182,7 @@ def test_passing_queue_of_a_direct_exchange_keeps_messages(url):
 
 def test_task_without_queue_is_refused(channel):
     with pytest.raises(
-        OperationalError, match=r"no queue is known here for exchange 'nowhere'.*apply_async\(queue"
+        OperationalError, match=r"no queue is bound to exchange 'nowhere'.*apply_async\(queue"
     ):
         channel.Producer().publish({}, exchange="nowhere", routing_key="a", headers={"task": "shop.add"})
 
@@ -252,3 +257,118 @@ def test_queue_names_become_valid_and_stay_different():
     names = {stored_queue(name) for name in ("Shop Mail", "shop mail", "shop-mail", "é", "x" * 201)}
     assert len(names) == 5
     assert {name[:10] for name in names} >= {"shop-mail-", "shop-mail"}
+
+
+def test_eta_without_a_time_zone_waits_in_the_store_as_utc(channel):
+    for eta in ("2999-01-01T00:00:00", "2999-01-01T01:00:00+01:00"):
+        send(channel, "naive", "a", headers={"task": "shop.naive", "eta": eta})
+    first, second = channel.cluster.query("jobs_by_task", task="shop.naive")["rows"]
+    assert (first["state"], first["due_wt"]) == ("Scheduled", second["due_wt"])
+
+
+def test_requeued_message_goes_to_the_end_of_its_queue(channel):
+    for body in "ab":
+        send(channel, "turns", body)
+    channel.basic_get("turns").requeue()
+    assert [channel.basic_get("turns", no_ack=True).decode() for _ in "ab"] == ["b", "a"]
+
+
+def test_closing_returns_fetched_messages(url, channel):
+    send(channel, "fetched", "a")
+    with Connection(url) as other:
+        assert other.default_channel.basic_get("fetched")
+    assert channel.basic_get("fetched", no_ack=True).decode() == "a"
+
+
+@pytest.mark.parametrize(("kind", "key"), [("topic", "feed.#"), ("direct", "feed.read"), ("fanout", "")])
+def test_bindings_are_known_to_other_connections(url, channel, kind, key):
+    queue = Queue(f"bound-{kind}", Exchange(f"shared-{kind}", kind), key)(channel)
+    queue.declare()
+    with Connection(url) as other:
+        send(other.default_channel, "feed.read", "bound", exchange=queue.exchange.name)
+        assert queue.get(no_ack=True).decode() == "bound"
+        queue.delete()
+        send(other.default_channel, "feed.read", "unbound", exchange=queue.exchange.name)
+    assert queue.get() is None
+
+
+def test_task_reaches_mailboxes_of_an_exchange_that_the_sender_has_not_declared(url, channel):
+    received = []
+    with channel.Consumer([Broadcast("retried")], on_message=received.append), Connection(url) as other:
+        send(other.default_channel, "", "again", exchange="retried", headers={"task": "shop.add"})
+        channel.connection.client.drain_events(timeout=60)
+    assert received[0].decode() == "again"
+
+
+def test_broadcast_of_several_chunks_arrives_whole(channel):
+    text, queue, received = random.Random(1).randbytes(900_000).hex(), Broadcast("large"), []
+    with channel.Consumer([queue], callbacks=[lambda body, _: received.append(body)]):
+        channel.Producer().publish(text, exchange=queue.exchange)
+        channel.connection.client.drain_events(timeout=60)
+    assert received == [text]
+
+
+def consume(channel, queues, count):
+    """Return the next messages of these queues, without acknowledging them."""
+    received = []
+    for queue in queues:
+        channel.basic_consume(queue, False, received.append, queue)
+    while len(received) < count:
+        channel.connection.client.drain_events(timeout=60)
+    return received
+
+
+def test_consumer_reads_more_queues_than_one_session_can(channel):
+    for number in (0, 63, 64):
+        send(channel, f"tenant{number}", number)
+    received = consume(channel, [f"tenant{number}" for number in range(65)], 3)
+    assert sorted(each.decode() for each in received) == [0, 63, 64]
+
+
+def test_refused_subscription_is_repeated_within_the_limit(channel, store_limits):
+    store_limits(max_session_leases=4)
+    send(channel, "limited", "a")
+    assert consume(channel, ["limited"], 1)[0].decode() == "a"
+
+
+def test_refused_report_frees_its_slot_and_fails_the_job(channel):
+    send(channel, "refused", "a", headers={"task": "shop.refused"})
+    (message,) = consume(channel, ["refused"], 1)
+    grant = message.delivery.grant
+    message.delivery.report(ReleaseJob(grant.job_id, grant.token, -1))
+    until(lambda: channel.cluster.query("job_details", job_id=grant.job_id)["state"] == "Failed")
+    assert channel.cluster.query("queue_counts", queue="refused") == [0, 0]
+
+
+@pytest.fixture
+def reply(url, monkeypatch):
+    """Return a function that sends a reply of `rpc://`, and returns its queue."""
+
+    def reply(expires, value=3):
+        with Celery("shop", broker=url, backend="rpc://", set_as_current=False) as app:
+            app.conf.result_expires = expires
+            monkeypatch.setattr("celery._state._tls.current_app", app)
+            request = Context(id="asked", reply_to=str(uuid4()))
+            app.backend.store_result("asked", value, "SUCCESS", request=request)
+        return request.reply_to
+
+    return reply
+
+
+def test_unread_reply_expires(channel, reply):
+    queue = reply(0.05)
+    until(lambda: channel.cluster.query("queue_counts", queue=queue) == [0, 0], "the reply has expired")
+
+
+def test_read_reply_counts_as_no_job(channel, reply):
+    before = channel.cluster.query("statistics")["succeeded"]
+    assert channel.basic_get(reply(None), no_ack=True).decode()["result"] == 3
+    assert channel.cluster.query("statistics")["succeeded"] == before
+
+
+def test_unread_replies_make_capacity_in_a_full_store(channel, reply, store_limits):
+    store_limits(max_state_bytes=2**20)
+    queues = [reply(3600, "a" * 400_000) for _ in range(5)]
+    send(channel, "after-replies", "a")
+    assert channel.basic_get(queues[0]) is None
+    assert channel.basic_get(queues[-1], no_ack=True)

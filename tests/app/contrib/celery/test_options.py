@@ -1,8 +1,8 @@
-"""Settings that a project made for its former broker are applied or named in a warning."""
+"""Settings that a project made for its former broker are applied, refused or named in a warning."""
 
 import pytest
 from celery import Celery
-from kombu import Connection
+from kombu import Connection, Queue
 from kombu.common import Broadcast
 
 from quorker import App, InvalidInput
@@ -30,17 +30,17 @@ def test_projects_with_different_prefixes_have_their_own_queues(url, address, op
 
 
 def test_projects_with_different_prefixes_have_their_own_broadcasts(url):
-    heard = []
+    received = []
     with (
         Connection(url, transport_options={"global_keyprefix": "{staging}"}) as staging,
         Connection(url, transport_options={"global_keyprefix": "{production}"}) as production,
     ):
         queue = Broadcast("commands")
-        with staging.Consumer(queue, callbacks=[lambda body, _: heard.append(body)], no_ack=True):
+        with staging.Consumer(queue, callbacks=[lambda body, _: received.append(body)], no_ack=True):
             for sender, text in ((production, "shut down"), (staging, "ping")):
                 sender.Producer().publish(text, exchange=queue.exchange, declare=[queue.exchange])
             staging.drain_events(timeout=30)
-    assert heard == ["ping"]
+    assert received == ["ping"]
 
 
 def test_prefix_must_be_text(url):
@@ -53,16 +53,14 @@ def test_settings_without_effect_are_named_once(url, caplog):
     with Celery("shop", broker=url, backend=url, set_as_current=False) as app:
         app.conf.broker_transport_options = {"visibility_timeout": 60, "max_retries": 3}
         app.conf.result_backend_transport_options = {"master_name": "a", "global_keyprefix": "b"}
-        app.conf.broker_use_ssl = {"ssl_cert_reqs": 2}
-        app.conf.broker_vhost = "shop"
+        app.conf.task_queues = [Queue("warned", message_ttl=5, max_priority=9)]
         for _ in range(2):
             app.send_task("charge", queue="warned")
             app.connection_for_read().connect()
-    assert sorted(each.split()[0] for each in caplog.messages if "has no effect" in each) == [
+    assert sorted(each.split(" has")[0] for each in caplog.messages if "has no effect" in each) == [
         "broker_transport_options['visibility_timeout']",
-        "broker_use_ssl",
-        "broker_vhost",
         "result_backend_transport_options['master_name']",
+        "the queue argument x-message-ttl",
     ]
 
 
@@ -71,3 +69,32 @@ def test_usual_settings_cause_no_warning(app, caplog):
     app.send_task("charge", queue="not-warned")
     app.connection_for_read().connect()
     assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "why"),
+    [
+        ({"broker_use_ssl": True}, "does not encrypt"),
+        ({"broker_vhost": "shop"}, "no virtual hosts"),
+        ({"broker_transport_options": {"global_key_prefix": "a"}}, "Supported are global_keyprefix"),
+        ({"broker_transport_options": {"queue_order_strategy": "random"}}, "use round_robin"),
+        ({"result_backend_transport_options": {"prefix": "a"}}, "does not support result_backend"),
+    ],
+)
+def test_settings_that_cannot_be_honoured_are_refused(app, settings, why):
+    app.conf.update(settings)
+    with pytest.raises((options.UnsupportedSetting, InvalidInput), match=why):
+        app.backend.get(app.connection().transport.driver_name)
+
+
+@pytest.mark.parametrize(("strategy", "expected"), [("priority", "bbbaa"), ("sorted", "baabb")])
+def test_queue_order_strategy_decides_which_queue_comes_first(url, strategy, expected):
+    settings, received = {"queue_order_strategy": strategy, "global_keyprefix": strategy}, []
+    with Connection(url, transport_options=settings) as connection:
+        for name in "aabbb":
+            connection.Producer().publish(name, routing_key=name)
+        with connection.Consumer([Queue("b"), Queue("a")], on_message=received.append, prefetch_count=1):
+            for _ in expected:
+                connection.drain_events(timeout=60)
+                received[-1].ack()
+    assert "".join(each.decode() for each in received) == expected

@@ -11,6 +11,8 @@ from celery.utils.functional import regen
 from kombu.exceptions import EncodeError
 
 from quorker.contrib.celery import chords
+from quorker.contrib.celery.results import WATCHED_MAX
+from quorker_transport.client.client import Client
 
 SECONDS = 60
 
@@ -154,3 +156,43 @@ def test_part_that_runs_twice_at_the_same_time_fails_no_chord(app, monkeypatch):
     assert backend.get_state(callback_id) == "PENDING"
     with app.connection_for_read() as connection:
         assert connection.default_channel.queue_declare("racing", passive=True).message_count == 1
+
+
+def test_on_message_gets_each_state(app):
+    later, seen = [(2, "PROGRESS"), (3, "SUCCESS")], []
+
+    def on_message(meta):
+        seen.append((meta["result"], meta["status"]))
+        if later:
+            app.backend.store_result("reporting", *later.pop(0))
+
+    app.backend.store_result("reporting", 1, "PROGRESS")
+    assert app.AsyncResult("reporting").get(SECONDS, on_message=on_message) == 3
+    assert seen == [(1, "PROGRESS"), (2, "PROGRESS"), (3, "SUCCESS")]
+
+
+def test_result_survives_a_failing_on_message(app):
+    app.backend.store_result("kept", 1, "SUCCESS")
+    result = app.AsyncResult("kept")
+    with pytest.raises(ZeroDivisionError):
+        result.get(SECONDS, on_message=lambda _: 1 / 0)
+    assert result.get(SECONDS) == 1
+
+
+def test_large_group_is_read_in_few_requests(app, queries):
+    app.backend.store_result("many-0", KeyError("first"), "FAILURE")
+    group = app.GroupResult("many", [app.AsyncResult(f"many-{number}") for number in range(3000)])
+    with pytest.raises(KeyError, match="first"):
+        group.get(SECONDS)
+    assert len(queries) < 2 * WATCHED_MAX
+
+
+def test_results_are_read_singly_from_older_members(app, monkeypatch):
+    query = Client.query
+    monkeypatch.setattr(
+        Client,
+        "query",
+        lambda self, name, *args, **named: query(self, name.replace("many", "unknown"), *args, **named),
+    )
+    app.backend.set("old", "1")
+    assert app.backend.mget(["missing"] * 120 + ["old"]) == [None] * 120 + ["1"]

@@ -7,14 +7,13 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 
-import celery
 import pytest
 from celery import chain, chord, group
 from celery.contrib.testing import worker as testing
-from celery.exceptions import ChordError, TaskRevokedError
+from celery.exceptions import ChordError
+from celery.worker.consumer import Gossip, Mingle
 
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_jepsen_like.waiting import until
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -47,7 +46,7 @@ def test_unchanged_project_runs(app, start_worker):
 @pytest.mark.slow
 def test_events_and_remote_control_cost_the_log_nothing(app, start_worker):
     def stored():
-        """Mail as jobs would need enqueues, and sessions to receive them."""
+        """Events as jobs would need enqueues, and sessions to receive them."""
         rows = app.backend.client.query("sessions", "linearizable")
         return [row["queues"] for row in rows if row["queues"]], app.backend.client.query(
             "jobs_by_task", task="celery.message"
@@ -64,28 +63,6 @@ def test_events_and_remote_control_cost_the_log_nothing(app, start_worker):
             assert len(app.control.ping(timeout=SECONDS, limit=1)) == 1
             assert stored() == ([["celery"]], [])
     assert {"worker-online", "task-received", "task-started"} <= set(seen)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("task", ["add", "add_late"])
-def test_failed_task_is_a_failed_job_with_its_error(app, start_worker, task):
-    client = app.backend.client
-
-    def failures():
-        (row,) = client.query("jobs_by_tag", "linearizable", tag=sent.id)["rows"]
-        history = client.query("job_details", job_id=row["id"])["history"]
-        return row["id"], [dict(each["data"]) for each in history if each["name"] == "Failed"]
-
-    start_worker()
-    sent = app.send_task(f"shop_tasks.{task}", (1, None))
-    until(lambda: failures()[1], "its job has failed")
-    job_id, (failure,) = failures()
-    assert failure["error_type"] == "TypeError"
-    assert "unsupported operand" in failure["message"]
-    assert "shop_tasks.py" in failure["trace"].splitlines()[1]
-
-    client.submit(RequeueJob(job_id))
-    until(lambda: len(failures()[1]) == 2, "it has run again")
 
 
 @pytest.mark.slow
@@ -114,7 +91,10 @@ def test_green_pools_are_refused(app, monkeypatch, patcher, question):
 def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):
     log = tmp_path / "log"
     log.touch()
-    killed = start_worker()
+    killed = start_worker("--concurrency=2")
+    early = app.send_task("shop_tasks.hold", (str(tmp_path / "early"),))
+    (row,) = app.backend.client.query("jobs_by_tag", tag=early.id)["rows"]
+    until(lambda: app.backend.client.history_of(row["id"])[0]["name"] == "Acknowledged")
     result = app.send_task("shop_tasks.run_long", (str(log),))
     while not log.read_text():
         assert killed.poll() is None
@@ -122,6 +102,8 @@ def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):
     os.killpg(killed.pid, signal.SIGKILL)
     start_worker()
     assert result.get(SECONDS) == "started\nstarted\n"
+    failure = until(lambda: app.backend.client.query("job_details", job_id=row["id"])["error"])
+    assert failure[0] == "WorkerLost"  # without acks_late, a task starts only once
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
@@ -143,21 +125,6 @@ def test_line_of_the_docs_finds_broker_and_backend():
     assert app.connection().transport.driver_type == "quorker"
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(celery.VERSION < (5, 6, 3), reason="its workers do not tell the result backend")
-def test_revoked_countdown_does_not_wait(app):
-    """By its time, all workers would have forgotten that it was revoked."""
-
-    @app.task(shared=False)
-    def remind(): ...
-
-    def state_of(message):
-        return app.backend.client.query("jobs_by_tag", tag=message.id)["rows"][0]["state"]
-
-    with testing.start_worker(app, pool="threads", perform_ping_check=False, shutdown_timeout=SECONDS):
-        reminder = remind.apply_async(countdown=2 * 24 * 3600)
-        assert state_of(reminder) == "Scheduled"
-        reminder.revoke()
-        with pytest.raises(TaskRevokedError):
-            reminder.get(SECONDS, disable_sync_subtasks=False)
-        until(lambda: state_of(reminder) == "Succeeded", "a worker has discarded it")
+def test_new_workers_learn_revocations_from_the_others(app):
+    for step in (Mingle, Gossip):
+        assert step.compatible_transport(step, app)

@@ -8,14 +8,16 @@ from pathlib import Path
 import dramatiq
 import pytest
 from dramatiq import Message, QueueJoinTimeout
-from dramatiq.errors import BrokerError, ConnectionClosed
-from dramatiq.middleware import CurrentMessage
+from dramatiq.errors import ConnectionClosed
+from dramatiq.middleware import CurrentMessage, SkipMessage
 from dramatiq.results import ResultFailure, ResultMissing, ResultTimeout
 
 from quorker import App, InvalidInput
 from quorker.contrib.broker import client
 from quorker.contrib.dramatiq import QuorkerBroker, QuorkerResults
 from quorker.members.loopback_addresses import free_addresses
+from quorker_core.jobs.commands.catalogue import DeleteJob
+from quorker_jepsen_like.waiting import until
 
 MS = 60_000
 ROOT = Path(__file__).resolve().parents[4]
@@ -127,7 +129,7 @@ def test_most_urgent_message_comes_first(broker):
     broker.flush("urgent")
 
 
-def test_missing_and_late_results_are_told_apart(broker):
+def test_missing_and_late_results_raise_different_errors(broker):
     message = Message("default", "never", (), {}, {})
     with pytest.raises(ResultMissing):
         message.get_result()
@@ -169,6 +171,7 @@ def test_sending_without_members_fails_in_one_sentence(tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_pipeline_continues_after_an_outage(tmp_path, monkeypatch, open_broker, working):
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
+    monkeypatch.setattr(client, "PATIENT_SECONDS", 1.0)
     (address,) = free_addresses(1)
     runs = []
     has_started, is_down, has_failed = threading.Event(), threading.Event(), threading.Event()
@@ -196,6 +199,7 @@ def test_pipeline_continues_after_an_outage(tmp_path, monkeypatch, open_broker, 
                 has_started.wait()
             is_down.set()
             has_failed.wait()
+            monkeypatch.undo()
             with App("shop").node(tmp_path, workers=0, listen=address):
                 assert steps.get_result(block=True, timeout=MS) == "order 7 is on its way"
                 assert runs == [7, 7]
@@ -212,9 +216,84 @@ def test_closed_broker_takes_no_more_messages(broker):
     second.close()
 
 
-def test_worker_of_too_many_queues_is_refused(broker):
-    consumers = [broker.consume(f"queue-{number}", timeout=1) for number in range(64)]
-    with pytest.raises(BrokerError, match="at most 64 queues"):
-        broker.consume("one-more")
-    for consumer in consumers:
-        consumer.close()
+def test_worker_reads_more_queues_than_one_session_can(broker):
+    consumers = [broker.consume(f"queue-{number}", timeout=MS) for number in range(65)]
+    for number in (0, 64):
+        broker.enqueue(Message(f"queue-{number}", "wide", (number,), {}, {}))
+        message = next(consumers[number])
+        assert message.args == (number,)
+        consumers[number].ack(message)
+
+
+def run_all(broker, working, actor):
+    """Run the queue of an actor until it is empty, and return the states of the actor's jobs."""
+    with working(broker, threads=1):
+        broker.join(actor.queue_name, interval=10, timeout=MS)
+    return [job["state"] for job in jobs_of(broker, actor.actor_name)]
+
+
+def test_retry_takes_any_number_as_its_delay(broker, working):
+    @dramatiq.actor(queue_name="odd")
+    def call_partner(delay):
+        if not CurrentMessage.get_current_message().options.get("retries"):
+            raise dramatiq.Retry(delay=delay)
+
+    broker.add_middleware(CurrentMessage())
+    for delay in (0.5, -3):
+        call_partner.send_with_options(args=(delay,), delay=1.5)
+    with pytest.raises(InvalidInput, match="delay is nan: give a number"):
+        call_partner.send_with_options(delay=float("nan"))
+    assert run_all(broker, working, call_partner) == ["Succeeded", "Succeeded"]
+
+
+def test_retry_stays_the_same_job_with_the_options_that_middleware_sets(broker, working):
+    seen = []
+
+    class Counting(dramatiq.Middleware):
+        def before_enqueue(self, broker, message, delay):
+            message.options["sent"] = message.options.get("sent", 0) + 1
+
+        def before_process_message(self, broker, message):
+            seen.append((message.options["sent"], message.options.get("retries")))
+
+    broker.add_middleware(Counting())
+    traced = dramatiq.actor(
+        lambda: 1 / 0, actor_name="traced", queue_name="traced", max_retries=2, max_backoff=1
+    )
+    traced.send()
+    assert run_all(broker, working, traced) == ["Failed"]
+    assert seen == [(1, None), (2, 1), (3, 2)]
+
+
+def test_skipped_message_is_a_deleted_job(broker, working):
+    @dramatiq.actor(queue_name="skipped")
+    def skipped():
+        raise SkipMessage
+
+    skipped.send()
+    assert run_all(broker, working, skipped) == ["Deleted"]
+
+
+def test_step_whose_next_message_is_too_large_fails(broker, working):
+    grow = dramatiq.actor(lambda: "a" * 1_200_000, actor_name="inflate", queue_name="inflate")
+    (grow.message() | grow.message()).run()
+    assert run_all(broker, working, grow) == ["Failed"]
+
+
+def test_cancel_stops_running_and_prefetched_actors(broker, working):
+    runs = []
+
+    @dramatiq.actor(queue_name="cancelled")
+    def endless(name):
+        runs.append(name)
+        until(lambda: name == "next")
+
+    running, _ = endless.send("running"), endless.send("prefetched")
+    with working(broker, threads=1):
+        until(lambda: runs)
+        for job in jobs_of(broker, "endless"):
+            broker.client.submit(DeleteJob(job["id"]))
+        with pytest.raises(ResultFailure, match="Cancelled"):
+            running.get_result(block=True, timeout=MS)
+        endless.send("next").get_result(block=True, timeout=MS)
+    assert runs == ["running", "next"]

@@ -64,3 +64,8 @@ def test_group_calls_back_once(broker, backend, working):
         broker.join("default", timeout=60_000)
     assert finished.acquire(blocking=False)
     assert not finished.acquire(blocking=False)
+
+
+def test_long_window_is_read_in_few_requests(backend, queries):
+    with WindowRateLimiter(backend, "hour", limit=3, window=3600).acquire():
+        assert len(queries) <= 3

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 import pytest
 
@@ -14,6 +15,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.store_invariants import check_store
 
 RETRY = c.RetryPolicy(attempts=1, delays_ms=(20,))
 
@@ -53,6 +55,19 @@ class Pair:
     def jobs(self, count, **fields):
         return tuple(self.do(c.EnqueueJobs(tuple([c.NewJob("t", retry=RETRY, **fields)] * count))))
 
+    def failed_jobs(self, count, queue="default"):
+        ids = self.jobs(count, queue=queue)
+        self.do(c.FetchJobs((queue,), count), session=self.do(c.OpenSession("failing", 60_000)))
+        self.do(*[c.FailJob(job_id, self.token(job_id), "Error", "why", "", final=True) for job_id in ids])
+        return ids
+
+    def set_limits(self, **limits):
+        self.do(c.SetLimits(replace(self.store.limits, **limits).values()))
+
+    def raise_level(self, level):
+        self.store.raise_level(self.store.applied_index + 1, level)
+        self.model.on_raise(self.store.applied_index, level)
+
     def token(self, job_id):
         return self.store.jobs[job_id].token
 
@@ -60,6 +75,20 @@ class Pair:
         """The holder completes the job."""
         token = self.token(job_id)
         return self.do(c.CompleteJob(job_id, token), session=self.store.leases[token].session)
+
+
+class RestartingPair(Pair):
+    """Compares the whole state after each entry, and restarts the store after every second one."""
+
+    def replay(self, session, numbered, tamper=lambda _: None):
+        outcome = super().replay(session, numbered, tamper)
+        assert outcome.faults == []
+        self.model.compare(self.store)
+        restored = JobStore.restore(self.store.snapshot().chunks())
+        check_store(self.store, restored)
+        if self.store.applied_index % 2:
+            self.store = restored
+        return outcome
 
 
 @pytest.fixture

@@ -13,69 +13,19 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs import maintenance, storage_api
 from quorker_core.jobs.commands import catalogue as commands
-from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, rejected
-from quorker_core.jobs.rules import audit, control, enqueue, leases, locks, recurring, sessions
+from quorker_core.jobs.rules import audit, control, enqueue, leases, locks, recurring, restore, sessions
+from quorker_core.jobs.rules.handlers import Handler, handlers_at
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.table import FIRST_WEIGHTS, MEASURED_WEIGHTS, Weights
-from quorker_core.jobs.tables.tables import FIRST_LEVEL, Tables
+from quorker_core.jobs.tables.tables import FIRST_LEVEL
 
-Handler: TypeAlias = Callable[[Tables, Any], Reply]
 Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], commands.Command]
 
 
-def claim_digest(tables: Tables, command: commands.ClaimDigest) -> Reply:
-    """Reported to the member, which compares it. Only members make claims, outside of any
-    session."""
-    if tables.session is not None:
-        return rejected("bad_command", "only members make claims about digests")
-    tables.outcome.claims.append(DigestClaim(command.index, command.node, command.digest))
-    return OK
-
-
-HANDLERS: Final[dict[int, Handler]] = {
-    **dict.fromkeys(storage_api.HANDLERS, storage_api.call_alone),
-    commands.OpenSession.OP: sessions.open_session,
-    commands.CloseSession.OP: sessions.close_session,
-    commands.KeepAlive.OP: sessions.keep_alive,
-    commands.ExpireSessions.OP: sessions.expire_sessions,
-    commands.Subscribe.OP: sessions.subscribe,
-    commands.FetchJobs.OP: sessions.fetch_jobs,
-    commands.EnqueueJobs.OP: enqueue.enqueue_jobs,
-    commands.CompleteJob.OP: leases.complete_job,
-    commands.CompleteJobs.OP: leases.complete_jobs,
-    commands.FailJob.OP: leases.fail_job,
-    commands.ReleaseJob.OP: leases.release_job,
-    commands.DeleteJob.OP: control.delete_job,
-    commands.RequeueJob.OP: control.requeue_job,
-    commands.RescheduleJob.OP: control.reschedule_job,
-    commands.AcquireLock.OP: locks.acquire_lock,
-    commands.ReleaseLock.OP: locks.release_lock,
-    commands.ReleaseDue.OP: maintenance.release_due,
-    commands.ExpireRecords.OP: maintenance.expire_records,
-    commands.Transaction.OP: storage_api.transaction,
-    commands.SetQueuePaused.OP: control.set_queue_paused,
-    commands.SetLimits.OP: control.set_limits,
-    commands.SetRecurring.OP: recurring.set_recurring,
-    commands.RemoveRecurring.OP: recurring.remove_recurring,
-    commands.TriggerRecurring.OP: recurring.trigger_recurring,
-    commands.PauseRecurring.OP: recurring.pause_recurring,
-    commands.AdvanceRecurring.OP: recurring.advance_recurring,
-    commands.ReplaceSessions.OP: sessions.replace_sessions,
-    commands.ClaimDigest.OP: claim_digest,
-    commands.EnqueueBatch.OP: enqueue.enqueue_batch,
-    commands.CancelBatch.OP: control.cancel_batch,
-    commands.WriteJournal.OP: leases.write_journal,
-    commands.SetServerPaused.OP: sessions.set_server_paused,
-    commands.SuspendSessions.OP: sessions.suspend_sessions,
-    commands.EditJob.OP: control.edit_job,
-    commands.AppendAudit.OP: audit.append_audit,
-    commands.EnqueueUnique.OP: enqueue.enqueue_unique,
-    commands.SetDatedRecurring.OP: recurring.set_recurring,
-}
-"""By operation number."""
-
-TOKEN_MAKERS: Final = frozenset(op for op, each in commands.COMMANDS.items() if each.MAKES_TOKENS)
-"""Refused with `entry_full` once their log entry has made nearly as many tokens as it can."""
+HANDLER_MODULES: Final = (
+    audit, control, enqueue, leases, locks, maintenance, recurring, restore, sessions, storage_api,
+)  # fmt: skip
+"""Importing these modules registers the handlers of all commands."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +55,9 @@ class Rules:
     makes_room: bool = False
     knows_waits: bool = False
     keeps_unique_jobs: bool = False
+    evicts_failed_last: bool = False
+    isolates_suspects: bool = False
+    records_deleted_deadlines: bool = False
 
     def add_limits(self, limits: Limits) -> Limits:
         """With those that begin with this level."""
@@ -120,7 +73,7 @@ LEVEL_3: Final = Rules(
     since="0.1.0",
     mark=(1,),
     commands=commands.commands_at(FIRST_LEVEL),
-    handlers=HANDLERS,
+    handlers=handlers_at(FIRST_LEVEL),
     decode=partial(commands.decode_at, FIRST_LEVEL),
 )
 
@@ -130,7 +83,7 @@ LEVEL_4: Final = replace(
     since="0.2.0",
     mark=(2, 4),
     commands=commands.commands_at(4),
-    handlers={**HANDLERS, commands.KeepAlive.OP: sessions.keep_alive_saying_if_used},
+    handlers=handlers_at(4),
     decode=partial(commands.decode_at, 4),
     untaken_ms=24 * 3600 * 1000,
     rows=frozenset({"FIRED_SLOTS", "PLAIN_JOB"}),
@@ -145,11 +98,14 @@ LEVEL_5: Final = replace(
     since="0.3.0",
     mark=(2, 5),
     commands=commands.commands_at(5),
-    handlers={**LEVEL_4.handlers},
+    handlers=handlers_at(5),
     decode=commands.decode,
     rows=LEVEL_4.rows | {"PACKED_JOB"},
     weights=MEASURED_WEIGHTS,
     keeps_unique_jobs=True,
+    evicts_failed_last=True,
+    isolates_suspects=True,
+    records_deleted_deadlines=True,
 )
 
 RULES: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4, LEVEL_5)}

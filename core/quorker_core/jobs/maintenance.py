@@ -14,6 +14,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
+    ClaimDigest,
     ExpireRecords,
     ExpireSessions,
     Maintain,
@@ -22,11 +23,12 @@ from quorker_core.jobs.commands.catalogue import (
     Wire,
     encode,
 )
-from quorker_core.jobs.commands.outcome import Reply, done
+from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, done, rejected
 from quorker_core.jobs.recurring_plan import due_steps, next_slot_due
 from quorker_core.jobs.rules.clocks import CLOCK_ERROR_MS, next_delay, set_back_ms
 from quorker_core.jobs.rules.dispatch import expire_late
 from quorker_core.jobs.rules.enqueue import delete_waiting, resolve
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, time_out
 from quorker_core.jobs.rules.locks import expire_locks
 from quorker_core.jobs.rules.room import drop_unused_queues, evict
@@ -38,6 +40,7 @@ from quorker_core.jobs.tables.tables import Tables
 _INSTANT: Final = itemgetter(0)
 
 
+@handles(ExpireRecords)
 def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
     """Value: how many records ended."""
     limit = tables.limits.piece
@@ -171,7 +174,7 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     """
     evicted = orphans = spent = 0
     children = tables.index.children
-    expired = takewhile(lambda expiry: expiry[0] <= tables.lt, tables.index.retention)
+    expired = takewhile(lambda expiry: expiry[0] <= tables.lt, tables.index.expiring())
     for expires_lt, _, job_id in [*islice(expired, limit)]:
         if spent >= limit or job_id in tables.unresolved:
             break  # continuations of an end that is not dealt with are released first
@@ -213,6 +216,7 @@ def next_start(tables: Tables) -> int | None:
     return min(map(_INSTANT, filter(None, firsts)), default=None)
 
 
+@handles(ReleaseDue)
 def release_due(tables: Tables, command: ReleaseDue) -> Reply:
     """Value: how many jobs moved. The times of this entry decide, which no submitter can set."""
     limit = tables.limits.piece
@@ -228,3 +232,12 @@ def release_due(tables: Tables, command: ReleaseDue) -> Reply:
         job = enter(tables, job, ENQUEUED, reason)
         tables.append_to_queue(job.spec.queue, job.spec.priority, job_id)
     return done(expired + len(due) + resolve(tables, limit))
+
+
+@handles(ClaimDigest)
+def claim_digest(tables: Tables, command: ClaimDigest) -> Reply:
+    """Pass another member's digest on to this member, which compares it with its own."""
+    if tables.session is not None:
+        return rejected("bad_command", "only members make claims about digests")
+    tables.outcome.claims.append(DigestClaim(command.index, command.node, command.digest))
+    return OK

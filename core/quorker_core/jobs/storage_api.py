@@ -12,11 +12,13 @@ from typing import Any, Final, TypeAlias, assert_never
 
 from quorker_core.jobs.commands import storage_api as calls
 from quorker_core.jobs.commands.bounds import Pairs
+from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.compound import Transaction
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, Value, done, rejected
 from quorker_core.jobs.maintenance import maintain
 from quorker_core.jobs.rules.dispatch import may_start, started_under
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import free, release, revoke
 from quorker_core.jobs.rules.locks import try_lock, unlock
 from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict, evict_for
@@ -45,11 +47,7 @@ GROWING: Final = frozenset(
 """Calls that may use the reserve of the store, but not more."""
 
 
-def call_alone(tables: Tables, call: Any) -> Reply:
-    refusal = _reserve_capacity(tables, (call,), _named(call))
-    return refusal or done(HANDLERS[call.OP](tables, call))
-
-
+@handles(Transaction)
 def transaction(tables: Tables, command: Transaction) -> Reply:
     """Value: the value of each call. Refused without any effect, or carried out as a whole."""
     for position, precondition in enumerate(command.preconditions):
@@ -311,3 +309,9 @@ HANDLERS: Final[dict[int, Handler]] = {
     ),
 }
 """By number. The records of the calls describe their values."""
+
+
+@handles(*(COMMANDS[op] for op in HANDLERS))
+def call_alone(tables: Tables, call: Any) -> Reply:
+    refusal = _reserve_capacity(tables, (call,), _named(call))
+    return refusal or done(HANDLERS[call.OP](tables, call))

@@ -27,7 +27,7 @@ from quorker_core.jobs.commands.batch import (
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Wire
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
-from quorker_core.jobs.levels import RULES, TOKEN_MAKERS
+from quorker_core.jobs.levels import RULES
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import open_due, settle
@@ -100,6 +100,9 @@ class JobStore(Tables):
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
         self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
+        self.evicts_failed_last = self.rules.evicts_failed_last
+        self.isolates_suspects = self.rules.isolates_suspects
+        self.records_deleted_deadlines = self.rules.records_deleted_deadlines
         self.jobs.row_names = self.rules.rows
         for table in self.all_tables:
             table.weights = self.rules.weights
@@ -219,7 +222,7 @@ class JobStore(Tables):
             command = self.rules.decode(wire, self.rules.commands)
         except BadCommand as error:
             return rejected("bad_command", error.reason)
-        if command.OP in TOKEN_MAKERS and self.tokens_used > ORDINALS_FOR_COMMANDS:
+        if command.MAKES_TOKENS and self.tokens_used > ORDINALS_FOR_COMMANDS:
             return rejected("entry_full", "too much was granted in one log entry: try again")
         self.sequence = seq
         try:

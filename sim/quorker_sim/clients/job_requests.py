@@ -80,8 +80,12 @@ class JobRequests(Requests):
     def administer(self, op: Op) -> None:
         """Send one of the command sequences of an operator, with short pauses in between."""
         draw, job_id = self.draw(op, "administer"), self.known_job(-1 - op.draw % 6) or "unknown"
+        newest = self.client.known_jobs[-3:]
         sequences: tuple[tuple[Command, ...], ...] = (
             (c.DeleteJob(job_id), c.AppendAudit(f"Delete job {job_id}")),
+            (c.DeleteJob(job_id), c.RestoreJob(job_id)),
+            (c.DeleteJobs((job_id, *newest)), *map(c.RestoreJob, newest)),
+            (c.RestoreJob(job_id),),
         )
         pause_ms = draw.choice((1, 30, 200))
         for position, command in enumerate(draw.choice(sequences)):

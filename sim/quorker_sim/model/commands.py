@@ -59,6 +59,7 @@ class ModelCommands:
     def __init__(self, note: Callable[[str], None]) -> None:
         self.state = ModelState(note)
         self.collections = ModelCollections()
+        self.state.on_failed_evicted = self._count_failed_eviction
         self.recurring = ModelRecurring(self._make_for_slot)
         self.replies: dict[int, dict[int, Reply]] = {}  # session -> sequence -> reply
         self.acked: dict[int, int] = {}
@@ -302,6 +303,10 @@ class ModelCommands:
             self.state.note("full store refused a job")
         return is_full
 
+    def _count_failed_eviction(self) -> None:
+        self.collections.perform(c.IncrementCounter("stats:failed-evicted", 1))
+        self.collections.perform(c.IncrementCounter("stats:failed-evicted:recently", 1, 3_600_000))
+
     def _enqueue(self, command: c.EnqueueJobs) -> Reply:
         parents = [job.parent_id for job in command.jobs]
         if self._is_full(len(parents), parents):
@@ -538,7 +543,7 @@ class ModelCommands:
         state = self.state
         state.chunk_size, state.history_max = limits.piece, limits.history_max
         state.grace_ms, state.jobs_max = limits.timeout_grace_ms, limits.max_jobs
-        state.locks_max = limits.max_locks
+        state.locks_max, state.lost_max = limits.max_locks, limits.max_lost_deliveries
         state.untaken_ms = limits.untaken_ms or state.untaken_ms
         state.kept["Succeeded"], state.kept["Deleted"] = limits.succeeded_ttl_ms, limits.deleted_ttl_ms
         state.kept["Failed"] = limits.failed_ttl_ms

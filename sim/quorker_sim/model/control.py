@@ -8,8 +8,10 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.model.leases import revive, withdraw
-from quorker_sim.model.lifecycle import enqueue, enter, schedule_in
-from quorker_sim.model.state import ENDED, WAITING, ModelBatch, ModelJob, ModelState
+from quorker_sim.model.lifecycle import decide, enqueue, enter, schedule_in
+from quorker_sim.model.state import ENDED, RELEASES, WAITING, ModelBatch, ModelJob, ModelState
+
+FAILURES: Final = ("Failed", "Quarantined")
 
 
 def cancel_batch(
@@ -22,8 +24,7 @@ def cancel_batch(
     chunk = [position for position in there if position >= first][: state.chunk_size]
     going_on = [job for position in chunk if (job := batch.members[position]).state not in ENDED]
     for job in going_on:
-        withdraw(state, job)
-        enter(state, job, "Deleted")
+        _delete_job(state, job)
     if len(chunk) < state.chunk_size:
         return len(going_on), None
     batch.cuts[cursor or 0] = chunk[-1]
@@ -45,11 +46,68 @@ def _moved(
 
 
 def _delete(state: ModelState, command: c.DeleteJob) -> Reply:
-    def delete(job: ModelJob) -> None:
-        withdraw(state, job)
-        enter(state, job, "Deleted")
+    return _moved(state, command, lambda job: job.state == "Deleted", lambda job: _delete_job(state, job))
 
-    return _moved(state, command, lambda job: job.state == "Deleted", delete)
+
+def _delete_many(state: ModelState, command: c.DeleteJobs) -> Reply:
+    replies = [_delete(state, c.DeleteJob(job_id, command.expected_states)) for job_id in command.job_ids]
+    return (0, replies.count((0, True)))
+
+
+def _delete_job(state: ModelState, job: ModelJob) -> None:
+    start_by = job.start_by if state.level >= 5 else 0
+    withdraw(state, job)
+    enter(state, job, "Deleted")
+    job.former_start_by = start_by
+
+
+def _restore(state: ModelState, command: c.RestoreJob) -> Reply:
+    job = state.jobs.get(command.job_id)
+    if job is None or job.state != "Deleted":
+        return (1, "wrong_state" if job else "not_found", "")
+    *_, former, last = ["", *(name for name, _ in job.history)]
+    start_by = job.former_start_by or (state.rules_of(job.id).by_wt if former == "Awaiting" else 0)
+    if last != "Deleted" or 0 < start_by <= state.wt:
+        return (1, "not_restorable", "")
+    if refusal := _restore_refusal(state, job, former):
+        return (1, refusal, "")
+    state.too_late.discard(job.id)
+    withdraw(state, job)
+    job.start_by = start_by
+    _return_to(state, job, former)
+    children = [each.id for each in state.jobs.values() if each.deleted_with_parent and each.parent == job.id]
+    return (0, (job.state, tuple(sorted(children)[:1000])))
+
+
+def _restore_refusal(state: ModelState, job: ModelJob, former: str) -> str:
+    if former in FAILURES:
+        return ""
+    if former not in (*WAITING, "Processing") or (former == "Scheduled" and not job.former_due[0]):
+        return "not_restorable"
+    parent = state.state_of(job.parent)
+    if former == "Awaiting" and parent in {None, "Succeeded", "Deleted"} - {*RELEASES[job.spec.on]}:
+        return "parent_deleted" if parent == "Deleted" else "not_restorable"
+    return "key_held" if _needs_key(job) and state.key_holder(job.spec.unique_key) else ""
+
+
+def _needs_key(job: ModelJob) -> bool:
+    window = job.spec.unique_ms
+    return bool(job.spec.unique_key) and (window == 0 or (window < 0 and not job.deliveries))
+
+
+def _return_to(state: ModelState, job: ModelJob, former: str) -> None:
+    due_wt, due_lt = job.former_due
+    if former in ("Enqueued", "Processing"):
+        enqueue(state, job)
+    else:
+        enter(state, job, former, due=due_wt)
+        job.due_lt = due_lt
+    if former == "Failed":
+        state.stats["failed"] -= 1  # it has not failed again
+    if former == "Awaiting":
+        decide(state, job, state.state_of(job.parent) or "")
+    if former not in FAILURES and _needs_key(job):
+        state.unique.setdefault(job.spec.unique_key, (job.id, 0))
 
 
 def _requeue(state: ModelState, command: c.RequeueJob) -> Reply:
@@ -77,7 +135,8 @@ def _edit(state: ModelState, command: c.EditJob) -> Reply:
     job = state.jobs.get(command.job_id)
     if job is None:
         return (1, "not_found", "")
-    if job.state not in WAITING or any(lent.job_id == job.id for lent in state.fetched.values()):
+    editable = WAITING + FAILURES if state.level >= 5 else WAITING
+    if job.state not in editable or any(lent.job_id == job.id for lent in state.fetched.values()):
         return (1, "wrong_state", "")
     job.spec = job.spec._replace(args=command.args)
     return (0, None)
@@ -87,5 +146,7 @@ JOB_CHANGES: Final[dict[type[Any], Callable[[ModelState, Any], Reply]]] = {
     c.DeleteJob: _delete,
     c.RequeueJob: _requeue,
     c.RescheduleJob: _reschedule,
+    c.DeleteJobs: _delete_many,
     c.EditJob: _edit,
+    c.RestoreJob: _restore,
 }

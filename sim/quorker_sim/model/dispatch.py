@@ -21,6 +21,9 @@ def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
         if able is None:
             defer(state, job)
             continue
+        if _is_suspect(state, job) and (able := _without_suspect(state, able, queue, job)) is None:
+            _isolate(state, job)
+            continue
         session = able
         yield session, job
         state.turns.remove(session.id)
@@ -68,6 +71,31 @@ def defer(state: ModelState, job: ModelJob) -> None:
         return
     schedule_in(state, job, min(max(waited, 1000), 30_000))
     job.deferred = state.index, since
+
+
+def _is_suspect(state: ModelState, job: ModelJob) -> bool:
+    return state.level >= 5 and job.lost > 0 and job.lost >= state.lost_max // 2
+
+
+def _without_suspect(
+    state: ModelState, first: ModelSession, queue: str, job: ModelJob
+) -> ModelSession | None:
+    """Return a free session that runs no suspect: `first`, or else one that can run the job."""
+    free = [state.sessions[session_id] for session_id in state.turns]
+    takers = [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
+    for session in [first, *(each for each in takers if not each.tasks or job.spec.task in each.tasks)]:
+        if not any(_is_suspect(state, state.jobs[job_id]) for job_id in session.dispatched):
+            return session
+    return None
+
+
+def _isolate(state: ModelState, job: ModelJob) -> None:
+    """Offer a suspect again in a second. Repeated offers leave no trace in its history."""
+    if job.history[-2:-1] == [("Scheduled", job.isolated_at)]:
+        job.history = job.history[:-2]
+    remove_from_queues(state, job.id)
+    schedule_in(state, job, 1000)
+    job.isolated_at = state.index
 
 
 def next_offer(state: ModelState) -> tuple[ModelSession, str] | None:

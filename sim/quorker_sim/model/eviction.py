@@ -2,11 +2,13 @@
 
 The store reports its evictions, and the model checks each: the job had ended, nothing may still
 read its result, its minimum retention was over, and no other candidate would have expired sooner.
+From level 5 on, failed jobs go last, only down to half of the store, and from the queue with most.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections import Counter
+from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from quorker_sim.model.batches import record_evicted_member
@@ -34,7 +36,7 @@ def set_minimum_retention(state: ModelState, least_ms: int) -> None:
 
 
 def evictable(state: ModelState, needed: Collection[Any], *, surely: bool = False) -> list[ModelJob]:
-    """Return the jobs that may be evicted, the soonest to expire first. The store measures ages
+    """Return the jobs that may be evicted, in the order of eviction. The store measures ages
     roughly, so `surely` leaves out jobs younger than twice the minimum retention."""
     if not state.evicts:
         return []
@@ -47,7 +49,34 @@ def evictable(state: ModelState, needed: Collection[Any], *, surely: bool = Fals
         if job.state in ENDED and job.expires and job.id not in kept
         if job.state == "Deleted" or _is_old(state, job, surely)
     ]
-    return sorted(free, key=lambda job: (job.expires, job.created))
+    may_evict_failed = _failed_surplus(state) > 0
+    return sorted((job for job in free if may_evict_failed or not _goes_last(state, job)), key=_rank(state))
+
+
+def _failed_surplus(state: ModelState) -> int:
+    return max(0, sum(_goes_last(state, job) for job in state.jobs.values()) - state.jobs_max // 2)
+
+
+def _how_many_can_go(state: ModelState, candidates: list[ModelJob]) -> int:
+    failed = sum(_goes_last(state, job) for job in candidates)
+    return len(candidates) - failed + min(failed, _failed_surplus(state))
+
+
+def _goes_last(state: ModelState, job: ModelJob) -> bool:
+    return state.level >= 5 and job.state == "Failed"
+
+
+def _rank(state: ModelState) -> Callable[[ModelJob], tuple[bool, int, str, int, int]]:
+    """Return the sort key that puts the next job to evict first."""
+    held = all_held(state)
+    failed = [job for job in state.jobs.values() if job.state == "Failed" and job.expires]
+    counts = Counter(job.spec.queue for job in failed if job.id not in held)
+
+    def rank(job: ModelJob) -> tuple[bool, int, str, int, int]:
+        queue = job.spec.queue if _goes_last(state, job) else ""
+        return bool(queue), -counts[queue], queue, job.expires, job.created
+
+    return rank
 
 
 def _is_old(state: ModelState, job: ModelJob, surely: bool) -> bool:
@@ -60,9 +89,9 @@ def _is_old(state: ModelState, job: ModelJob, surely: bool) -> bool:
 def fits(state: ModelState, jobs: int, needed: Collection[str], *, actual: bool) -> bool:
     """Return whether new jobs fit. While both answers are allowed, return the store's."""
     missing = len(state.jobs) + jobs - state.jobs_max
-    if missing <= 0 or len(evictable(state, needed, surely=True)) >= missing:
+    if missing <= 0 or _how_many_can_go(state, evictable(state, needed, surely=True)) >= missing:
         return True
-    return actual and len(evictable(state, needed)) >= missing
+    return actual and _how_many_can_go(state, evictable(state, needed)) >= missing
 
 
 def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> None:
@@ -70,10 +99,12 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
         free = {job.id: job for job in evictable(state, needed)}
         first = next(iter(evictable(state, needed, surely=True)), None)
         actual = next(state.evicted, "no job")
-        job = free.get(actual)
-        if job is None or (first is not None and first.expires < job.expires):
+        job, rank = free.get(actual), _rank(state)
+        if job is None or (first is not None and rank(first) < rank(job)):
             raise Violation(ENDED_JOBS_GO, f"{actual} went at {state.index}, must be first of {[*free]}")
         state.note("ended job made room for a new one")
+        if _goes_last(state, job):
+            state.on_failed_evicted()
         drop(state, job.id)
 
 

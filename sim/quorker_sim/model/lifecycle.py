@@ -27,6 +27,8 @@ def enter(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) ->
 def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) -> None:
     """Change a job's state, and update its unique key, its batch and its continuations."""
     was = job.state
+    job.former_due = (0, 0) if job.has_extra_history else (job.due_wt, job.due_lt)
+    job.former_start_by, job.deleted_with_parent, job.has_extra_history = 0, False, False
     if was in ENDED and job.id in state.unresolved:
         state.unresolved.remove(job.id)
     job.state, job.entered, job.due_wt, job.due_lt, job.reported = state_name, state.change(), due, 0, 0
@@ -51,8 +53,8 @@ def add_history(state: ModelState, job: ModelJob, state_name: str) -> None:
 
 def retention(state: ModelState, job: ModelJob) -> int:
     """Return how many milliseconds an ended job is kept."""
-    asked = job.spec.retention_ms
-    by_end = RetentionByEnd(asked, asked) if isinstance(asked, int) else asked
+    requested = job.spec.retention_ms
+    by_end = RetentionByEnd(requested, requested) if isinstance(requested, int) else requested
     own = dict(zip(state.kept, by_end, strict=True))
     key_ms = job.spec.unique_ms if job.spec.unique_key and state.level >= 5 else 0
     return own[job.state] or max(state.kept[job.state], key_ms)
@@ -83,7 +85,9 @@ def expire_if_late(state: ModelState, job: ModelJob) -> bool:
         return False
     state.too_late.add(job.id)
     remove_from_queues(state, job.id)
+    start_by = job.start_by
     enter(state, job, "Deleted")
+    job.former_start_by = start_by
     return True
 
 
@@ -110,6 +114,7 @@ def decide(state: ModelState, child: ModelJob, parent_state: str) -> None:
         make_available(state, child)
     elif parent_state in ("Succeeded", "Deleted"):
         enter(state, child, "Deleted")
+        child.deleted_with_parent = parent_state == "Deleted"
 
 
 def resolve(state: ModelState, budget: int) -> int:

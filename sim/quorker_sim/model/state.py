@@ -50,6 +50,11 @@ class ModelJob:
     gave_up: tuple[int, bool] = (0, False)  # by its last start: `start_by`, whether it had its unique key
     taken_from: str = ""  # the queue that it was last granted from
     deferred: tuple[int, int] = (0, 0)  # log index and time since when no worker has its task
+    isolated_at: int = 0  # the log index at which it last had to wait as a suspect
+    has_extra_history: bool = False  # its history ends with a state that is not current
+    former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
+    former_start_by: int = 0  # `start_by` when it was deleted
+    deleted_with_parent: bool = False
     history: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
     progress: tuple[int | float | str | None, ...] | None = None
@@ -177,6 +182,7 @@ class ModelState:
         self.foreign: dict[str, None] = {}  # jobs that storage API calls moved
         self.call_value: Any = None  # the store's value of the current call
         self.caller = 0
+        self.on_failed_evicted: Callable[[], None] = lambda: None
         self.begin_entry()
 
     def begin_entry(self) -> None:

@@ -67,6 +67,7 @@ def _add_state(state: ModelState, op: c.AddJobState) -> bool:
     job = state.jobs.get(op.job_id)
     if job is not None:
         add_history(state, job, op.state)
+        job.has_extra_history, job.former_due = True, (0, 0)
     return job is not None
 
 

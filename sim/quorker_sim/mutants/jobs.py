@@ -13,7 +13,7 @@ from quorker_core.jobs import store as job_store
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
-from quorker_core.jobs.levels import HANDLERS, Rules
+from quorker_core.jobs.levels import Rules
 from quorker_core.jobs.rules import (
     control,
     dispatch,
@@ -119,7 +119,7 @@ def _revoke_only(tables: Tables, job: Job, reason: str) -> Job:
 
 def _complete_or_release(complete: Any, tables: Tables, command: c.CompleteJob) -> Any:
     if tables.applied_index % 4 == 3:
-        return HANDLERS[c.ReleaseJob.OP](tables, c.ReleaseJob(command.job_id, command.token))
+        return leases.release_job(tables, c.ReleaseJob(command.job_id, command.token))
     return complete(tables, command)
 
 

@@ -36,13 +36,14 @@ from quorker_core.jobs.tables.tables import Tables
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
 INDEXES: Final = (
     "states", "tasks", "tags", "batches", "schedule", "delays", "retries", "retention", "children", "fetched",
-    "read_later",
+    "read_later", "failed_retention", "failed_by_queue", "deleted_children",
 )  # fmt: skip
 OF_ONE_APPLY: Final = frozenset(
     {
         "outcome",
         "failed_attempts",
         "made_in",
+        "running_a_suspect",
         "session",
         "sequence",
         "ended_counts",

@@ -225,6 +225,15 @@ class StoreMachine(RuleBasedStateMachine):
         if guarded and was not in expected:
             assert reply == (1, "wrong_state", was)
 
+    @precondition(lambda self: self.state.jobs)
+    @rule(data=st.data(), deletes=st.booleans())
+    def restore(self, data, deletes):
+        ids = data.draw(st.lists(st.sampled_from(sorted(self.state.jobs)), min_size=1, max_size=3))
+        if deletes:
+            self.send(0, c.DeleteJobs(tuple(ids)))
+        for job_id in ids:
+            self.send(0, c.RestoreJob(job_id))
+
     @rule(queue=st.sampled_from(["q1", "q2"]), paused=RARELY)
     def pause(self, queue, paused):
         self.send(0, c.SetQueuePaused(queue, paused))

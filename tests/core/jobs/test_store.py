@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.levels import HANDLERS, NEWEST, RULES
+from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import tables
 from quorker_core.jobs.tables.records import job_id_of
@@ -179,7 +179,7 @@ def test_entry_survives_encoding_and_decoding() -> None:
 
 
 def test_every_command_has_a_handler() -> None:
-    assert set(HANDLERS) == set(commands.COMMANDS)
+    assert set(RULES[NEWEST].handlers) == set(commands.COMMANDS)
 
 
 # --- bugs in quorker ---
@@ -341,7 +341,7 @@ def test_lock_without_a_token_is_passed_on_by_the_next_command() -> None:
     lone.store.begin(index, lone.outcome)
     while lone.store.tokens_left:
         lone.store.next_token()
-    assert HANDLERS[ReleaseLock.OP](lone.store, ReleaseLock("r", token)) == (0, True)
+    assert RULES[NEWEST].handlers[ReleaseLock.OP](lone.store, ReleaseLock("r", token)) == (0, True)
     assert lone.store.locks["r"].session == 0
     assert lone.pass_time(1) >= 1
     assert lone.store.locks["r"].session == other

@@ -211,6 +211,14 @@ class DeleteJob(Command):
     expected_states: StateNames = ()
 
 
+@declare(108, level=5, urgency=Urgency.CLEANUP)
+class DeleteJobs(Command):
+    """Apply `DeleteJob` to each job, skipping those that it refuses. Return how many changed."""
+
+    job_ids: Annotated[tuple[str, ...], bounds.many("jobs", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)]
+    expected_states: StateNames = ()
+
+
 @declare(75)
 class RequeueJob(Command):
     """Put a job at the tail of its queue, and return whether it changed. An ended job gets all its
@@ -228,6 +236,17 @@ class RescheduleJob(Command):
     at_wt: MaybeInstant = None
     delay_ms: Duration = 0
     expected_states: StateNames = ()
+
+
+@declare(105, level=5)
+class RestoreJob(Command):
+    """Return a deleted job to its former state, with its due time, attempts and latest start.
+
+    Return the new state, and the ids of up to 1,000 continuations that were deleted because this
+    job was. The caller restores those next.
+    """
+
+    job_id: JobId
 
 
 @declare(101, level=4)

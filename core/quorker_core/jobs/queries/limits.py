@@ -19,11 +19,11 @@ from quorker_core.jobs.tables.tables import Tables
 def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
     """{key, limit, rate, rate_ms} of limit keys by name, as `limits` lists them: those of the next
     job that waits, else of one that runs. 0 for no limit, also if only a rate keeps the key."""
-    known = tables.queues.limiters.by_key
+    page = tables.queues.limiters.page(start, page_end(start, count))
     running = {lease.limit_key: lease.job_id for lease in tables.leases.values()}
     return [
-        {"key": key} | fields_of(_rules(tables, known[key], running.get(key)), "limit", "rate", "rate_ms")
-        for key in sorted(known)[start : page_end(start, count)]
+        {"key": each.key} | fields_of(_rules(tables, each, running.get(each.key)), "limit", "rate", "rate_ms")
+        for each in page
     ]
 
 

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
-from itertools import islice
-from typing import Annotated, Final, Literal, TypeAlias
+from itertools import islice, takewhile
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, TaskName, Token
+from quorker_core.jobs.ordered import OrderedRows
 from quorker_core.jobs.queries.form import AnyQueue, Count, Fields, Start, fields_of, page_end, query
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
-from quorker_core.jobs.rules.room import LEAST_RETENTION, least_retention_ms
+from quorker_core.jobs.rules.room import (
+    FAILED_EVICTED,
+    FAILED_EVICTED_RECENTLY,
+    LEAST_RETENTION,
+    least_retention_ms,
+)
 from quorker_core.jobs.tables.lifecycle import (
     AWAITING,
     ENQUEUED,
@@ -26,6 +33,7 @@ from quorker_core.jobs.tables.waits import could_start_wt
 
 RETRIES_SET: Final = "retries"
 RECURRING_SET: Final = "recurring-jobs"
+RETURNED_EXAMINED_MAX: Final = 100
 WAITERS_SHOWN: Final = 20
 LAST_INSTANT_MS: Final = 253_402_300_799_999  # the end of the year 9999, where the calendar ends
 
@@ -121,11 +129,25 @@ def waiting_since_wt(tables: Tables, queue: Queue) -> int:
             found += (level.front[next(iter(level.front))], level.front[next(reversed(level.front))])
         if (first := level.back.first()) is not None:
             found.append(first[1])
-    if (offer := queue.open_limits.head) is not None:
-        _, position, key = offer
-        found.append(tables.queues.limiters.by_key[key].queues[queue.name].entries[position].id)
+    for _, _, key in _oldest_candidates(queue.open_limits):
+        limited = tables.queues.limiters.by_key[key].queues[queue.name]
+        found += [limited.entries[position].id for _, position in _oldest_candidates(limited.rows)]
     jobs = [tables.jobs[job_id] for job_id in found if job_id in tables.jobs]
     return min(map(could_start_wt, jobs), default=0)
+
+
+def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
+    """Yield the rows that may have waited longest. Each row begins with (-priority, position).
+
+    Jobs that workers returned stand first in their priority, with negative positions, although they
+    have only just begun to wait. So the first row behind them is a candidate, too.
+    """
+    first = rows.head
+    while first is not None:
+        behind_returned = first[0], 0
+        yield from islice(takewhile(behind_returned.__gt__, rows.since(first)), RETURNED_EXAMINED_MAX)
+        yield from islice(rows.since(behind_returned), 1)
+        first = next(rows.since((first[0] + 1,)), None)
 
 
 def servers(tables: Tables) -> list[Fields]:
@@ -215,8 +237,8 @@ def _lock_fields(tables: Tables, of: Lock) -> Fields:
 def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
     """Limit keys by name. `holders`: running jobs; `waiting`: enqueued ones; `next_lt`: the log
     time of the next start that the rate allows, 0 for now; `next_wt`: the same as wall time."""
-    known = tables.queues.limiters.by_key
-    return [_limit_fields(tables, known[key]) for key in sorted(known)[start : page_end(start, count)]]
+    page = tables.queues.limiters.page(start, page_end(start, count))
+    return [_limit_fields(tables, each) for each in page]
 
 
 def limit(tables: Tables, key: Key) -> Fields | None:
@@ -263,6 +285,8 @@ def health(tables: Tables) -> Fields:
         "unique_keys": len(tables.unique_keys),
         **_size(tables, "recurring"),
         **_size(tables, "batches"),
+        "failed_evicted": tables.collections.counters.value(FAILED_EVICTED),
+        "failed_evicted_recently": tables.collections.counters.value(FAILED_EVICTED_RECENTLY),
     }
 
 

@@ -10,6 +10,7 @@ from itertools import islice
 from quorker_core.jobs.commands.catalogue import (
     CancelBatch,
     DeleteJob,
+    DeleteJobs,
     EditJob,
     RequeueJob,
     RescheduleJob,
@@ -19,25 +20,41 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.outcome import NO, OK, YES, Reply, done, rejected
 from quorker_core.jobs.ordered import Timeline
 from quorker_core.jobs.rules.clocks import due_data
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import revoke
 from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.rules.transitions import KEEP, enter
-from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, SCHEDULED, WAITING
+from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, FAILURES, SCHEDULED, WAITING
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job, StateData
 from quorker_core.jobs.tables.tables import Tables
 
 
+@handles(DeleteJob)
 def delete_job(tables: Tables, command: DeleteJob) -> Reply:
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
         return _unexpected(job, command)
     if job.state == DELETED:
         return NO
-    enter(tables, withdraw(tables, job, "deleted"), DELETED, "deleted by hand")
+    _delete(tables, job, "deleted by hand")
     return YES
 
 
+@handles(DeleteJobs)
+def delete_jobs(tables: Tables, command: DeleteJobs) -> Reply:
+    replies = [delete_job(tables, DeleteJob(job_id, command.expected_states)) for job_id in command.job_ids]
+    return done(replies.count(YES))
+
+
+def _delete(tables: Tables, job: Job, reason: str) -> None:
+    """Delete a job, and record its start deadline so that it can be restored with it."""
+    start_by_wt = tables.start_by.get(job.id) if tables.records_deleted_deadlines else None
+    data = (("start_by_wt", start_by_wt),) if start_by_wt else ()
+    enter(tables, withdraw(tables, job, "deleted"), DELETED, reason, data)
+
+
+@handles(RequeueJob)
 def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
     """At the tail of its queue, at once."""
     job = tables.jobs.get(command.job_id)
@@ -53,6 +70,7 @@ def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
     return YES
 
 
+@handles(RescheduleJob)
 def reschedule_job(tables: Tables, command: RescheduleJob) -> Reply:
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
@@ -63,12 +81,22 @@ def reschedule_job(tables: Tables, command: RescheduleJob) -> Reply:
     return YES
 
 
+@handles(EditJob)
 def edit_job(tables: Tables, command: EditJob) -> Reply:
+    return _edit(tables, command, WAITING)
+
+
+@handles(EditJob, from_level=5)
+def edit_waiting_or_failed_job(tables: Tables, command: EditJob) -> Reply:
+    return _edit(tables, command, (*WAITING, *FAILURES))
+
+
+def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
     """Longer arguments need room, like a new job."""
     job = tables.jobs.get(command.job_id)
     if job is None:
         return rejected("not_found", f"there is no job {command.job_id}")
-    if job.state not in WAITING or job.id in tables.index.fetched:
+    if job.state not in editable or job.id in tables.index.fetched:
         return rejected("wrong_state", job.state)
     growth = len(command.args) - len(job.spec.args)
     refusal = check_capacity(tables, 0, (job.id,)) if growth > 0 else None
@@ -106,6 +134,7 @@ def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (
     return enter(tables, job, state, f"{why} by hand", data, due_wt=due_wt, failures=counted, lost=counted)
 
 
+@handles(SetQueuePaused)
 def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
     """Value: did it change. Author, time and reason are kept while the queue is paused."""
     queue = tables.queues.get(command.queue)
@@ -123,6 +152,7 @@ def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
     return YES if changed else NO
 
 
+@handles(SetLimits)
 def set_limits(tables: Tables, command: SetLimits) -> Reply:
     try:
         tables.limits = Limits.from_values(command.values, tables.limits)
@@ -131,6 +161,7 @@ def set_limits(tables: Tables, command: SetLimits) -> Reply:
     return OK
 
 
+@handles(CancelBatch)
 def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     """Value: (how many were deleted, where the next piece begins, or None at the end)."""
     if command.batch_id not in tables.batches:
@@ -140,5 +171,5 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     piece = list(islice(members.after(command.after), limit))
     going_on = [job_id for _, job_id in piece if tables.jobs[job_id].state not in ENDED]
     for job_id in going_on:
-        enter(tables, withdraw(tables, tables.jobs[job_id], "deleted"), DELETED, "deleted with its batch")
+        _delete(tables, tables.jobs[job_id], "deleted with its batch")
     return done((len(going_on), piece[-1][0] if len(piece) == limit else None))

@@ -18,6 +18,7 @@ from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.new_job import JobGrant, StartRules
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.rules.clocks import due_data
+from quorker_core.jobs.rules.isolation import is_suspect, postpone_suspect, session_for_suspect
 from quorker_core.jobs.rules.transitions import enter, enter_all, forget_records, release_key, retake_key
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
@@ -70,6 +71,7 @@ def _take_turn(tables: Tables, session: Session) -> None:
 def settle(tables: Tables) -> None:
     """Grant until no marked queue has both a job and a ready session."""
     marked, queues = tables.queues.to_dispatch, tables.queues
+    tables.running_a_suspect = set()
     while marked:
         able = [queues[name] for name in marked if name in queues and _can_give(queues[name])]
         if not able:
@@ -127,6 +129,12 @@ def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another:
         session = able
     elif len(queue.ready) == 1 and session.shares is None and not may_prefer_another:
         jobs += _take_followers(tables, session, queue, job)
+    if job.lost and is_suspect(tables, job):
+        apart = session_for_suspect(tables, session, queue, job)
+        if apart is None:
+            postpone_suspect(tables, job)
+            return True
+        session = apart
     grants = grant(tables, session, queue.name, jobs, _DISPATCHED)
     tables.outcome.notices += [new_tuple(Notice, (session.id, "job", each)) for each in grants]
     session.busy = busy = session.busy + len(jobs)
@@ -143,12 +151,14 @@ def _take_followers(tables: Tables, session: Session, queue: Queue, first: Job) 
     """Take the jobs that this session would get right after `first`, to grant them together. Start
     rules end the run, because each start can change which job is next."""
     most = min(session.slots - session.busy, tables.tokens_left) - 1
-    if most <= 0 or not queue.length or queue.limited or first.spec.start:
+    if most <= 0 or not queue.length or queue.limited or first.spec.start or first.lost:
         return []
     head, taken = tables.queues.peek(queue, most), {first.id: first}
     for _, job_id in head:
         job = None if job_id in taken else tables.jobs.get(job_id)
         if job is None or job.spec.start or not _is_takeable(job) or not session.may_have(job.spec.task):
+            break
+        if job.lost:  # it may be a suspect
             break
         taken[job_id] = job
     del taken[first.id]

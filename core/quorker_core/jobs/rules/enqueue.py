@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, Enqu
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.rules.clocks import due_data
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.room import (
     check_batch_capacity,
     check_capacity,
@@ -52,6 +53,7 @@ _PLACEMENT: Final = attrgetter(
 """Consecutive jobs that agree in these fields go to the same place, and are created together."""
 
 
+@handles(EnqueueJobs)
 def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     """Value: the ids, in order; for a unique key that is taken, the id of the job that has it."""
     jobs, queues = command.jobs, tables.queues
@@ -64,6 +66,7 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     return refusal
 
 
+@handles(EnqueueUnique)
 def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
     """Value: the ids, and for each whether it was returned for a unique key that was taken."""
     keys = [spec.unique_key for spec in command.jobs if is_taken(tables, spec.unique_key)]
@@ -300,6 +303,7 @@ def _due_data(tables: Tables, spec: NewJob, due_wt: int) -> StateData:
     return due_data(tables, due_wt, spec.delay_ms if spec.at_wt is None else None)
 
 
+@handles(EnqueueBatch)
 def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
     """Value: (batch id, ids of its members, ids of its callbacks). All of it or nothing."""
     refusal = _check_new_batch(tables, command)

@@ -21,6 +21,7 @@ from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.dispatch import offer_slots, undo_start
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.room import check_capacity, evict_for
 from quorker_core.jobs.rules.transitions import add_record, enter, enter_all
 from quorker_core.jobs.tables.lifecycle import (
@@ -119,6 +120,7 @@ def quarantine(tables: Tables, job: Job, lost: int, reason: str) -> None:
 REASON_MESSAGE_CHARS: Final = 100
 
 
+@handles(CompleteJob)
 def complete_job(tables: Tables, command: CompleteJob) -> Reply:
     """Store the result of one job, unless the token is stale."""
     lease = tables.leases.get(command.token)
@@ -131,6 +133,7 @@ def complete_job(tables: Tables, command: CompleteJob) -> Reply:
     return OK
 
 
+@handles(CompleteJobs)
 def complete_jobs(tables: Tables, command: CompleteJobs) -> Reply:
     """Store the results of several jobs, and reply with the tokens that were stale."""
     if len(command.tokens) != len(command.results):
@@ -161,6 +164,7 @@ def _complete(tables: Tables, tokens: Iterable[int], results: Iterable[bytes]) -
     return tuple(stale)
 
 
+@handles(FailJob)
 def fail_job(tables: Tables, command: FailJob) -> Reply:
     """Value: the state that the job's policy puts it in."""
     held = _held(tables, command)
@@ -178,6 +182,7 @@ def fail_job(tables: Tables, command: FailJob) -> Reply:
     return done(fail(tables, job, failure, command.message, command.final, command.delay_ms).state)
 
 
+@handles(ReleaseJob)
 def release_job(tables: Tables, command: ReleaseJob) -> Reply:
     held = _held(tables, command)
     if held is None:
@@ -193,6 +198,7 @@ def release_job(tables: Tables, command: ReleaseJob) -> Reply:
     return OK
 
 
+@handles(WriteJournal)
 def write_journal(tables: Tables, command: WriteJournal) -> Reply:
     """Kept with the job until its eviction. A store that takes no new jobs takes no new lines."""
     held = _held(tables, command)

@@ -10,12 +10,14 @@ from typing import Final
 
 from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock, TryLock, Unlock
 from quorker_core.jobs.commands.outcome import YES, LockGrant, Notice, Reply, done, rejected
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.tables.records import Lock, Session, Waiter
 from quorker_core.jobs.tables.tables import Tables
 
 WAITERS_MAX: Final = 10_000
 
 
+@handles(AcquireLock)
 def acquire_lock(tables: Tables, command: AcquireLock) -> Reply:
     """Value: ("granted", token) or ("waiting", ticket). Refused with `lock_held` unless `wait`."""
     session = tables.session
@@ -67,6 +69,7 @@ def current_lock(tables: Tables, resource: str) -> Lock | None:
     return lock
 
 
+@handles(ReleaseLock)
 def release_lock(tables: Tables, command: ReleaseLock) -> Reply:
     """Value: True. A waiting ticket stops waiting. A stale token is refused with `lease_lost`."""
     lock = tables.locks.get(command.resource)

@@ -18,6 +18,7 @@ from quorker_core.jobs.commands.recurring import (
     AdvanceRecurring,
     PauseRecurring,
     RemoveRecurring,
+    SetDatedRecurring,
     SetRecurring,
     Step,
     TriggerRecurring,
@@ -25,6 +26,7 @@ from quorker_core.jobs.commands.recurring import (
 )
 from quorker_core.jobs.rules.clocks import NOT_PLANNED, advance_plan, has_fired
 from quorker_core.jobs.rules.enqueue import make
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.tables.records import Recurring
 from quorker_core.jobs.tables.tables import Tables
@@ -35,6 +37,7 @@ Fired: TypeAlias = tuple[str, int, str]
 """Recurring id, slot, job id."""
 
 
+@handles(SetRecurring, SetDatedRecurring)
 def set_recurring(tables: Tables, command: SetRecurring) -> Reply:
     """Value: did it change."""
     if bool(command.cron) == bool(command.every_ms):
@@ -84,6 +87,7 @@ def _plan_from(tables: Tables, entry: Recurring) -> int:
     return tables.wt if tables.follows_clock else max(tables.wt, entry.last_slot_wt)
 
 
+@handles(RemoveRecurring)
 def remove_recurring(tables: Tables, command: RemoveRecurring) -> Reply:
     entry = tables.recurring.get(command.recurring_id)
     if entry is None:
@@ -92,6 +96,7 @@ def remove_recurring(tables: Tables, command: RemoveRecurring) -> Reply:
     return YES
 
 
+@handles(PauseRecurring)
 def pause_recurring(tables: Tables, command: PauseRecurring) -> Reply:
     """Value: did it change. Author, time and reason are kept while it is paused.
 
@@ -113,6 +118,7 @@ def pause_recurring(tables: Tables, command: PauseRecurring) -> Reply:
     return YES if changed else NO
 
 
+@handles(TriggerRecurring)
 def trigger_recurring(tables: Tables, command: TriggerRecurring) -> Reply:
     entry = tables.recurring.get(command.recurring_id)
     if entry is None:
@@ -129,6 +135,7 @@ def _unknown(recurring_id: str) -> Reply:
     return rejected("not_found", f"there is no recurring job {recurring_id}")
 
 
+@handles(AdvanceRecurring)
 def advance_recurring(tables: Tables, command: AdvanceRecurring) -> Reply:
     """Value: (recurring id, slot, job id) of each slot that fired, in order.
 

@@ -4,19 +4,24 @@ From level 4 on, a full store evicts ended jobs before it refuses a new one: fir
 retention would end first. Each job stays for the least retention, unless it was deleted, and as
 long as a continuation or a callback may read it (`JobIndex.read_later`). Names of unused queues do
 not count.
+
+From level 5 on, failed jobs are evicted last, and only while they fill more than half of the store
+(decision 26).
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator
+from heapq import merge
 from itertools import islice
 from typing import Final
 
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.rules.transitions import forget_member
-from quorker_core.jobs.tables.lifecycle import DELETED, ENDED
+from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, FAILED
 from quorker_core.jobs.tables.records import Job, JobBatch
+from quorker_core.jobs.tables.retention import Expiry
 from quorker_core.jobs.tables.tables import Tables
 
 SETTINGS_KEY: Final = "quorker:store"
@@ -26,6 +31,11 @@ DIGITS: Final = re.compile("[0-9]{1,15}")
 AGES: Final = 16  # marks of log time in one least retention
 PASSED_OVER_MAX: Final = 1000  # jobs that may not go, at the head of the line
 SURPLUS_MAX: Final = 1000  # jobs that one entry evicts on top of those that it makes
+FAILED_EVICTED: Final = "stats:failed-evicted"
+"""This counter has the number of failed jobs that were evicted before their retention ended."""
+FAILED_EVICTED_RECENTLY: Final = "stats:failed-evicted:recently"
+"""This counter grows likewise, but is removed after `RECENTLY_MS` without such an eviction."""
+RECENTLY_MS: Final = 3600 * 1000
 
 
 def has_capacity(tables: Tables, jobs: int) -> bool:
@@ -54,6 +64,9 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
     for job in found:
         evict(tables, job)
         tables.outcome.evicted.append(job.id)
+        if tables.evicts_failed_last and job.state == FAILED:
+            tables.collections.counters.add(FAILED_EVICTED, 1)
+            tables.collections.counters.add(FAILED_EVICTED_RECENTLY, 1, tables.lt + RECENTLY_MS)
     return bool(found)
 
 
@@ -79,14 +92,54 @@ def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job]:
 
 
 def _ended(tables: Tables, most: int, needed: Collection[str]) -> Iterator[Job]:
-    """Yield the jobs that may be evicted, the soonest to expire first."""
-    for _, _, job_id in islice(tables.index.retention, most + PASSED_OVER_MAX):
+    """Yield the jobs that may be evicted, in the order of eviction."""
+    index, examined = tables.index, most + PASSED_OVER_MAX
+    rows = index.retention if tables.evicts_failed_last else index.expiring()
+    yield from _removable(tables, islice(rows, examined), needed)
+    if tables.evicts_failed_last:
+        yield from _removable(tables, _deleted_behind(tables, examined), needed)
+        yield from _surplus_of_failed(tables, examined, needed)
+
+
+def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) -> Iterator[Job]:
+    """Yield the jobs of these rows that have ended long enough ago, and that nothing needs."""
+    for _, _, job_id in rows:
         if job_id in tables.index.children or job_id in tables.unresolved or job_id in needed:
             continue
         job = tables.jobs[job_id]
         state = job.state
         if state in ENDED and _is_old(tables, state, job.order) and not tables.queues.entries_of(job):
             yield job
+
+
+def _deleted_behind(tables: Tables, examined: int) -> Iterator[Expiry]:
+    """Yield deleted jobs beyond the examined rows. Without this, jobs within the minimum retention
+    would hide them, and deleting would not free a full store."""
+    index = tables.index
+    first_hidden = next(islice(index.retention, examined, None), None)
+    if first_hidden is None:
+        return
+    for _, job_id in islice(index.states[DELETED], examined):
+        job = tables.jobs[job_id]
+        row = job.expires_lt, job.created, job.id
+        if row >= first_hidden and not index.is_pinned(job):
+            yield row
+
+
+def _surplus_of_failed(tables: Tables, examined: int, needed: Collection[str]) -> Iterator[Job]:
+    """Yield the failed jobs beyond half of the store, each from the queue that then has most."""
+    capacity = tables.limits.max_jobs
+    if tables.state_bytes >= tables.limits.max_state_bytes:
+        capacity = min(capacity, len(tables.jobs))
+    surplus = max(0, tables.index.count(FAILED) - capacity // 2)
+
+    def ranked(queue: str) -> Iterator[tuple[int, str, Job]]:
+        rows = tables.index.failed_by_queue[queue]
+        for taken, job in enumerate(_removable(tables, islice(rows, examined), needed)):
+            yield taken - len(rows), queue, job
+
+    for _, _, job in islice(merge(*map(ranked, tables.index.failed_by_queue)), surplus):
+        yield job
 
 
 def _is_old(tables: Tables, state: str, order: int) -> bool:

@@ -22,6 +22,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import grant_to_wire
 from quorker_core.jobs.commands.outcome import NO, OK, YES, ApplyResult, Notice, Reply, Value, done, rejected
 from quorker_core.jobs.rules.dispatch import grant, held_grants, offer_slots, take_next, withdraw_slots
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, release
 from quorker_core.jobs.rules.locks import release_locks
 from quorker_core.jobs.rules.room import check_queue_capacity
@@ -32,6 +33,7 @@ PAUSES_MAX: Final = 1000  # of servers that are gone
 NEEDS_SESSION: Final = rejected("no_session", "this command belongs to a session")
 
 
+@handles(OpenSession)
 def open_session(tables: Tables, command: OpenSession) -> Reply:
     """Value: the id. The same nonce finds the session that it opened, while that lives."""
     nonce = tables.sequence
@@ -45,6 +47,7 @@ def open_session(tables: Tables, command: OpenSession) -> Reply:
     return done(session.id)
 
 
+@handles(ReplaceSessions)
 def replace_sessions(tables: Tables, command: ReplaceSessions) -> Reply:
     """Value: how many ended. Ids grow with the log, so older sessions have smaller ids."""
     own = tables.session
@@ -56,6 +59,7 @@ def replace_sessions(tables: Tables, command: ReplaceSessions) -> Reply:
     return done(len(older))
 
 
+@handles(CloseSession)
 def close_session(tables: Tables, command: CloseSession) -> Reply:
     if tables.session is None:
         return NEEDS_SESSION
@@ -63,11 +67,13 @@ def close_session(tables: Tables, command: CloseSession) -> Reply:
     return OK
 
 
+@handles(KeepAlive)
 def keep_alive(tables: Tables, command: KeepAlive) -> Reply:
     """Every command renews its session; this one does nothing else."""
     return OK if tables.session else NEEDS_SESSION
 
 
+@handles(KeepAlive, from_level=4)
 def keep_alive_saying_if_used(tables: Tables, command: KeepAlive) -> Reply:
     """Value: whether the session has, awaits or wants anything that would end with it."""
     session = tables.session
@@ -76,6 +82,7 @@ def keep_alive_saying_if_used(tables: Tables, command: KeepAlive) -> Reply:
     return YES if session.asked or session.leases or session.locks or session.waits else NO
 
 
+@handles(ExpireSessions)
 def expire_sessions(tables: Tables, command: ExpireSessions) -> Reply:
     """Value: how many ended. A session that was renewed since the proposal lives on."""
     ended = 0
@@ -100,6 +107,7 @@ def end_session(tables: Tables, session: Session, reason: str, *, lost: bool) ->
     tables.outcome.notices.append(Notice(session.id, "session_closed", reason))
 
 
+@handles(SuspendSessions)
 def suspend_sessions(tables: Tables, command: SuspendSessions) -> Reply:
     """Value: how many took jobs until now. They keep what they have, for their time to live."""
     found = [tables.sessions[each] for each in command.session_ids if each in tables.sessions]
@@ -116,6 +124,7 @@ def resume(tables: Tables, session: Session) -> None:
     _give_slots(tables, session)
 
 
+@handles(Subscribe)
 def subscribe(tables: Tables, command: Subscribe) -> Reply:
     """Replaces the last subscription. Without slots no more jobs are granted; running ones
     continue."""
@@ -141,6 +150,7 @@ def subscribe(tables: Tables, command: Subscribe) -> Reply:
     return OK
 
 
+@handles(SetServerPaused)
 def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
     """Of one that is paused already, reason and author are replaced."""
     name, pauses = command.name, tables.paused_workers
@@ -190,6 +200,7 @@ def _shares(tables: Tables, session: Session, command: Subscribe) -> Shares | No
     return shares
 
 
+@handles(FetchJobs)
 def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
     """Value: at most `limit` grants in wire form, from the first queues first. They take no
     slot."""

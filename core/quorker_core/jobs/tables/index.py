@@ -9,14 +9,15 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from heapq import merge
 from typing import TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.job_map import JobMap
-from quorker_core.jobs.tables.lifecycle import AWAITING, STATES, TAKEABLE
+from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, FAILED, STATES, TAKEABLE
 from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.retention import Retention
+from quorker_core.jobs.tables.retention import Expiry, Retention
 
 Listed: TypeAlias = dict[int, str]
 """Job ids by running number. Pairs would keep Python's collector busy."""
@@ -46,6 +47,9 @@ class JobIndex:
         self.retries: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.delays: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.retention = Retention()
+        self.failed_retention = Retention()  # failed jobs are here instead of in `retention`
+        self.failed_by_queue: dict[str, OrderedRows[Expiry]] = {}  # the same rows
+        self.deleted_children: dict[str, set[str]] = {}  # continuations deleted with their parent
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
         self.keeps_parents = False
@@ -74,6 +78,10 @@ class JobIndex:
     def batches(self) -> dict[str, Timeline]:
         self.update()
         return self._batches
+
+    def expiring(self) -> Iterable[Expiry]:
+        """Return all jobs that expire, the soonest first."""
+        return merge(self.retention, self.failed_retention) if self.failed_by_queue else self.retention
 
     def count(self, state: str) -> int:
         timeline = self.states.get(state)
@@ -159,18 +167,32 @@ class JobIndex:
         members = self.batches.get(reference[len(BATCH_REFERENCE) :], ())
         return [self._jobs[job_id] for _, job_id in members]
 
-    def _is_pinned(self, job: Job) -> bool:
+    def is_pinned(self, job: Job) -> bool:
         batch_id = job.spec.batch_id
         is_named = job.id in self.fetched or job.id in self.read_later
         return is_named or (batch_id != "" and BATCH_REFERENCE + batch_id in self.read_later)
 
     def _expire(self, job: Job) -> None:
-        if job.expires_lt and not job.token and not self._is_pinned(job):
-            self.retention.add((job.expires_lt, job.created, job.id))
+        if not job.expires_lt or job.token or self.is_pinned(job):
+            return
+        row = job.expires_lt, job.created, job.id
+        if job.current is None or job.current.name != FAILED:
+            self.retention.add(row)
+            return
+        self.failed_retention.add(row)
+        self.failed_by_queue.setdefault(job.spec.queue, OrderedRows()).add(row)
 
     def _expire_no_more(self, job: Job) -> None:
-        if job.expires_lt and not job.token and not self._is_pinned(job):
-            self.retention.remove((job.expires_lt, job.created, job.id))
+        if not job.expires_lt or job.token or self.is_pinned(job):
+            return
+        row = job.expires_lt, job.created, job.id
+        if job.current is None or job.current.name != FAILED:
+            self.retention.remove(row)
+            return
+        self.failed_retention.remove(row)
+        self.failed_by_queue[job.spec.queue].remove(row)
+        if not self.failed_by_queue[job.spec.queue]:
+            del self.failed_by_queue[job.spec.queue]
 
     def _wait(self, job: Job) -> None:
         if job.due_wt:
@@ -182,6 +204,8 @@ class JobIndex:
                 self.delays.add((job.due_lt, job.order, job.id))
         elif job.spec.parent_id and job.state == AWAITING:
             self.children.setdefault(job.spec.parent_id, {})[job.id] = None
+        elif _is_deleted_with_parent(job):
+            self.deleted_children.setdefault(job.spec.parent_id, set()).add(job.id)
 
     def _wait_no_more(self, job: Job) -> None:
         if job.due_wt:
@@ -196,6 +220,10 @@ class JobIndex:
             del siblings[job.id]
             if not siblings:
                 del self.children[job.spec.parent_id]
+        elif _is_deleted_with_parent(job):
+            self.deleted_children[job.spec.parent_id].remove(job.id)
+            if not self.deleted_children[job.spec.parent_id]:
+                del self.deleted_children[job.spec.parent_id]
 
     # --- the lists for readers ---
 
@@ -250,6 +278,14 @@ class JobIndex:
         timeline.remove(order)
         if not timeline.size and name not in STATES:
             del self._states[name]
+
+
+def _is_deleted_with_parent(job: Job) -> bool:
+    """Return whether the deletion of its parent deleted the job. Every level words this alike."""
+    parent_id, record = job.spec.parent_id, job.current
+    if not parent_id or record is None or record.name != DELETED:
+        return False
+    return record.reason.endswith(f" of {parent_id}, which is {DELETED}")
 
 
 def _reads_parent(job: Job) -> bool:

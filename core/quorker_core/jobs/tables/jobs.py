@@ -77,7 +77,9 @@ class Jobs(JobMap, Table):
         return self._bytes + rows * weights.schedule_row + len(index.children) * weights.awaited_parent
 
     def next_expiry(self) -> int | None:
-        first = self.index.retention.head
+        first, failed = self.index.retention.head, self.index.failed_retention.head
+        if failed and (not first or failed < first):
+            first = failed
         return first[0] if first else None
 
     def cache_rows(self) -> None:

@@ -27,6 +27,9 @@ ENDED: Final = frozenset({SUCCEEDED, DELETED, FAILED, QUARANTINED})
 """Nothing more happens without a command. Failed and quarantined jobs may be retried, so
 continuations that wait for their success keep waiting."""
 
+FAILURES: Final = (FAILED, QUARANTINED)
+"""A job in one of these states waits for an operator to requeue or delete it."""
+
 UNFINISHED: Final = tuple(state for state in STATES if state not in ENDED)
 """Something is still to happen by itself."""
 
@@ -72,8 +75,11 @@ TRANSITIONS: Final[dict[tuple[str, str], str]] = {
     (FAILED, ENQUEUED): "requeued by hand",
     (FAILED, SCHEDULED): "rescheduled by hand",
     (FAILED, DELETED): "deleted",
-    (DELETED, ENQUEUED): "requeued by hand",
-    (DELETED, SCHEDULED): "rescheduled by hand",
+    (DELETED, AWAITING): "restored",
+    (DELETED, FAILED): "restored",
+    (DELETED, QUARANTINED): "restored",
+    (DELETED, ENQUEUED): "requeued by hand, or restored",
+    (DELETED, SCHEDULED): "rescheduled by hand, or restored",
     (AWAITING, ENQUEUED): "its condition was met, or requeued by hand",
     (AWAITING, SCHEDULED): "its condition was met and it has a delay, or rescheduled by hand",
     (AWAITING, DELETED): "its condition cannot be met any more, or deleted",

@@ -76,6 +76,7 @@ class Limiters:
 
     def __init__(self) -> None:
         self.by_key: dict[str, Limiter] = {}
+        self.sorted_keys: OrderedRows[tuple[str]] = OrderedRows()
         self.due = Timers()
         self.opened: dict[str, None] = {}
         self.bytes = self.waiting = 0
@@ -84,8 +85,13 @@ class Limiters:
         limiter = self.by_key.get(key)
         if limiter is None:
             limiter = self.by_key[key] = Limiter(key)
+            self.sorted_keys.add((key,))
             self.bytes += LIMITER_BYTES + len(key)
         return limiter
+
+    def page(self, start: int, stop: int) -> list[Limiter]:
+        """Return a slice of the limiters, in the order of their keys."""
+        return [self.by_key[key] for (key,) in self.sorted_keys.page(start, stop)]
 
     def admits(self, rules: StartRules) -> bool:
         limiter = self.by_key.get(rules.key)
@@ -183,6 +189,7 @@ class Limiters:
     def _drop_idle(self, limiter: Limiter) -> None:
         if not (limiter.holders or limiter.queues or limiter.due_lt):
             del self.by_key[limiter.key]
+            self.sorted_keys.remove((limiter.key,))
             self.bytes -= LIMITER_BYTES + len(limiter.key)
 
 

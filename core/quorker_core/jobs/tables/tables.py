@@ -32,6 +32,7 @@ class Tables:
 
     # Copied from the `Rules` of the level, which describe them.
     follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
+    evicts_failed_last = isolates_suspects = records_deleted_deadlines = False
 
     def __init__(self, limits: Limits, epoch: int) -> None:
         self.limits = limits
@@ -67,6 +68,7 @@ class Tables:
         self.ended_counts: dict[str, int] = {}  # changes of the statistics, by state
         self.left_counts: dict[str, int] = {}
         self.failed_attempts: list[tuple[Job, str]] = []  # with the type of the error
+        self.running_a_suspect: set[int] = set()  # the sessions that dispatch has found to run one
         self.made_in: list[str] = []  # the queue of each new job
         self._token = 0
         self._token_end = 0

@@ -13,10 +13,12 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueBatch,
     FetchNext,
     NewJob,
+    RequeueJob,
 )
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
 from tests.support.lone_store import LoneStore
+from tests.support.store_and_model import RestartingPair
 
 
 @pytest.fixture
@@ -81,3 +83,15 @@ def test_cluster_at_level_3_does_not_know_the_command() -> None:
     (job_id,) = lone.enqueue(NewJob("t", b"old"))
     with pytest.raises(Rejected, match="bad_command"):
         lone.do(EditJob(job_id, b"new"))
+
+
+def test_failed_job_can_be_corrected_from_level_5() -> None:
+    pair = RestartingPair(level=4)
+    (job_id,) = pair.failed_jobs(1)
+    assert pair.do(EditJob(job_id, b"new")) == "wrong_state"
+    pair.raise_level(5)
+    pair.worker(1)
+    assert pair.do(EditJob(job_id, b"new")) is None
+    assert pair.store.jobs[job_id].state == "Failed"
+    pair.do(RequeueJob(job_id))
+    assert (pair.store.jobs[job_id].state, pair.store.jobs[job_id].spec.args) == ("Processing", b"new")

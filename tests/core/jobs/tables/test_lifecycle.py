@@ -37,13 +37,21 @@ def test_every_state_can_be_entered_and_left() -> None:
 
 def test_only_a_running_job_succeeds_or_fails() -> None:
     for target in (SUCCEEDED, "Failed"):
-        assert [current for current, to in TRANSITIONS if to == target] == [PROCESSING]
+        sources = [
+            current for (current, to), why in TRANSITIONS.items() if to == target and why != "restored"
+        ]
+        assert sources == [PROCESSING]
 
 
 def test_final_states_are_left_only_on_request() -> None:
     for current in FINAL:
         ways = {what for (start, _), what in TRANSITIONS.items() if start == current}
-        assert ways <= {"requeued by hand", "rescheduled by hand", "deleted"}
+        assert {each for way in ways for each in way.split(", or ")} <= {
+            "restored",
+            "requeued by hand",
+            "rescheduled by hand",
+            "deleted",
+        }
 
 
 def test_custom_state_may_be_left_for_any_state() -> None:

@@ -1,0 +1,70 @@
+"""A job that kills its workers is quarantined without the jobs that ran beside it."""
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from tests.support.store_and_model import RestartingPair
+
+
+def running(pair):
+    return [lease.job_id for lease in pair.store.leases.values()]
+
+
+def restart_worker(pair, slots):
+    session = pair.do(c.OpenSession("worker", 60_000))
+    pair.do(c.ReplaceSessions(), c.Subscribe(("default",), slots), session=session)
+
+
+def states_after_poison(level, max_lost, position):
+    pair = RestartingPair(level)
+    pair.set_limits(max_lost_deliveries=max_lost)
+    pair.worker(4)
+    jobs = [*pair.jobs(4)]
+    poison = jobs.pop(position)
+    for _ in range(max_lost + 4):
+        if poison in running(pair):
+            restart_worker(pair, 4)
+        else:
+            for job_id in running(pair):
+                pair.complete(job_id)
+        pair.lt += 1000
+        pair.do(c.ReleaseDue())
+    return [pair.store.jobs[job_id].state for job_id in (poison, *jobs)]
+
+
+@pytest.mark.parametrize("position", [0, 3])
+@pytest.mark.parametrize("max_lost", [2, 3, 10])
+def test_only_the_poison_job_is_quarantined(max_lost, position):
+    assert states_after_poison(5, max_lost, position) == ["Quarantined", *["Succeeded"] * 3]
+
+
+def test_level_4_quarantines_all_of_them():
+    assert states_after_poison(4, 3, 0) == ["Quarantined"] * 4
+
+
+def test_a_few_lost_workers_do_not_slow_jobs_down():
+    pair = RestartingPair()
+    pair.jobs(4)
+    for _ in range(5):
+        restart_worker(pair, 4)
+        assert len(running(pair)) == 4
+    restart_worker(pair, 4)
+    assert len(running(pair)) == 1
+
+
+def test_waiting_suspect_blocks_no_job_keeps_its_history_and_goes_to_another_worker():
+    pair = RestartingPair()
+    pair.set_limits(max_lost_deliveries=2)
+    pair.worker(3)
+    first, second = pair.jobs(2)
+    restart_worker(pair, 3)
+    (fresh,) = pair.jobs(1)
+    length = len(pair.store.jobs[second].history)
+    for pair.lt in (1000, 2000, 3000):
+        pair.do(c.ReleaseDue())
+    assert running(pair) == [first, fresh]
+    assert len(pair.store.jobs[second].history) == length
+    other = pair.worker(1)
+    pair.lt = 4000
+    pair.do(c.ReleaseDue())
+    assert pair.store.leases[pair.token(second)].session == other

@@ -31,8 +31,8 @@ FURTHER: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     "`app.monitoring`": {
         "quorker.monitoring": ("Monitoring",),
         "quorker.admin.records": (
-            *("Page", "JobSummary", "JobDetails", "StateEntry", "QueueFacts", "WorkerFacts"),
-            *("FetchedJob", "AwaitingJob", "LockFacts", "LimitFacts", "TaskFigures", "Percentiles"),
+            *("Page", "JobSummary", "JobDetails", "StateEntry", "QueueInfo", "WorkerInfo"),
+            *("FetchedJob", "AwaitingJob", "LockInfo", "LimitInfo", "TaskStats", "Percentiles"),
         ),
         "quorker.batches": ("BatchFacts",),
     },

@@ -18,12 +18,12 @@ from quorker.admin.records import (
     FetchedJob,
     JobDetails,
     JobSummary,
-    LimitFacts,
-    LockFacts,
+    LimitInfo,
+    LockInfo,
     Page,
-    QueueFacts,
-    TaskFigures,
-    WorkerFacts,
+    QueueInfo,
+    TaskStats,
+    WorkerInfo,
     awaiting_job,
     fetched_job,
     job_details,
@@ -31,7 +31,7 @@ from quorker.admin.records import (
     limit_info,
     lock_info,
     queue_info,
-    task_figures,
+    task_stats,
     worker_info,
 )
 from quorker.admin.rows import Row
@@ -144,11 +144,11 @@ class Monitoring:
         """Like `history`, for async code."""
         return await run_async(self._host, reads.history(what, unit, count))
 
-    def queues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
+    def queues(self, *, first: int = 5) -> builtins.list[QueueInfo]:
         """Return the queues by name, each with its `first` jobs (at most 100)."""
         return run_sync(self._host, "app.monitoring.aqueues()", _queues(first))
 
-    async def aqueues(self, *, first: int = 5) -> builtins.list[QueueFacts]:
+    async def aqueues(self, *, first: int = 5) -> builtins.list[QueueInfo]:
         """Like `queues`, for async code."""
         return await run_async(self._host, _queues(first))
 
@@ -204,27 +204,27 @@ class Monitoring:
         """Like `batches`, for async code."""
         return await run_async(self._host, read_batches(limit, after))
 
-    def locks(self) -> builtins.list[LockFacts]:
+    def locks(self) -> builtins.list[LockInfo]:
         """Return the locks that are held."""
         return run_sync(self._host, "app.monitoring.alocks()", _all(lock_info, reads.locks()))
 
-    async def alocks(self) -> builtins.list[LockFacts]:
+    async def alocks(self) -> builtins.list[LockInfo]:
         """Like `locks`, for async code."""
         return await run_async(self._host, _all(lock_info, reads.locks()))
 
-    def limits(self) -> builtins.list[LimitFacts]:
+    def limits(self) -> builtins.list[LimitInfo]:
         """Return the keys that limit jobs now, by name."""
         return run_sync(self._host, "app.monitoring.alimits()", _all(limit_info, reads.limits()))
 
-    async def alimits(self) -> builtins.list[LimitFacts]:
+    async def alimits(self) -> builtins.list[LimitInfo]:
         """Like `limits`, for async code."""
         return await run_async(self._host, _all(limit_info, reads.limits()))
 
-    def workers(self) -> builtins.list[WorkerFacts]:
+    def workers(self) -> builtins.list[WorkerInfo]:
         """Return the connected processes, the longest connected first."""
         return run_sync(self._host, "app.monitoring.aworkers()", _workers())
 
-    async def aworkers(self) -> builtins.list[WorkerFacts]:
+    async def aworkers(self) -> builtins.list[WorkerInfo]:
         """Like `workers`, for async code."""
         return await run_async(self._host, _workers())
 
@@ -236,12 +236,12 @@ class Monitoring:
         """Like `tasks`, for async code."""
         return await run_async(self._host, _tasks())
 
-    def task(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:
+    def task(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskStats:
         """Return states of the newest `sample` jobs of a task, and percentiles of how long they
         waited and ran."""
         return run_sync(self._host, "app.monitoring.atask(...)", _task(name, sample))
 
-    async def atask(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskFigures:
+    async def atask(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskStats:
         """Like `task`, for async code."""
         return await run_async(self._host, _task(name, sample))
 
@@ -328,20 +328,20 @@ def _job(job_id: str) -> Operation[JobDetails]:
     return job_details((yield from reads.job(job_id)).reply)
 
 
-def _queues(first: int) -> Operation[list[QueueFacts]]:
+def _queues(first: int) -> Operation[list[QueueInfo]]:
     checked_option("first", first, bounds.whole("first", 0, 100))
     return _all(queue_info, reads.queues(first=first))
 
 
-def _task(name: str, sample: int) -> Operation[TaskFigures]:
-    return task_figures((yield from reads.task_stats(name, sample)).reply)
+def _task(name: str, sample: int) -> Operation[TaskStats]:
+    return task_stats((yield from reads.task_stats(name, sample)).reply)
 
 
 def _tasks() -> Operation[dict[str, int]]:
     return {row.task: row.jobs for row in (yield from reads.tasks())}
 
 
-def _workers() -> Operation[list[WorkerFacts]]:
+def _workers() -> Operation[list[WorkerInfo]]:
     return [
         worker_info(row) for row in (yield from reads.workers(with_clients=True)) if row.session is not None
     ]
@@ -365,3 +365,11 @@ def _all(convert: Callable[[Mapping[str, Any]], T], read: Operation[Page[R]]) ->
 
 def _awaiting(limit: int, after: str) -> Operation[Page[AwaitingJob]]:
     return _page(awaiting_job, reads.awaiting_jobs(_limit(limit), after))
+
+
+# The names in 0.2.0
+QueueFacts = QueueInfo
+WorkerFacts = WorkerInfo
+LockFacts = LockInfo
+LimitFacts = LimitInfo
+TaskFigures = TaskStats

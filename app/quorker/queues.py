@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
-from quorker.admin.records import QueueFacts, WorkerFacts, queue_info, worker_info
+from quorker.admin.records import QueueInfo, WorkerInfo, queue_info, worker_info
 from quorker.client.operations import Host, Operation, run_async, run_sync
 from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import author_or_default
@@ -33,12 +33,12 @@ class Queues:
     def __init__(self, host: Host) -> None:
         self._host = host
 
-    def list(self) -> builtins.list[QueueFacts]:
+    def list(self) -> builtins.list[QueueInfo]:
         """Return the queues by name, with their numbers of waiting and running jobs and their
         pauses."""
         return run_sync(self._host, "app.queues.alist()", _queues())
 
-    async def alist(self) -> builtins.list[QueueFacts]:
+    async def alist(self) -> builtins.list[QueueInfo]:
         """Like `list`, for async code."""
         return await run_async(self._host, _queues())
 
@@ -84,11 +84,11 @@ class Workers:
     def __init__(self, host: Host) -> None:
         self._host = host
 
-    def list(self) -> builtins.list[WorkerFacts]:
+    def list(self) -> builtins.list[WorkerInfo]:
         """Return the connected workers, the longest connected first."""
         return run_sync(self._host, "app.workers.alist()", _workers())
 
-    async def alist(self) -> builtins.list[WorkerFacts]:
+    async def alist(self) -> builtins.list[WorkerInfo]:
         """Like `list`, for async code."""
         return await run_async(self._host, _workers())
 
@@ -117,11 +117,11 @@ Servers = Workers
 """The name in 0.2.0."""
 
 
-def _queues() -> Operation[list[QueueFacts]]:
+def _queues() -> Operation[list[QueueInfo]]:
     return [queue_info(row.reply) for row in (yield from reads.queues())]
 
 
-def _workers() -> Operation[list[WorkerFacts]]:
+def _workers() -> Operation[list[WorkerInfo]]:
     return [worker_info(row) for row in (yield from reads.workers()) if row.session is not None]
 
 

@@ -14,5 +14,6 @@ operation with `await run(connection, operation)`.
   follows jobs as they change.
 * `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
   actor, and write to the trail in `audit`.
+* `declared_tasks` knows the parameters and options of tasks in processes without their code.
 * `text` formats the values that more than one front end displays.
 """

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from quorker.admin import reads
+from quorker.admin.declared_tasks import DeclaredTask, find_task
 from quorker.admin.parsing import suggestion
 from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Operation
 from quorker.errors import Busy, NotApplied, Unknown
+from quorker.limits import positional
 from quorker.options import JobSettings, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
@@ -20,6 +24,7 @@ from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values, encode_call
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 IDEMPOTENCY_MS: Final = 24 * 3600 * 1000
 RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
@@ -36,22 +41,44 @@ class JobRequest:
     options: Mapping[str, Any]
 
 
-def new_job(request: JobRequest, task: RegisteredTask | None = None) -> NewJob:
-    """Return the job for a request, with the options of `task` if it is known. Raises
-    `InvalidInput`."""
+def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = None) -> NewJob:
+    """Return the job for a request. The options of the request override those of `task`, if that is
+    known. Raises `InvalidInput`."""
     given = {name: value for name, value in request.options.items() if value is not None}
     if "retries" in given:
         given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
     options = read_options(given)
-    if task is not None:
-        return task.with_options(options).new_job(*request.args, **request.kwargs)
-    checked_option("task", request.task, bounds.TASK)
-    packed = encode_call(request.args, request.kwargs, bytes_max=PAYLOAD_BYTES_MAX)
-    return JobSettings(**options).new_job(request.task, packed)
+    if task is None:
+        checked_option("task", request.task, bounds.TASK)
+        packed = encode_call(request.args, request.kwargs, bytes_max=PAYLOAD_BYTES_MAX)
+        return JobSettings(**options).new_job(request.task, packed)
+    hide = options.pop("hide", ())
+    if isinstance(task, DeclaredTask):
+        if task.mismatch(request.args, request.kwargs):
+            task = task.accepting_anything()
+        maker = JobMaker(task.name, _untyped, task.signature, task.options._replace(**options))
+        job = maker.make(request.args, request.kwargs, PAYLOAD_BYTES_MAX)
+    else:
+        job = task.with_options(options).new_job(*request.args, **request.kwargs)
+    return _also_hiding(job, hide, task.signature) if hide else job
+
+
+def _untyped() -> None:
+    """Stands for the function of a task whose annotations are unknown."""
+
+
+def _also_hiding(job: NewJob, hide: Sequence[str], signature: inspect.Signature) -> NewJob:
+    """Hide arguments by name or position, in addition to those that the task hides."""
+    headers = dict(job.headers)
+    positions = [str(index) for index, each in enumerate(positional(signature)) if each.name in hide]
+    headers[HIDDEN_HEADER] = " ".join(
+        dict.fromkeys([*headers.get(HIDDEN_HEADER, "").split(), *hide, *positions])
+    )
+    return job._replace(headers=tuple(headers.items()))
 
 
 def prepare_jobs(requests: Sequence[JobRequest], remedy: str | None) -> Operation[list[NewJob]]:
-    """Return the jobs for these requests. Raises `InvalidInput`.
+    """Return the jobs for these requests, with the options of their tasks. Raises `InvalidInput`.
 
     A task that no worker has is refused, with `remedy` as the way to enqueue it anyway. None for
     `remedy` skips that check.
@@ -61,10 +88,13 @@ def prepare_jobs(requests: Sequence[JobRequest], remedy: str | None) -> Operatio
         announced = [worker.tasks for worker in (yield from reads.workers())]
         for name in names:
             is_among(name, announced, remedy)
+    declared: dict[str, DeclaredTask | None] = {}
+    for name in names:
+        declared[name] = yield from find_task(name)
     jobs: list[NewJob] = []
     for index, request in enumerate(requests):
         with naming_job(index) if len(requests) > 1 else nullcontext():
-            jobs.append(new_job(request))
+            jobs.append(new_job(request, declared[request.task]))
     return jobs
 
 
@@ -75,7 +105,8 @@ def is_known(task: str) -> Operation[bool]:
 
 
 def is_among(task: str, announced: Sequence[Sequence[str]], remedy: str = "Use --unchecked") -> bool:
-    """The same from the tasks that each worker announced, which may be none."""
+    """Return whether one of the workers' lists has this task. An empty list means "unknown". Raises
+    `InvalidInput` if all lists are known and none has the task."""
     known = {name for names in announced for name in names}
     if task in known or not announced or not all(announced):
         return task in known

@@ -292,7 +292,7 @@ def job_log(found: Mapping[str, Any]) -> JobLog:
 
 
 @record
-class QueueFacts:
+class QueueInfo:
     """A queue with its numbers of `waiting` and `running` jobs. `first` has its next jobs, and
     `waiting_since` is when its oldest job became ready to start."""
 
@@ -307,9 +307,9 @@ class QueueFacts:
     waiting_since: datetime | None = None
 
 
-def queue_info(row: Mapping[str, Any]) -> QueueFacts:
+def queue_info(row: Mapping[str, Any]) -> QueueInfo:
     return facts(
-        QueueFacts,
+        QueueInfo,
         row,
         waiting=row["length"],
         running=row["fetched"],
@@ -320,7 +320,7 @@ def queue_info(row: Mapping[str, Any]) -> QueueFacts:
 
 
 @record
-class LockFacts:
+class LockInfo:
     """A lock that the process `holder` holds, and for which `waiting` others wait. `expires` is
     None if the lock ends with the holder's connection."""
 
@@ -332,9 +332,9 @@ class LockFacts:
     waiting: int
 
 
-def lock_info(row: Mapping[str, Any]) -> LockFacts:
+def lock_info(row: Mapping[str, Any]) -> LockInfo:
     return facts(
-        LockFacts,
+        LockInfo,
         row,
         name=row["resource"],
         holder=row["worker"] or row["owner"],
@@ -343,7 +343,7 @@ def lock_info(row: Mapping[str, Any]) -> LockFacts:
 
 
 @record
-class LimitFacts:
+class LimitInfo:
     """A key that limits jobs. `next_start` is when its rate allows another job, or None for now."""
 
     key: str
@@ -352,12 +352,12 @@ class LimitFacts:
     next_start: datetime | None
 
 
-def limit_info(row: Mapping[str, Any]) -> LimitFacts:
-    return facts(LimitFacts, row, running=row["holders"], next_start=instant(row["next_wt"]))
+def limit_info(row: Mapping[str, Any]) -> LimitInfo:
+    return facts(LimitInfo, row, running=row["holders"], next_start=instant(row["next_wt"]))
 
 
 @record
-class WorkerFacts:
+class WorkerInfo:
     """A connected process. `slots`: how many jobs it runs at a time, 0 if it runs none.
 
     `tasks`: the names of its tasks; () for a process that runs no jobs, or that has too many tasks
@@ -378,10 +378,10 @@ class WorkerFacts:
     tasks: tuple[str, ...] = ()
 
 
-def worker_info(row: WorkerRow) -> WorkerFacts:
+def worker_info(row: WorkerRow) -> WorkerInfo:
     pause = row.pause
     return facts(
-        WorkerFacts,
+        WorkerInfo,
         row.reply,
         running=row.busy,
         heard_seconds_ago=row.heard_ms_ago / 1000,
@@ -404,7 +404,7 @@ class Percentiles:
 
 
 @record
-class TaskFigures:
+class TaskStats:
     """Statistics of the newest `sampled` of the `total` stored jobs of a task: how many are in each
     state, how long succeeded jobs waited (`latency`) and ran (`duration`). The latter two are None
     if none succeeded."""
@@ -417,10 +417,18 @@ class TaskFigures:
     duration: Percentiles | None
 
 
-def task_figures(row: Mapping[str, Any]) -> TaskFigures:
+def task_stats(row: Mapping[str, Any]) -> TaskStats:
     latency, duration = _percentiles(row["latency_ms"]), _percentiles(row["duration_ms"])
-    return facts(TaskFigures, row, latency=latency, duration=duration)
+    return facts(TaskStats, row, latency=latency, duration=duration)
 
 
 def _percentiles(found: Mapping[str, int] | None) -> Percentiles | None:
     return None if found is None else Percentiles(**{name: ms / 1000 for name, ms in found.items()})
+
+
+# The names in 0.2.0
+QueueFacts = QueueInfo
+WorkerFacts = WorkerInfo
+LockFacts = LockInfo
+LimitFacts = LimitInfo
+TaskFigures = TaskStats

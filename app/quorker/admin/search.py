@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from quorker.admin import reads
+from quorker.admin.declared_tasks import parameter_names
 from quorker.admin.records import unknown_page
 from quorker.admin.rows import JobRow
 from quorker.client.gateway import QueryRequest
@@ -260,7 +261,7 @@ class _Scanner:
         if args is None or kwargs is None:
             return False
         if row.task not in self._names:
-            self._names[row.task] = self._local_names(row.task)
+            self._names[row.task] = self._local_names(row.task) or (yield from parameter_names(row.task))
         return all(each.is_met(args, kwargs, self._names[row.task]) for each in self._search.where)
 
 

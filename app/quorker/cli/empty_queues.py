@@ -8,7 +8,8 @@ from typing import Final
 
 import trio
 
-from quorker.client.operations import ConnectionHost, all_rows, run_operation
+from quorker.admin import reads
+from quorker.admin.reads import run
 from quorker_core.errors import OperationError
 from quorker_transport.connection import Connection
 
@@ -32,8 +33,8 @@ async def _is_empty(connection: Connection, queues: Sequence[str]) -> bool:
     from a queue to the worker meanwhile."""
     if not await _is_idle(connection):
         return False
-    rows = await run_operation(all_rows(dict, "queues", first=0), ConnectionHost(connection))
-    has_jobs = any(row["name"] in queues and row["length"] and not row["paused"] for row in rows)
+    rows = await run(connection, reads.queues())
+    has_jobs = any(row.name in queues and row.length and not row.paused for row in rows)
     return not has_jobs and await _is_idle(connection)
 
 

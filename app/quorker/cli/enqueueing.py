@@ -10,6 +10,7 @@ import trio
 from cyclopts import Parameter
 
 from quorker.admin import audit, reads
+from quorker.admin.declared_tasks import DeclaredTask, find_task
 from quorker.admin.enqueueing import JobRequest, is_known, new_job
 from quorker.admin.parsing import suggestion
 from quorker.admin.reads import run
@@ -76,6 +77,11 @@ async def enqueue(
     new = new_job(request, local)
     async with client.connect(writes=True) as connection:
         is_checked = job.app is not None or (not job.unchecked and await run(connection, is_known(new.task)))
+        declared = None if local else await run(connection, find_task(task))
+        if declared:
+            new = new_job(request, declared)
+            if why := declared.mismatch(request.args, request.kwargs):
+                print_note(f"the job will fail unless the code changes, because {why}")
         existed: list[bool | None] = []
         (job_id,) = await run(connection, submit_jobs((new,), existed=existed))
         if existed[0]:
@@ -85,7 +91,7 @@ async def enqueue(
                 connection, audit.write(client.actor, f"Enqueue: job {job_id} of {task}", f"/jobs/{job_id}")
             )
         due = await read_back(f"job {job_id} is stored", lambda: _due(connection, job_id, new.queue))
-        _tell_defaults(task, job)
+        _note_unknown_options(task, declared, job)
         if job.wait is not None:
             await _print_result(connection, job_id, client, job.wait)
             return
@@ -119,18 +125,21 @@ def _task_of(app: str, name: str) -> RegisteredTask:
     return tasks[name]
 
 
-def _tell_defaults(task: str, job: EnqueueOptions) -> None:
-    """Without its code, the command does not know the options of the task, for example that it has
-    no retries."""
+def _note_unknown_options(name: str, task: DeclaredTask | None, job: EnqueueOptions) -> None:
+    """Say which options of the task the job may lack, because its code is not at hand."""
     chosen = {
         f"queue {DEFAULT_QUEUE}": job.queue,
         "no timeout": job.job_timeout,
         f"{RetryPolicy().attempts} retries": job.retries,
     }
-    left = [text for text, given in chosen.items() if given is None]
+    left = (
+        [f"no `{each}`" for each in task.unknown]
+        if task
+        else [text for text, given in chosen.items() if given is None]
+    )
     if job.app is None and left:
         print_note(
-            f"the job has {', '.join(left)}: use --app MODULE:app (or QUORKER_APP) to apply the options of {task}"
+            f"the job has {', '.join(left)}: use --app MODULE:app (or QUORKER_APP) to apply the options of {name}"
         )
 
 

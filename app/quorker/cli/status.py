@@ -7,12 +7,12 @@ from dataclasses import asdict
 from typing import Final
 
 from quorker.admin import reads
-from quorker.admin.health import Finding, read_findings
+from quorker.admin.health import read_findings
 from quorker.admin.reads import run
+from quorker.admin.rows import QueueRow
 from quorker.admin.text import age_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import (
-    Fields,
     print_fields,
     print_json,
     print_table,
@@ -24,7 +24,7 @@ from quorker_core.errors import (
     NotApplied,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.member.findings import MEMBER_REJOINING, MEMBER_UNREACHABLE, NO_LEADER
+from quorker_core.member.findings import MEMBER_REJOINING, MEMBER_UNREACHABLE, NO_LEADER, Finding
 from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.connection import Status
@@ -47,9 +47,9 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
     """
     async with client.connect() as connection:
         _require_restored_state(await connection.status())
-        counts = (await connection.query("statistics", {})).value
-        stored = (await connection.query("state_counts", {})).value
-        queues = (await connection.query("queues", {"count": 100, "first": 0})).value
+        counts = await run(connection, reads.statistics())
+        stored = await run(connection, reads.state_counts())
+        queues = (await run(connection, reads.queues(limit=100))).items
         untaken = {} if client.output == "table" else await run(connection, reads.untaken_tasks())
         findings = await read_findings(connection, client)
         found = await connection.status()
@@ -57,7 +57,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         document = {
             "member": asdict(found),
             "jobs": counts,
-            "queues": queues,
+            "queues": [row.reply for row in queues],
             "untaken_tasks": untaken,
             "stored_jobs": {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN},
             "findings": [*map(asdict, findings)],
@@ -103,7 +103,7 @@ def _spare_voters(found: Status, findings: Sequence[Finding]) -> int:
 
 
 def print_status(
-    found: Status, stored: Mapping[str, int], queues: list[Fields], findings: Sequence[Finding]
+    found: Status, stored: Mapping[str, int], queues: Sequence[QueueRow], findings: Sequence[Finding]
 ) -> None:
     age_ms, spare = found.leader_contact_age_ms, _spare_voters(found, findings)
     rejoining = (
@@ -132,11 +132,11 @@ def print_status(
         print()
         rows = [
             (
-                row["name"],
-                row["length"],
-                age_text(row.get("waiting_since_wt")),
-                row["fetched"],
-                f"yes: {row['reason']}" if row["paused"] else "no",
+                row.name,
+                row.length,
+                age_text(row.waiting_since_wt),
+                row.fetched,
+                f"yes: {row.reason}" if row.paused else "no",
             )
             for row in queues
         ]

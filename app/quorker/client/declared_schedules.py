@@ -30,6 +30,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Literal
 
+from quorker.admin.declared_tasks import publish
 from quorker.client.lock_requests import submit_release
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.recurring import managing_app
@@ -48,10 +49,13 @@ VERSIONS_KEPT: Final = 20
 
 @asynccontextmanager
 async def declaring(app: ScheduleHost, connection: Connection) -> AsyncGenerator[None]:
-    """Keep the recurring jobs of the app stored while the block runs. The block starts at once,
-    because the cluster may not have a leader yet."""
+    """Keep the recurring jobs of the app stored while the block runs, and publish its tasks. The
+    block starts at once, because the cluster may not have a leader yet."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_declare, app, connection)
+        nursery.start_soon(
+            _until_answered, lambda: run_operation(publish({**app.tasks}), ConnectionHost(connection))
+        )
         yield
         nursery.cancel_scope.cancel()
 

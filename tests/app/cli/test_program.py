@@ -132,7 +132,6 @@ def test_status_of_a_node(quorker: Quorker) -> None:
 def test_enqueue_with_wait_prints_the_result(quorker: Quorker) -> None:
     shown = ok(
         quorker("job", "enqueue", "send", "42", "--kw", "subject=hello", "--queue", "mail", "--wait", "30"),
-        by_name("send", "no timeout, 10 retries"),
     )
     assert re.fullmatch(JOB_ID.pattern + r"  succeeded: '42 hello'\n", shown)
 
@@ -140,7 +139,7 @@ def test_enqueue_with_wait_prints_the_result(quorker: Quorker) -> None:
 @pytest.mark.slow
 def test_arguments_are_json_or_text(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "thumbnails", "/a b.png", "[64, 128]", "--wait", "30", "-o", "json")
-    found = json.loads(ok(ran, by_name("thumbnails")))
+    found = json.loads(ok(ran))
     assert found["result"] == 2
     details = as_json(quorker("job", "show", found["id"], "-o", "json"))
     assert details["task"] == "thumbnails"
@@ -157,12 +156,20 @@ def test_arguments_are_json_or_text(quorker: Quorker) -> None:
         (("--retries", "0"), "queue default, no timeout"),
     ],
 )
-def test_enqueue_without_app_prints_the_defaults(
+def test_enqueue_of_an_unknown_task_prints_the_defaults(
     quorker: Quorker, given: tuple[str, ...], options: str
 ) -> None:
-    """In its own code, `send` has no retries."""
-    shown = ok(quorker("job", "enqueue", "send", "1", "--delay", "1h", *given), by_name("send", options))
-    ok(quorker("job", "delete", shown[:13]))
+    ran = quorker("job", "enqueue", "future", "--unchecked", "--delay", "1h", *given)
+    assert ran.err.startswith(by_name("future", options))
+    ok(quorker("job", "delete", ran.out[:13]))
+
+
+def test_enqueue_without_app_applies_the_options_and_warns_of_wrong_arguments(quorker):
+    ran = quorker("job", "enqueue", "send", "--delay", "1h")
+    assert "missing a required argument" in ran.err
+    found = as_json(quorker("job", "show", ran.out[:13], "-o", "json"))
+    assert (found["queue"], found["retry"]["attempts"]) == ("mail", 0)
+    ok(quorker("job", "delete", found["id"]))
 
 
 @pytest.mark.parametrize("more", [(), ("--app", "shop:app")])
@@ -205,12 +212,14 @@ def test_failed_job_shows_its_error(quorker: Quorker) -> None:
 
 def test_taken_unique_key_returns_the_delayed_job(quorker: Quorker) -> None:
     options = ("--delay", "10m", "--unique", "k7", "--tag", "a", "--tag", "b", "--unchecked")
-    shown = ok(quorker("job", "enqueue", "send", "7", *options), unchecked("send"))
+    shown = ok(
+        quorker("job", "enqueue", "send", "7", *options), unchecked("send").removeprefix(by_name("send"))
+    )
     assert re.fullmatch(JOB_ID.pattern + r"  scheduled for \d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC\n", shown)
     again = quorker("job", "enqueue", "send", "8", "--unique", "k7", "--app", "shop:app")
     note = f"quorker: no job was created: job {shown[:13]} holds the unique key 'k7'\n"
     assert ok(again, note)[:13] == shown[:13]
-    rows = as_json(quorker("job", "ls", "--state", "scheduled", "--queue", "default", "-o", "json"))
+    rows = as_json(quorker("job", "ls", "--state", "scheduled", "--queue", "mail", "-o", "json"))
     assert [row["id"] for row in rows] == [shown[:13]]
     assert as_json(quorker("job", "show", shown[:13], "-o", "json"))["tags"] == ["a", "b"]
 

@@ -1,0 +1,193 @@
+"""What the cluster knows about the code of each task: its parameters and its options.
+
+The dashboard, the HTTP API and the command line usually run without the app's code. So every worker
+publishes a description of its tasks in a hash of the store when it starts, and the worker that
+started last wins. With it, a search can name a positional argument, and a job that is enqueued by
+name gets the queue, retries and limits of its task.
+
+A description is data, never code. An option whose key only the app's code can compute is left out
+and listed in `unknown`. Default values of parameters are published only if a key needs them.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from inspect import Parameter, Signature
+from string import Formatter
+from typing import Any, Final
+
+from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.operations import Operation
+from quorker.limits import ArgumentKey, Limit, Rate, positional
+from quorker.options import JobSettings
+from quorker.tasks import RegisteredTask
+from quorker.values.checks import in_seconds
+from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
+from quorker_core.jobs.commands.catalogue import SetRangeInHash
+from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy
+
+logger = logging.getLogger("quorker.tasks")
+
+KEY: Final = "quorker:tasks"
+TASKS_AT_A_TIME: Final = 100
+_KEYED_OPTIONS: Final = {"unique_of": "unique", "concurrency": "concurrency", "rate": "rate"}
+_RECORDS: Final[Mapping[str, Callable[..., Any]]] = {
+    each.__name__: each for each in (RetryPolicy, RetentionByEnd, Limit, Rate)
+}
+
+
+@dataclass(frozen=True, slots=True)
+class DeclaredTask:
+    """A task as its workers describe it. `unknown` names the options that need the app's code."""
+
+    name: str
+    signature: Signature
+    options: JobSettings
+    unknown: tuple[str, ...] = ()
+
+    def mismatch(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+        """Return why the task cannot be called with these arguments, or "" if it can."""
+        try:
+            self.signature.bind(*args, **kwargs)
+        except TypeError as error:
+            return f"{self.name}({', '.join(self.signature.parameters)}) cannot be called like this: {error}"
+        return ""
+
+    def accepting_anything(self) -> DeclaredTask:
+        """Return this task for a call that does not fit it, as a newer version of its code might
+        take. Keys cannot be computed from such a call."""
+        named = [
+            Parameter(each.name, Parameter.POSITIONAL_OR_KEYWORD, default=None)
+            for each in positional(self.signature)
+        ]
+        rest = Parameter("_args", Parameter.VAR_POSITIONAL), Parameter("_kwargs", Parameter.VAR_KEYWORD)
+        options, unknown = _without_keys(self.options, is_computable=lambda key: False)
+        return DeclaredTask(self.name, Signature([*named, *rest]), options, self.unknown + unknown)
+
+
+def find_task(name: str) -> Operation[DeclaredTask | None]:
+    """Return the description of a task, or None if no worker has published a readable one."""
+    text = yield QueryRequest("hash_value", {"key": KEY, "field": name})
+    try:
+        return _parse(name, json.loads(text)) if text else None
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
+        logger.warning(
+            "the stored description of task %s is ignored, because it is unreadable: %r", name, error
+        )
+        return None
+
+
+def parameter_names(task: str) -> Operation[list[str]]:
+    """Return the names of a task's positional parameters, or [] if they are unknown."""
+    found = yield from find_task(task)
+    return [each.name for each in positional(found.signature)] if found else []
+
+
+def check_arguments(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[None]:
+    """Raise `InvalidInput` if the task is known and cannot be called with these arguments."""
+    found = yield from find_task(task)
+    if found and (why := found.mismatch(args, kwargs)):
+        raise InvalidInput(why)
+
+
+def publish(tasks: Mapping[str, RegisteredTask]) -> Operation[None]:
+    """Store the descriptions of these tasks. A full store or disk only causes a warning."""
+    descriptions = [(name, _describe(task)) for name, task in tasks.items()]
+    try:
+        for start in range(0, len(descriptions), TASKS_AT_A_TIME):
+            yield Submit(SetRangeInHash(KEY, tuple(descriptions[start : start + TASKS_AT_A_TIME])))
+    except (Rejected, InvalidInput, OutOfSpace) as error:
+        logger.warning(
+            "jobs that are enqueued by name may not get the current options of their tasks: %s", error
+        )
+
+
+# The stored form --------------------------------------------------------------------------------
+
+
+def _describe(task: RegisteredTask) -> str:
+    options, unknown = _without_keys(task.options, partial(_is_computable, task.signature))
+    needed = {name for key in _keys(options).values() for name in _names_in(key)}
+    parameters = [
+        {"name": each.name, "kind": each.kind.name}
+        | ({} if each.default is each.empty else {"default": each.default if each.name in needed else None})
+        for each in task.signature.parameters.values()
+    ]
+    defaults = JobSettings()
+    own = {
+        name: _to_json(value) for name, value in options._asdict().items() if value != getattr(defaults, name)
+    }
+    return json.dumps({"parameters": parameters, "options": own, "unknown": unknown})
+
+
+def _parse(name: str, found: Mapping[str, Any]) -> DeclaredTask:
+    parameters = [
+        Parameter(
+            each["name"], getattr(Parameter, each["kind"]), default=each.get("default", Parameter.empty)
+        )
+        for each in found["parameters"]
+    ]
+    options = {
+        option: _from_json(value)
+        for option, value in found["options"].items()
+        if option in JobSettings._fields
+    }
+    newer = [option for option in found["options"] if option not in options]
+    return DeclaredTask(name, Signature(parameters), JobSettings(**options), (*found["unknown"], *newer))
+
+
+def _to_json(value: Any) -> Any:
+    if isinstance(value, Rate):
+        value = replace(value, per=in_seconds(value.per, "per"))
+    if isinstance(value, Limit | Rate):
+        return {"Rate" if isinstance(value, Rate) else "Limit": asdict(value)}
+    return (
+        {type(value).__name__: value._asdict()} if isinstance(value, RetryPolicy | RetentionByEnd) else value
+    )
+
+
+def _from_json(value: Any) -> Any:
+    if value.__class__ is dict:
+        ((kind, values),) = value.items()
+        return _RECORDS[kind](**{name: _from_json(each) for name, each in values.items()})
+    return tuple(map(_from_json, value)) if value.__class__ is list else value
+
+
+# Keys that are made of arguments ----------------------------------------------------------------
+
+
+def _keys(options: JobSettings) -> dict[str, ArgumentKey]:
+    """Return the key of each option that has one. Concurrency and rate share their key."""
+    limits = {"concurrency": options.concurrency, "rate": options.rate}
+    shared = next((each.key for each in limits.values() if each and each.key), None)
+    keys = {"unique_of": options.unique_of} | {name: shared for name, each in limits.items() if each}
+    return {name: key for name, key in keys.items() if key}
+
+
+def _without_keys(
+    options: JobSettings, is_computable: Callable[[ArgumentKey], bool]
+) -> tuple[JobSettings, tuple[str, ...]]:
+    """Return the options without those whose key cannot be computed, and the names of those."""
+    dropped: dict[str, Any] = {name: None for name, key in _keys(options).items() if not is_computable(key)}
+    remaining = options._replace(**dropped, is_key_removed=options.is_key_removed or "unique_of" in dropped)
+    return remaining, tuple([_KEYED_OPTIONS[name] for name in dropped])
+
+
+def _names_in(key: ArgumentKey) -> list[str]:
+    return [name.partition("[")[0] for _, name, _, _ in Formatter().parse(str(key)) if name]
+
+
+def _is_computable(signature: Signature, key: ArgumentKey) -> bool:
+    """Return whether a key can be made of JSON values, which have no attributes or date formats."""
+    if callable(key) or any(
+        "." in (name or "") or "%" in (form or "") for _, name, form, _ in Formatter().parse(key)
+    ):
+        return False
+    defaults = [each.default for each in signature.parameters.values() if each.name in _names_in(key)]
+    return all(
+        each is Parameter.empty or each is None or type(each) in (str, int, float, bool) for each in defaults
+    )

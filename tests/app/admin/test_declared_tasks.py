@@ -1,0 +1,89 @@
+"""Processes without the code of a task learn its parameters and options from the cluster."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from quorker import NO_RETRY, InvalidInput, Limit, Rate, Retry
+from quorker.admin.declared_tasks import KEY, check_arguments, find_task, publish
+from quorker.admin.enqueueing import JobRequest, prepare_jobs
+from quorker.admin.reads import run
+from quorker.admin.search import search_page
+from quorker.admin.search_language import read_search
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, SetRangeInHash
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+
+pytestmark = pytest.mark.trio
+
+
+async def charge(customer, cents, currency="EUR", *, token="default secret"): ...
+
+
+async def published(app, memory, **options):
+    task, connection = app.task(**options)(charge), memory.connect()
+    await run(connection, publish(app.tasks))
+    return task, connection
+
+
+async def by_name(connection, *args, **options):
+    request = JobRequest(task="charge", args=args, kwargs={}, options=options)
+    return (await run(connection, prepare_jobs([request], None)))[0]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"queue": "payments", "priority": 3, "timeout": "1m", "retry": NO_RETRY, "hide": ["cents", "token"]},
+        {"retry": Retry(max=2, delays=[1, 5], on=[KeyError]), "retention": {"Failed": 60}, "expires": 30},
+        {"unique": "pay:{customer}:{currency}", "unique_for": 60},
+        {"concurrency": Limit(2, key="{customer}"), "rate": Rate(3, per=timedelta(minutes=1), burst=2)},
+        {"mutex": True, "unique": "fixed", "unique_while": "queued"},
+    ],
+)
+async def test_job_by_name_equals_the_job_of_the_code(app, memory, options):
+    task, connection = await published(app, memory, **options)
+    assert await by_name(connection, "ann", 5) == task.new_job("ann", 5)
+    assert await by_name(connection, "ann", 5, queue="other") == task.using(queue="other").new_job("ann", 5)
+    assert "default secret" not in str((await connection.query("hash_entries", {"key": KEY})).value)
+
+
+@pytest.mark.parametrize("key", [lambda customer, cents: customer, "{customer.id}", "{customer:%Y}"])
+async def test_keys_that_need_the_code_are_left_out(app, memory, key):
+    _, connection = await published(
+        app, memory, queue="payments", unique=key, concurrency=Limit(1, key=key), rate="1/s"
+    )
+    job = await by_name(connection, "ann", 5)
+    assert (job.queue, job.unique_key, job.start) == ("payments", "", None)
+    assert (await run(connection, find_task("charge"))).unknown == ("unique", "concurrency", "rate")
+
+
+async def test_call_for_a_newer_version_of_the_task_is_enqueued(app, memory):
+    _, connection = await published(app, memory, queue="payments", unique="{cents}", hide=["customer"])
+    with pytest.raises(InvalidInput, match=r"missing a required argument: 'cents'"):
+        await run(connection, check_arguments("charge", ["ann"], {}))
+    job = await by_name(connection, "ann")
+    assert (job.queue, dict(job.headers)[HIDDEN_HEADER]) == ("payments", "customer 0")
+
+
+async def test_request_cannot_reveal_what_the_task_hides(app, memory):
+    _, connection = await published(app, memory, hide=["cents"])
+    job = await by_name(connection, "ann", 5, hide=["customer"])
+    assert set(dict(job.headers)[HIDDEN_HEADER].split()) == {"customer", "0", "cents", "1"}
+
+
+async def test_search_names_positional_arguments_but_not_hidden_ones(app, memory):
+    task, connection = await published(app, memory, hide=["cents"])
+    ann, _ = await connection.submit(EnqueueJobs((task.new_job("ann", 5), task.new_job("bob", 5))))
+    for text, ids in {"args.customer:ann": [ann], "args.cents:5": []}.items():
+        rows, _ = await run(connection, search_page(read_search(text, 0), 9))
+        assert [row.id for row in rows] == ids
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"parameters": [{"name": "a b", "kind": "x"}]}'])
+async def test_unreadable_description_is_ignored(memory, text):
+    connection = memory.connect()
+    await connection.submit(SetRangeInHash(KEY, (("charge", text),)))
+    assert (await by_name(connection, 1)).queue == "default"

@@ -26,6 +26,7 @@ from quorker.errors import (
     RecurringNotFound,
     ResultNotStored,
     ServerNotFound,
+    WorkerNotFound,
 )
 from quorker.filters import (
     Applied,
@@ -43,7 +44,7 @@ from quorker.filters import (
 from quorker.jobs import JobHandle
 from quorker.limits import Limit, Rate
 from quorker.locks import HeldLock
-from quorker.queues import Queues, Servers
+from quorker.queues import Queues, Servers, Workers
 from quorker.recurring import RecurringJob
 from quorker.retry import NO_RETRY, Retry
 from quorker.runtime import former_names
@@ -113,6 +114,8 @@ __all__ = [
     "Task",
     "TaskGroup",
     "Unknown",
+    "WorkerNotFound",
+    "Workers",
     "current_job",
 ]
 

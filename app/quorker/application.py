@@ -8,7 +8,18 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeGuard, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Literal,
+    ParamSpec,
+    Protocol,
+    TypeGuard,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from quorker.batches import Batch, BatchHandle, Callbacks
 from quorker.calls import Callback, jobs_of
@@ -35,7 +46,7 @@ from quorker.options import (
     JobSettings,
     QueueChoice,
     RunsIn,
-    Workers,
+    WorkerSlots,
     known_options,
     queues_or_none,
     read_options,
@@ -43,7 +54,7 @@ from quorker.options import (
     read_worker_settings,
     taken_options,
 )
-from quorker.queues import Queues, Servers
+from quorker.queues import Queues, Workers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
 from quorker.runtime.app_origin import all_apps
 from quorker.runtime.django_support import connect_from_settings, is_django_project, registered_django_task
@@ -71,8 +82,8 @@ from quorker.tasks import (
     Task,
     TaskDecorator,
     own_name,
-    place_of,
     refuse_method,
+    where_it_runs,
 )
 from quorker.values.checks import (
     Duration,
@@ -94,7 +105,6 @@ if TYPE_CHECKING:  # the less an import of quorker loads, the sooner worker proc
     from pathlib import Path
 
     from quorker.monitoring import Monitoring
-    from quorker.task_groups import TaskGroup
     from quorker.testing import AppUnderTest
     from quorker_transport.member.config import Profile
     from quorker_transport.network.tls import TlsPaths
@@ -106,13 +116,19 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(WorkerHooks):
-    """The tasks of an application, and its calls to the cluster.
+class Includable(Protocol):
+    """Describes a `TaskGroup`, whose module builds on this one."""
 
-    `imports`: modules that register tasks; members, workers and worker processes import them.
-    `payload_bytes_max`: for the arguments of a job, and for its result. `enqueue_timeout`: how long
-    a call that enqueues may wait for the cluster; then it raises `NotApplied` or `Unknown`. By
-    default 5 seconds in web servers, otherwise the timeout of the connection.
+    def add_to(self, app: App) -> None: ...
+
+
+class App(WorkerHooks):
+    """An App holds the tasks of an application, and sends its calls to the cluster.
+
+    `imports` names modules that register tasks. Members, workers and worker processes import them.
+    `payload_bytes_max` limits the size of a job's arguments, and of its result. `enqueue_timeout`
+    is how long a call that enqueues may wait for the cluster before it raises `NotApplied` or
+    `Unknown`. The default is 5 seconds in web servers, and otherwise the timeout of the connection.
 
     `runs_in` is the default for tasks. "asyncio" and "trio" apply to async tasks and hooks, which
     otherwise run on asyncio unless the program uses trio. "thread" and "process" apply to sync
@@ -157,36 +173,41 @@ class App(WorkerHooks):
 
     @property
     def tasks(self) -> Mapping[str, RegisteredTask]:
-        """The registered tasks, by name."""
+        """Return the registered tasks, by name."""
         return MappingProxyType(self._tasks)
 
     @property
     def task_queues(self) -> tuple[str, ...]:
-        """The queues of all tasks in the order of registration, then those of recurring jobs;
-        "default" comes last."""
+        """Return the queues of all tasks in the order of registration, then those of recurring
+        jobs; "default" comes last."""
         named = [task.options.queue for task in self._tasks.values()]
         named += [each.command.job.queue for each in self._declared.values()]
         return tuple(dict.fromkeys([*(name for name in named if name != "default"), "default"]))
 
     @property
     def declared(self) -> Mapping[str, Declaration]:
-        """The recurring jobs that the code declares, by id."""
+        """Return the recurring jobs that the code declares, by id."""
         return MappingProxyType(self._declared)
 
     @property
     def schedules(self) -> Schedules:
-        """The recurring jobs of the cluster: list, create, change, pause and trigger them."""
+        """List, create, change, pause and trigger the recurring jobs of the cluster."""
         return Schedules(self)
 
     @property
     def queues(self) -> Queues:
-        """The queues of the cluster: list, pause, resume and purge them."""
+        """List, pause, resume and purge the queues of the cluster."""
         return Queues(self)
 
     @property
-    def servers(self) -> Servers:
-        """The processes that run jobs: list, pause and resume them."""
-        return Servers(self)
+    def workers(self) -> Workers:
+        """List, pause and resume the workers of the cluster."""
+        return Workers(self)
+
+    @property
+    def servers(self) -> Workers:
+        """This is the former name of `workers`."""
+        return self.workers
 
     @property
     def monitoring(self) -> Monitoring:
@@ -196,7 +217,7 @@ class App(WorkerHooks):
         return Monitoring(self)
 
     def job(self, job_id: str) -> JobHandle[Any]:
-        """The handle of a job by its id, which can come from another process."""
+        """Return the handle of a job by its id, which can come from another process."""
         return JobHandle(checked_option("job id", job_id, bounds.JOB_ID), self)
 
     @overload
@@ -291,8 +312,8 @@ class App(WorkerHooks):
         finally_: Callbacks = None,
         retention: Duration | None = None,
     ) -> Batch:
-        """A block that collects jobs and enqueues them together: `with` it in plain code,
-        `async with` it on trio and asyncio. Returns a `Batch`.
+        """Return a `Batch`, which collects the jobs of a `with` or `async with` block and enqueues
+        them together.
 
         `task.using(batch=b).enqueue(...)` in the block adds a job. The end of the block enqueues
         all jobs and callbacks, however many; if the block raises, it enqueues none. `then` runs
@@ -310,7 +331,7 @@ class App(WorkerHooks):
         return Batch(self, checked_option("batch(name)", name, bounds.NAME), callbacks, kept_ms)
 
     def batch_by_id(self, batch_id: str) -> BatchHandle:
-        """The handle of a batch by its id, which can come from another process."""
+        """Return the handle of a batch by its id, which can come from another process."""
         return BatchHandle(self, checked_option("batch id", batch_id, bounds.BATCH_ID))
 
     def lock(
@@ -321,14 +342,16 @@ class App(WorkerHooks):
         timeout: Duration | None = None,
         on_lost: Callable[[str], object] | None = None,
     ) -> Lock:
-        """A lock of the whole cluster: `with` it in plain code, `async with` it on trio and
-        asyncio. Returns a `HeldLock`.
+        """Return a cluster-wide lock for a `with` or `async with` block, which receives a
+        `HeldLock`.
 
         Locks are granted in the order of the requests. They are not re-entrant: acquiring a lock
-        that you hold waits until `timeout`. `ttl`: the longest time to hold it; without one, the
-        lock lasts as long as this process is connected. `timeout`: how long to wait, 0 to try once,
-        None forever; then `LockTimeout` is raised. `on_lost(reason)`: called on another thread if
-        the lock is lost while you hold it.
+        that you hold waits until `timeout`.
+
+        `ttl` is the longest time to hold the lock. Without it, the lock lasts as long as this
+        process is connected. `timeout` is how long to wait before `LockTimeout` is raised: 0 tries
+        once, and None waits forever. `on_lost(reason)` is called on another thread if the lock is
+        lost while you hold it.
         """
         resource = checked_option("lock(name)", name, bounds.KEY)
         ttl_ms = 0 if ttl is None else milliseconds(ttl, "ttl")
@@ -349,8 +372,8 @@ class App(WorkerHooks):
         self._chains.clear()
 
     def read_result(self, task: str, value: Any) -> Any:
-        """The result, converted to the annotated return type of its task. Plain data if the task is
-        unknown here."""
+        """Convert a result to the annotated return type of its task. The result of a task that this
+        app does not know is returned unchanged."""
         known = self._tasks.get(task)
         return value if known is None else typed_result(known.function, value)
 
@@ -359,7 +382,7 @@ class App(WorkerHooks):
         return self._loops.loop_of(function)
 
     def filters_for(self, task: str) -> FilterChain:
-        """The filters of the app and of the task, in order."""
+        """Return the filters of the app and of the task, in order."""
         chain = self._chains.get(task)
         if chain is None:
             own = self._tasks[task].filters if task in self._tasks else ()
@@ -394,7 +417,7 @@ class App(WorkerHooks):
 
         return register if function is None else register(function)
 
-    def include(self, *groups: TaskGroup) -> None:
+    def include(self, *groups: Includable) -> None:
         """Register the tasks and recurring jobs of each `TaskGroup`, also those that it gets later.
 
         Raises `ConfigurationError` for a name that is taken.
@@ -420,7 +443,7 @@ class App(WorkerHooks):
             self._loops.add_filter(each)
         own = own_name(function)
         name = checked_option("task name", name or own, bounds.TASK)
-        runs_in = place_of(function, name, where, self._runs_in)
+        runs_in = where_it_runs(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
         fields = (self, name, function, runs_in, options, inspect.signature(function), tuple(filters))
         task: RegisteredTask = SyncTask(*fields) if runs_in in BESIDE_LOOPS else AsyncTask(*fields)
@@ -441,13 +464,15 @@ class App(WorkerHooks):
         kwargs: Mapping[str, Any] | None = None,
         **options: Unpack[RecurringOptions],
     ) -> RecurringDecorator:
-        """Run a task on a schedule: `@app.recurring("0 3 * * *", tz="Europe/Berlin")`, above a
-        function or a task, which may be a task of Django.
+        """Run a task on a schedule. Write `@app.recurring("0 3 * * *", tz="Europe/Berlin")` above a
+        function, a task or a Django task.
 
-        `cron`: minute, hour, day of month, month, day of week; with six fields, the first is the
-        second. `id`: by default the name of the task. `args`, `kwargs`: the arguments of each call.
-        The options apply to the enqueued jobs; a function also becomes a task with them. Members
-        and workers store the recurring job when they start. Raises `InvalidInput`, and
+        `cron` has the fields minute, hour, day of month, month and day of week. With six fields,
+        the first one gives the second. `id` defaults to the name of the task. `args` and `kwargs`
+        are the arguments of each job. The options apply to the enqueued jobs, and a function also
+        becomes a task with these options.
+
+        Members and workers store the recurring job when they start. Raises `InvalidInput`, and
         `ConfigurationError` for an id that is taken.
         """
         given = known_options("App.recurring", options, RecurringOptions)
@@ -511,14 +536,14 @@ class App(WorkerHooks):
         election_timeout: Duration | None = None,
         snapshot_mib: int | None = None,
         rejoin: bool = False,
-        workers: Workers | None = None,
+        workers: WorkerSlots | None = None,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
         record: str | Path | None = None,
         shared: bool = True,
         http: str | None = None,
     ) -> ConnectionContext:
-        """Run a member of the cluster in this process: `with` it in plain code, `async with` it on
+        """Run a member of the cluster in this process: `with` it in sync code, `async with` it on
         trio and asyncio. Returns an `OpenConnection`.
 
         `data_dir`: where the member stores its log, default `.quorker/n<node_id>`. `listen`:
@@ -581,14 +606,14 @@ class App(WorkerHooks):
         cluster: str | None = None,
         secret: bytes | str | Path | None = None,
         tls: TlsPaths | None = None,
-        workers: Workers = 0,
+        workers: WorkerSlots = 0,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
         timeout: Duration = CONNECT_SECONDS,
         wait: bool = True,
         http: str | None = None,
     ) -> ConnectionContext:
-        """Connect to the cluster as a client: `with` it in plain code, `async with` it on trio and
+        """Connect to the cluster as a client: `with` it in sync code, `async with` it on trio and
         asyncio. Returns an `OpenConnection`.
 
         `addresses`: "host:port" of one or more members, or "unix:PATH"; those that do not answer
@@ -628,7 +653,7 @@ class App(WorkerHooks):
         inner: Lifespan | None = None,
         outer: Lifespan | None = None,
     ) -> Lifespan:
-        """The lifespan of an ASGI app: `FastAPI(lifespan=app.lifespan(app.node("data")))`.
+        """Return the lifespan of an ASGI app: `FastAPI(lifespan=app.lifespan(app.node("data")))`.
 
         `connection`, by default `app.node()`, is open while the web app runs, and asyncio tasks run
         on the event loop of the server. `outer` is a lifespan that starts before the first job and
@@ -639,11 +664,12 @@ class App(WorkerHooks):
         return lifespan(self, connection or door or self.node(), inner, outer)
 
     def testing(self, *, start: datetime | None = None, queues: Sequence[str] | None = None) -> AppUnderTest:
-        """A cluster for a test, in memory: `with app.testing() as quorker:`, also in async code.
-        See `AppUnderTest`.
+        """Return an in-memory cluster for a test: `with app.testing() as quorker:`. It also works
+        in async code. See `AppUnderTest`.
 
-        `start`: the first instant of its clock (an aware datetime); the default is the same in
-        every test. `queues`: run jobs only from these, default all queues that the code names.
+        `start` is an aware datetime at which its clock begins; the default is the same in every
+        test. `queues` limits the queues whose jobs run; the default is all queues that the code
+        names.
         """
         import_the_rest()
         from quorker.testing import AppUnderTest, open_memory
@@ -655,8 +681,8 @@ class App(WorkerHooks):
 
     @property
     def is_connected(self) -> bool:
-        """Whether this process has an open node, client or test store. A worker process uses the
-        connection that its worker has to the cluster of this app."""
+        """Return whether this process has an open node, client or test store. A worker process uses
+        the connection that its worker has to the cluster of this app."""
         return bool(self._gateways) or self._inherited_gateway() is not None
 
     def connected_cluster(self) -> str:
@@ -715,8 +741,8 @@ class App(WorkerHooks):
         self._gateways.remove(gateway)
 
     def leave_gateways(self) -> None:
-        """In a forked child: the threads of connections stayed in the parent, stores in memory are
-        copied."""
+        """Forget the connections in a forked child, because their threads stayed in the parent.
+        In-memory stores are copied by the fork, and stay usable."""
         here = [gateway for gateway in self._gateways if not isinstance(gateway, LoopGateway)]
         self._left_behind = len(here) < len(self._gateways)
         self._gateways = here
@@ -745,7 +771,7 @@ def _how_to_name_app(target: str) -> str:
 
 
 def load_app(target: str) -> App:
-    """The App at MODULE:app, with its imports done. Raises `ConfigurationError`."""
+    """Return the App at MODULE:app, with its imports done. Raises `ConfigurationError`."""
     app = import_attribute(target)
     if not isinstance(app, App):
         raise ConfigurationError(

@@ -67,7 +67,8 @@ class BatchCounts:
 
 @record
 class BatchFacts:
-    """A batch in a list. `ended`: when its last member finished, None while one is unfinished."""
+    """Describes a batch in a list. `ended` is when its last member finished, or None while a member
+    is unfinished."""
 
     id: str
     name: str
@@ -77,7 +78,7 @@ class BatchFacts:
 
 
 class BatchHandle:
-    """A batch by its id. Methods that begin with `a` are for async code.
+    """Reads and changes a batch by its id. Methods that begin with `a` are for async code.
 
     All raise `BatchNotFound` if the cluster does not know the batch, or no longer.
     """
@@ -91,7 +92,7 @@ class BatchHandle:
 
     @property
     def id(self) -> str:
-        """The id of the batch in the cluster."""
+        """Return the id of the batch in the cluster."""
         return self._id
 
     @property
@@ -100,11 +101,11 @@ class BatchHandle:
 
     @property
     def parent_id(self) -> str:
-        """The `parent_id` of jobs that wait for the batch."""
+        """Return the `parent_id` of jobs that wait for the batch."""
         return BATCH_REFERENCE + self.id
 
     def counts(self) -> BatchCounts:
-        """How many members there are, by outcome."""
+        """Return how many members there are, by outcome."""
         return run_sync(self._host, "batch.acounts()", read_counts(self.id))
 
     async def acounts(self) -> BatchCounts:
@@ -112,10 +113,8 @@ class BatchHandle:
         return await run_async(self._host, read_counts(self.id))
 
     def members(self, *, state: JobState | Sequence[JobState] = ()) -> list[JobHandle[Any]]:
-        """The jobs of the batch in the order in which they were enqueued, without expired ones.
-
-        `state`: only jobs in one of these states.
-        """
+        """Return the jobs of the batch in the order in which they were enqueued, without expired
+        jobs. With `state`, return only jobs in one of these states."""
         operation = read_members(self.id, checked_states("state", state))
         return self._handles(run_sync(self._host, "batch.amembers()", operation))
 
@@ -174,7 +173,7 @@ class BatchHandle:
 
 
 class Batch(BatchHandle):
-    """Made by `app.batch(...)`: `with` it in plain code, `async with` it on trio and asyncio.
+    """Collects the jobs of a `with` or `async with` block. `app.batch(...)` makes it.
 
     In the block, `task.using(batch=b).enqueue(...)` and `b.add(call)` only collect jobs. The end of
     the block enqueues all of them; if the block raises, it enqueues none. Afterwards
@@ -201,14 +200,14 @@ class Batch(BatchHandle):
 
     @property
     def id(self) -> str:
-        """The id of the batch in the cluster, available after the block."""
+        """Return the id of the batch in the cluster, available after the block."""
         if not self._id:
             raise InvalidInput(f"batch {self.name!r} has no id yet: it gets one at the end of its block")
         return self._id
 
     @property
     def is_open(self) -> bool:
-        """Whether its block is running."""
+        """Return whether its block is running."""
         return self._is_open
 
     def add(self, call: Callback[T]) -> JobHandle[T]:
@@ -228,15 +227,15 @@ class Batch(BatchHandle):
         return handle
 
     def collect(self, job: NewJob) -> JobHandle[Any]:
-        """The handle of a job that the end of the block will enqueue."""
+        """Return the handle of a job that the end of the block will enqueue."""
         unmade = cast("JobHost", NotEnqueued(self.name))
         handle: JobHandle[Any] = JobHandle(f"{self._prefix}{len(self._collected)}", unmade)
-        self._collected.append(self._with_parent_by_place(job))
+        self._collected.append(self._with_parent_by_position(job))
         self.jobs.append(handle)
         return handle
 
-    def _with_parent_by_place(self, job: NewJob) -> NewJob:
-        """In one command, a job names its parent by position."""
+    def _with_parent_by_position(self, job: NewJob) -> NewJob:
+        """Return the job with its parent named by position, as jobs of one command do."""
         if not job.parent_id.startswith("#"):
             return job
         if not job.parent_id.startswith(self._prefix):
@@ -341,7 +340,7 @@ def _counts(found: Mapping[str, Any]) -> BatchCounts:
 
 
 def read_batches(limit: int, after: str) -> Operation[Page[BatchFacts]]:
-    """Newest first."""
+    """Return a page of batches, the newest first."""
     cursor = int(after) if after.isascii() and after.isdigit() else None
     if after and cursor is None:
         raise unknown_page(after)
@@ -356,8 +355,8 @@ def read_batches(limit: int, after: str) -> Operation[Page[BatchFacts]]:
 
 
 def read_members(batch_id: str, states: Sequence[str]) -> Operation[list[str]]:
-    """The ids of stored members in these states (() for all), in the order in which they were
-    enqueued."""
+    """Return the ids of stored members in these states (() for all), in the order in which they
+    were enqueued."""
     yield from read_counts(batch_id)
     members = yield from _read_members(batch_id)
     return [
@@ -395,15 +394,16 @@ def read_batch_results(
 
 
 def _members_after(batch_id: str, after: int) -> Operation[dict[str, Any]]:
-    """`rows`, and `next`: where the next page starts, None at the end."""
+    """Return a page of members as `rows`. `next` says where the next page starts, and is None at
+    the end."""
     args = {"batch_id": batch_id, "count": PAGE_ROWS, "newest_first": False, "after": after}
     page: dict[str, Any] = yield QueryRequest("jobs_by_batch", args)
     return page
 
 
 def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
-    """Waits for one page of members after the other. That includes members that join or are
-    requeued in the meantime."""
+    """Wait for one page of members after the other. That includes members that join or are requeued
+    in the meantime."""
     deadline = time.monotonic() + timeout
     while True:
         counts = yield from read_counts(batch_id)
@@ -429,7 +429,7 @@ def _wait_for_members(batch_id: str, deadline: float) -> Operation[None]:
 
 
 def cancel_batch(batch_id: str) -> Operation[int]:
-    """Deletes the members page by page. Returns their number."""
+    """Delete the members page by page. Returns their number."""
     deleted, after = 0, 0
     while after is not None:
         try:

@@ -74,12 +74,12 @@ class Call(Generic[R_co]):
             raise TypeError("calls have no `|`: write first.then(second)")
 
     def following(self, job_id: str, on: After) -> NewJob:
-        """The job as a continuation of an existing one."""
+        """Return the job as a continuation of an existing one."""
         return self.waiting(on)._replace(parent_id=job_id)
 
     def waiting(self, on: After) -> NewJob:
-        """The job as a continuation of one that has no id yet. Raises `InvalidInput` if it is a
-        continuation already."""
+        """Return the job as a continuation of one that has no id yet. Raises `InvalidInput` if it
+        is a continuation already."""
         if self.job.parent_id or self.parent is not None:
             raise InvalidInput(
                 f"the call of {self.job.task} waits for a job already: it can wait for one only. "

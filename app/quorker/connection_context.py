@@ -1,4 +1,4 @@
-"""Opens and closes a node or a client for an app, from trio, asyncio and plain code.
+"""Opens and closes a node or a client for an app, from trio, asyncio and sync code.
 
 On trio it runs in the caller's event loop. Elsewhere it gets a trio loop in its own thread, so that
 a busy app cannot delay its heartbeats. If asyncio code opens it, asyncio tasks still run in the
@@ -77,10 +77,10 @@ class Attachable(ScheduleHost, Registry, AppOrigin, Protocol):
 
 
 class OpenConnection:
-    """An open node or client.
+    """Represents an open member or client.
 
-    `address`: where the member in this process listens, or "". `node_id`: the id of the member that
-    this process is or shares, 0 for a client.
+    `address` is where the member in this process listens, or "" for a client. `node_id` is the id
+    of the member that this process runs or shares, or 0 for a client.
     """
 
     def __init__(
@@ -95,35 +95,37 @@ class OpenConnection:
     def set_address(self, address: str) -> None:
         self.address = address
 
-    def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
+    def report_to(self, monitor: Monitor, settings: WorkerSettings) -> None:
         """Show what its worker does, if it has one."""
         self.monitor = monitor
         if self._worker is not None:
-            monitor.watch_worker(self._worker, plan.slots)
+            monitor.watch_worker(self._worker, settings.slots)
 
     @property
     def running_tasks(self) -> list[str]:
-        """The task of each running job. After closing: those that ignored their cancellation."""
+        """Return the task name of each running job. After closing, these are the jobs that ignored
+        their cancellation."""
         return [grant.task for grant in self._worker.running] if self._worker is not None else []
 
     @property
     def token(self) -> trio.lowlevel.TrioToken:
-        """Of the event loop of the connection."""
+        """Return the trio token of the connection's event loop."""
         return self._gateway.token
 
     @property
     def clients(self) -> OpensClients:
-        """Of the other members, with the credentials of this connection."""
+        """Return an object that connects to other members with the credentials of this
+        connection."""
         return self._gateway.clients
 
     @property
     def connection(self) -> Connection:
-        """For code in the event loop of the connection, which is the caller's only if it was opened
-        on trio."""
+        """Return the underlying connection. Use it only in its own event loop, which is the
+        caller's loop only if it was opened on trio."""
         return self._gateway.connection
 
     def status(self) -> Status:
-        """The state of this member, or of the member that this client talks to."""
+        """Return the state of this member, or of the member that this client talks to."""
         refuse_blocking("await node.astatus()")
         return cast("Status", self._gateway.request_blocking(StatusRequest()))
 
@@ -154,7 +156,7 @@ class SameCluster:
 
 
 NO_MEMBERS: Final = SameCluster("", None, None)
-"""Of a store in memory."""
+"""An in-memory store has no members to connect to."""
 
 
 # ---------------------------------------- opening, on a trio loop
@@ -162,9 +164,9 @@ NO_MEMBERS: Final = SameCluster("", None, None)
 
 @asynccontextmanager
 async def open_member(
-    app: Attachable, config: NodeConfig, plan: WorkerSettings, http: str | None = None
+    app: Attachable, config: NodeConfig, settings: WorkerSettings, http: str | None = None
 ) -> AsyncGenerator[OpenConnection]:
-    """A member in this event loop, or a share of the member in another process of this host.
+    """Open a member in this event loop, or share the member of another process on this host.
 
     While it is open, it stores the recurring jobs that the code declares.
     """
@@ -174,7 +176,7 @@ async def open_member(
     _refuse_in_worker_process(only_connects=False)
     refuse_system()
     app.load_imports()
-    _require_importable_tasks(app, plan)
+    _require_importable_tasks(app, settings)
     from quorker_transport.member.shared_member import open_share
 
     clients = SameCluster(config.cluster, config.secret, config.tls)
@@ -184,7 +186,7 @@ async def open_member(
         attach(
             app,
             share.connection,
-            plan,
+            settings,
             share.address,
             config.node_id,
             clients=clients,
@@ -194,7 +196,7 @@ async def open_member(
     ):
         share.tell_address(opened.set_address)
         if monitor is not None:
-            opened.report_to(monitor, plan)
+            opened.report_to(monitor, settings)
         yield opened
 
 
@@ -205,7 +207,7 @@ async def open_client_connection(
     cluster: str,
     secret: bytes | str | Path | None,
     tls: TlsPaths | None,
-    plan: WorkerSettings,
+    settings: WorkerSettings,
     timeout: float,
     http: str | None = None,
     *,
@@ -214,17 +216,18 @@ async def open_client_connection(
     shares_http: bool = False,
     enqueue_seconds: float | None = None,
 ) -> AsyncGenerator[OpenConnection]:
-    """A client in this event loop. `wait`, `tells`: see `open_client`. `enqueue_seconds`: see
-    `LoopGateway`. `shares_http`: other processes may have the same `http` address.
+    """Open a client in this event loop. `open_client` explains `wait` and `warns`, and
+    `LoopGateway` explains `enqueue_seconds`. With `shares_http`, other processes may use the same
+    `http` address.
 
     A client that runs jobs also stores the recurring jobs that the code declares. Other clients do
     not, so that a script on a laptop cannot change the schedules of a cluster.
     """
-    _refuse_in_worker_process(only_connects=not plan.slots)
-    if plan.slots:
+    _refuse_in_worker_process(only_connects=not settings.slots)
+    if settings.slots:
         refuse_system()
         app.load_imports()
-    _require_importable_tasks(app, plan)
+    _require_importable_tasks(app, settings)
     from quorker_transport.client.client import open_client
 
     opening = open_client(
@@ -244,21 +247,21 @@ async def open_client_connection(
         if pages is None
         else (pages.serve_when_free if shares_http else pages.serve)() as monitor,
         opening as connection,
-        _direct_sender(connection, plan) as direct,
+        _direct_sender(connection, settings) as direct,
         attach(
             app,
             connection,
-            plan,
+            settings,
             clients=SameCluster(cluster, secret, tls),
             enqueue_seconds=enqueue_seconds,
             driver=connection.driver,
             direct=direct,
         ) as opened,
-        declaring(app, connection) if plan.slots else nullcontext(),
+        declaring(app, connection) if settings.slots else nullcontext(),
     ):
         if monitor is not None:
             monitor.watch_client(connection)
-            opened.report_to(monitor, plan)
+            opened.report_to(monitor, settings)
         yield opened
 
 
@@ -272,11 +275,11 @@ def _driver_of(connection: Connection) -> SessionDriver | None:
 
 
 @asynccontextmanager
-async def _direct_sender(client: Client, plan: WorkerSettings) -> AsyncGenerator[DirectSender | None]:
+async def _direct_sender(client: Client, settings: WorkerSettings) -> AsyncGenerator[DirectSender | None]:
     """Let sync callers send from their own thread, if the event loop runs only this client."""
     from quorker_transport.client.direct_sender import DirectSender
 
-    if plan.slots or threading.current_thread().name != THREAD_NAME:
+    if settings.slots or threading.current_thread().name != THREAD_NAME:
         yield None
         return
     sender = DirectSender(client)
@@ -285,7 +288,8 @@ async def _direct_sender(client: Client, plan: WorkerSettings) -> AsyncGenerator
 
 
 def _monitor(address: str) -> Monitor:
-    """Raises `ConfigurationError` without the packages of the extra `metrics`."""
+    """Return the server for health checks and metrics. Raises `ConfigurationError` without the
+    extra `metrics`."""
     try:
         from quorker.telemetry.monitor import Monitor
     except ModuleNotFoundError as error:
@@ -296,7 +300,8 @@ def _monitor(address: str) -> Monitor:
 
 
 def client_name() -> str:
-    """A name that no other client has: opening a session ends older sessions of the same name."""
+    """Return a name that no other client has: opening a session ends older sessions of the same
+    name."""
     return f"{platform.node()[:100]}:{os.getpid()}:{os.urandom(4).hex()}"
 
 
@@ -304,7 +309,7 @@ def client_name() -> str:
 async def attach(
     app: Attachable,
     connection: Connection,
-    plan: WorkerSettings,
+    settings: WorkerSettings,
     address: str = "",
     node_id: int = 0,
     *,
@@ -313,7 +318,7 @@ async def attach(
     driver: SessionDriver | None = None,
     direct: DirectSender | None = None,
 ) -> AsyncGenerator[OpenConnection]:
-    """Connect the app while the block runs, and run jobs if the plan has slots. `enqueue_seconds`:
+    """Connect the app while the block runs, and run jobs if there are slots. `enqueue_seconds`:
     see `LoopGateway`; that of the app overrides it."""
     enable_own_loggers()
     async with trio.open_nursery() as nursery:
@@ -328,11 +333,11 @@ async def attach(
         )
         app.add_gateway(gateway)
         try:
-            if plan.slots and not node_id:  # a member knows itself
+            if settings.slots and not node_id:  # a member knows itself
                 from quorker.worker.self_report import report_worker
 
                 nursery.start_soon(report_worker, connection)
-            async with _worker(gateway, app, plan) as worker:
+            async with _worker(gateway, app, settings) as worker:
                 yield OpenConnection(gateway, address, node_id, worker)
         finally:
             app.remove_gateway(gateway)
@@ -340,17 +345,18 @@ async def attach(
 
 
 def _worker(
-    gateway: LoopGateway, app: Attachable, plan: WorkerSettings
+    gateway: LoopGateway, app: Attachable, settings: WorkerSettings
 ) -> AbstractAsyncContextManager[Worker | None]:
-    if not plan.slots:
+    if not settings.slots:
         return nullcontext()
     from quorker.worker.worker import open_worker
 
-    return open_worker(gateway, app, plan)
+    return open_worker(gateway, app, settings)
 
 
 def _refuse_in_worker_process(*, only_connects: bool) -> None:
-    """A task or a hook may open a client, for example to reach another cluster."""
+    """Raise if a worker process opens a member or a worker. A task or a hook may open a client, for
+    example to reach another cluster."""
     process = inherited_gateways()
     if process is not None and process.is_importing:
         raise OpenedDuringImport(
@@ -363,9 +369,9 @@ def _refuse_in_worker_process(*, only_connects: bool) -> None:
         )
 
 
-def _require_importable_tasks(app: Attachable, plan: WorkerSettings) -> None:
-    """Finds out before any job arrives whether worker processes can import the tasks."""
-    for task in app.tasks.values() if plan.slots else ():
+def _require_importable_tasks(app: Attachable, settings: WorkerSettings) -> None:
+    """Find out before any job arrives whether worker processes can import the tasks."""
+    for task in app.tasks.values() if settings.slots else ():
         if task.runs_in == "process":
             locate_function(task.function, task.name)
 
@@ -376,10 +382,11 @@ Open: TypeAlias = Callable[[], AbstractAsyncContextManager[OpenConnection]]
 
 
 class ConnectionContext:
-    """`with` it in plain code, `async with` it on trio or asyncio. Returns an `OpenConnection`.
+    """Opens a member or a client for a `with` or `async with` block, which receives an
+    `OpenConnection`.
 
-    `open_at_once`: opens it without waiting for the cluster; by default, `open_on_trio` does not
-    wait either. `client_settings` describes the cluster of a client, and is None for a member.
+    `open_at_once` opens it without waiting for the cluster, and defaults to `open_on_trio`.
+    `client_settings` describes the cluster of a client, and is None for a member.
     """
 
     def __init__(
@@ -398,7 +405,7 @@ class ConnectionContext:
         self._thread: LoopThread | None = None
 
     def without_waiting(self) -> ConnectionContext:
-        """The same for a web server, which starts although the cluster is away."""
+        """Return a context that opens even if the cluster is unreachable, as a web server needs."""
         return ConnectionContext(self._open_at_once, made_by=self._made_by)
 
     def __enter__(self) -> OpenConnection:
@@ -461,7 +468,7 @@ class LoopThread:
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
 
     def start(self) -> OpenConnection:
-        """Returns once it is open; raises what opening raises. If interrupted, leaves nothing
+        """Return once it is open; raises what opening raises. If interrupted, leaves nothing
         open."""
         try:
             self._begin()
@@ -521,7 +528,7 @@ class LoopThread:
             raise self._error
 
     def _abandon(self) -> None:
-        """Nobody waits for the opening any more."""
+        """Stop opening the connection, because nobody waits for it any more."""
         if not self._opened.cancel():  # it ended at the same moment
             self._run_there(self._stop.set)
 
@@ -571,7 +578,8 @@ class LoopThread:
             self._closed.set_result(None)
 
     def _fail(self, error: BaseException) -> None:
-        """`stop` raises the error, but that may be much later."""
+        """Keep the error for `stop` to raise, and log it now, because `stop` may come much
+        later."""
         self._error = found = sole_member(error)
         if not self._stop.is_set():
             why = error_line(type_names(type(found))[0], str(found))

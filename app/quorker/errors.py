@@ -9,7 +9,7 @@ QuorkerError
 ├── JobCancelled               the job was deleted
 ├── JobNotFound                no such job: never enqueued here, or expired
 ├── RecurringNotFound          no recurring job has this id
-├── ServerNotFound             no process of this name is connected
+├── WorkerNotFound             no worker of this name is connected
 ├── JobPending                 (a TimeoutError) the job did not finish in time
 ├── BatchNotFound              no such batch: never created here, or expired
 ├── BatchPending               (a TimeoutError) the batch did not finish in time
@@ -90,10 +90,14 @@ class RecurringNotFound(QuorkerError):
     exit_code = EXIT_CORRUPT
 
 
-class ServerNotFound(QuorkerError):
-    """No process of this name is connected to this cluster."""
+class WorkerNotFound(QuorkerError):
+    """No worker of this name is connected to this cluster."""
 
     exit_code = EXIT_CORRUPT
+
+
+ServerNotFound = WorkerNotFound
+"""This is the former name of `WorkerNotFound`."""
 
 
 class JobPending(QuorkerError, TimeoutError):
@@ -121,7 +125,7 @@ class LockTimeout(QuorkerError, TimeoutError):
 
 
 class LockLost(QuorkerError):
-    """Another process may have the lock. `name`: that of the lock. `reason`: why it was lost."""
+    """Another process may have the lock `name`. `reason` says why the lock was lost."""
 
     def __init__(self, name: str, reason: str) -> None:
         super().__init__(name, reason)

@@ -47,11 +47,11 @@ R_co = TypeVar("R_co", covariant=True)
 Expected = JobState | Sequence[JobState]
 Change: TypeAlias = DeleteJob | RequeueJob | RescheduleJob
 ReadResult: TypeAlias = Callable[[str, Any], Any]
-"""Called with the name of a task and a plain result: returns what the task is annotated to
-return."""
+"""Takes the name of a task and a decoded result, and converts the result to the task's return
+type."""
 
 WAIT_SECONDS: Final = 60.0
-SERVERS_ASKED: Final = 500
+WORKERS_READ_MAX: Final = 500
 
 
 _INSTEAD: Final = {
@@ -64,8 +64,8 @@ _INSTEAD: Final = {
 
 @record
 class JobHandle(Generic[R_co]):
-    """A job by its id. Two handles of one job are equal. Methods that begin with `a` are for async
-    code.
+    """Reads and changes a job by its id. Two handles of one job are equal. Methods that begin with
+    `a` are for async code.
 
     All raise `JobNotFound` for an id that the cluster does not know, and `NotApplied` or `Unknown`
     when no answer came.
@@ -85,8 +85,8 @@ class JobHandle(Generic[R_co]):
             raise no_attribute(self, name, _INSTEAD.get(name, ""))
 
     def state(self) -> str:
-        """One of "Enqueued", "Scheduled", "Awaiting", "Processing", "Succeeded", "Failed",
-        "Deleted", "Quarantined". A failed job that will be retried is Scheduled."""
+        """Return "Enqueued", "Scheduled", "Awaiting", "Processing", "Succeeded", "Failed",
+        "Deleted" or "Quarantined". A failed job that will be retried is Scheduled."""
         return run_sync(self.host, "job.astate()", job_state(self.id))
 
     async def astate(self) -> str:
@@ -94,7 +94,7 @@ class JobHandle(Generic[R_co]):
         return await run_async(self.host, job_state(self.id))
 
     def result(self, timeout: Duration = WAIT_SECONDS) -> R_co:
-        """What the task returned. Waits up to `timeout` for the job to finish.
+        """Wait up to `timeout` for the job to finish, and return what its task returned.
 
         Raises `JobFailed`, `JobCancelled`, or when the time is up `JobPending` (a TimeoutError)
         with the current state of the job.
@@ -111,8 +111,8 @@ class JobHandle(Generic[R_co]):
         return result
 
     def progress(self) -> Progress | None:
-        """The last `current_job.progress(...)` of the job, up to a second late; None if there was
-        none."""
+        """Return the last `current_job.progress(...)` of the job, up to a second late; None if
+        there was none."""
         return job_progress(run_sync(self.host, "job.aprogress()", _journal(self.id)))
 
     async def aprogress(self) -> Progress | None:
@@ -120,7 +120,7 @@ class JobHandle(Generic[R_co]):
         return job_progress(await run_async(self.host, _journal(self.id)))
 
     def log(self, *, after: int = 0) -> JobLog:
-        """The log lines of the job with a number above `after`, oldest first, up to a second
+        """Return the log lines of the job with a number above `after`, oldest first, up to a second
         late."""
         return job_log(run_sync(self.host, "job.alog()", _journal(self.id, after)))
 
@@ -138,9 +138,10 @@ class JobHandle(Generic[R_co]):
         return await run_async(self.host, change_job(DeleteJob(self.id, UNFINISHED)))
 
     def delete(self, *, expected: Expected = ()) -> bool:
-        """Delete the job in any state; a running job is stopped. It is kept for its retention.
+        """Delete the job in any state, and return whether it changed. A running job is stopped. The
+        deleted job is kept for its retention.
 
-        `expected`: only in one of these states. Returns whether it changed.
+        With `expected`, the job is deleted only if it is in one of these states.
         """
         return run_sync(self.host, "job.adelete()", change_job(self._deletion(expected)))
 
@@ -149,10 +150,10 @@ class JobHandle(Generic[R_co]):
         return await run_async(self.host, change_job(self._deletion(expected)))
 
     def requeue(self, *, expected: Expected = ()) -> bool:
-        """Put the job at the tail of its queue. If it had finished, it gets all its attempts again.
+        """Put the job at the tail of its queue, and return whether it changed; a job that is
+        already enqueued does not change. A job that had finished gets all its attempts again.
 
-        `expected`: only in one of these states. Returns whether it changed; an enqueued job does
-        not.
+        With `expected`, the job is requeued only if it is in one of these states.
         """
         return run_sync(self.host, "job.arequeue()", change_job(self._requeueing(expected)))
 
@@ -163,10 +164,10 @@ class JobHandle(Generic[R_co]):
     def reschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
     ) -> bool:
-        """Start the job after `delay`, or at the instant `at` (an aware datetime). Give one of
-        them.
+        """Start the job either after `delay` or at the aware datetime `at`, and return whether it
+        changed.
 
-        `expected`: only in one of these states. Returns whether it changed.
+        With `expected`, the job is rescheduled only if it is in one of these states.
         """
         change = change_job(self._rescheduling(delay, at, expected))
         return run_sync(self.host, "job.areschedule(...)", change)
@@ -209,7 +210,7 @@ def job_state(job_id: str) -> Operation[str]:
 
 
 def read_job(job_id: str, query: str = "job", **args: Any) -> Operation[dict[str, Any]]:
-    """The answer to a query about one job. Raises `JobNotFound`."""
+    """Return the answer to a query about one job. Raises `JobNotFound`."""
     found: dict[str, Any] | None = yield from read_anywhere(query, {"job_id": job_id, **args})
     if found is None:
         raise no_such_job(job_id)
@@ -226,7 +227,7 @@ def _journal(job_id: str, after: int = 0) -> Operation[dict[str, Any]]:
 
 
 def change_job(command: Change) -> Operation[bool]:
-    """Returns whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
+    """Return whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
     try:
         return bool((yield Submit(command)))
     except Rejected as refused:
@@ -245,7 +246,7 @@ def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
 
 
 def _wait(job_id: str, timeout: float) -> Operation[dict[str, Any]]:
-    """The job after the wait. Raises `JobPending`, which says what is known of an unfinished
+    """Return the job after the wait. Raises `JobPending`, which says what is known of an unfinished
     job."""
     try:
         yield wait_finished(job_id, timeout)
@@ -255,18 +256,20 @@ def _wait(job_id: str, timeout: float) -> Operation[dict[str, Any]]:
         if found["state"] in ENDED:
             return found
         is_stuck = found["state"] == ENQUEUED and not (yield from is_served(found["queue"]))
-        hint = ", from which no server takes jobs" if is_stuck else ""
+        hint = ", from which no worker takes jobs" if is_stuck else ""
         raise JobPending(f"{pending}; {known_text(found, hint)}") from None
 
 
 def wait_finished(job_id: str, timeout: float) -> WaitFinished:
-    """By the job that runs here, if there is one."""
+    """Return the request to wait for a job. If the caller is itself a job, its slot may be lent
+    meanwhile."""
     waiting = current_job.get()
     return WaitFinished(job_id, timeout, waiting.queue if waiting else "")
 
 
 def _read_pending(job_id: str, pending: JobPending) -> Operation[dict[str, Any]]:
-    """If the store does not answer, the caller still learns that the time was up."""
+    """Read a job after the wait timed out. If the store does not answer, the caller still learns
+    that the time was up."""
     try:
         return (yield from read_job(job_id, "job_details"))
     except JobNotFound:
@@ -276,7 +279,7 @@ def _read_pending(job_id: str, pending: JobPending) -> Operation[dict[str, Any]]
 
 
 def result_of(found: Mapping[str, Any], read: ReadResult) -> Operation[Any]:
-    """The result of a finished job. Raises `JobFailed` or `JobCancelled`."""
+    """Return the result of a finished job. Raises `JobFailed` or `JobCancelled`."""
     job_id = found["id"]
     if found["state"] == "Succeeded":
         return read(found["task"], decode_result(found["result"] or b""))
@@ -307,15 +310,15 @@ class Parent:
     def result(self) -> Any:
         """See `CurrentJob.parent_result`."""
         refuse_blocking("await current_job.aparent_result()")
-        return run_operation_sync(self._plan(), self._gateway)
+        return run_operation_sync(self._reading(), self._gateway)
 
     async def aresult(self) -> Any:
         """Like `result`, for async code."""
-        return await run_operation(self._plan(), self._gateway)
+        return await run_operation(self._reading(), self._gateway)
 
-    def _plan(self) -> Operation[Any]:
-        """Never waits: the parent finished before this job was granted, and a linearizable read
-        sees that."""
+    def _reading(self) -> Operation[Any]:
+        """Read the parent's result without waiting. The parent finished before this job was
+        granted, and a linearizable read sees that."""
         job_id, parent_id = self._grant.job_id, self._grant.parent_id
         if not parent_id or parent_id.startswith(GATE_PREFIX):
             raise InvalidInput(f"job {job_id} has waited for no other job: it has no parent")
@@ -337,19 +340,19 @@ class Parent:
 
 
 def is_served(queue: str) -> Operation[bool]:
-    """Whether a server takes jobs from this queue. True if that is unknown."""
+    """Return whether a worker takes jobs from this queue, or True if that is unknown."""
     try:
-        sessions = yield QueryRequest("sessions", {"start": 0, "count": SERVERS_ASKED})
+        sessions = yield QueryRequest("sessions", {"start": 0, "count": WORKERS_READ_MAX})
         announced = yield QueryRequest("servers", {})
     except QuorkerError:
         return True
-    return len(sessions) == SERVERS_ASKED or servers_of(queue, sessions, announced) > 0
+    return len(sessions) == WORKERS_READ_MAX or workers_of(queue, sessions, announced) > 0
 
 
-def servers_of(
+def workers_of(
     queue: str, sessions: Iterable[Mapping[str, Any]], announced: Iterable[Mapping[str, Any]]
 ) -> int:
-    """How many servers take jobs from a queue; paused ones count too.
+    """Return how many workers take jobs from a queue, including paused workers.
 
     `sessions` and `announced` are the answers to the queries `sessions` and `servers`: the latter
     lists programs that use the storage API.
@@ -361,7 +364,7 @@ def servers_of(
 def slots_for(
     queue: str, sessions: Iterable[Mapping[str, Any]], announced: Iterable[Mapping[str, Any]]
 ) -> int:
-    """How many jobs of a queue its servers can run at a time, if they run no others."""
+    """Return how many jobs of a queue its workers can run at a time, if they run no other jobs."""
     own: list[int] = [
         row["slots_by_queue"].get(queue, row["slots"]) for row in sessions if queue in row["queues"]
     ]
@@ -370,8 +373,8 @@ def slots_for(
 
 
 def known_text(found: Mapping[str, Any], hint: str = "") -> str:
-    """The state of an unfinished job, from a reply to `job_details`: `it is Scheduled, retry 1 of
-    10 at 2027-01-01 12:00:00 UTC; last failure: ...`. `hint` follows the state."""
+    """Return the state of an unfinished job, from a reply to `job_details`: `it is Scheduled, retry
+    1 of 10 at 2027-01-01 12:00:00 UTC; last failure: ...`. `hint` follows the state."""
     lease, parent, error = found["lease"], found["parent"], found["error"]
     match found["state"]:
         case "Scheduled" if found["due_wt"]:

@@ -68,7 +68,8 @@ class Rate:
 
 
 def read_rate(value: Any) -> Rate:
-    """A `Rate`, or its text: "10/s", "100/m", "1/30s". Raises `InvalidInput`."""
+    """Return the `Rate` for a rate or its text, such as "10/s" or "1/30s". Raises
+    `InvalidInput`."""
     if isinstance(value, Rate):
         return value
     found = _RATE.fullmatch(value.strip()) if isinstance(value, str) else None
@@ -80,7 +81,7 @@ def read_rate(value: Any) -> Rate:
 
 
 def read_limit(value: Limit | int) -> Limit:
-    """Raises `InvalidInput`."""
+    """Return the `Limit` for a limit or a number. Raises `InvalidInput`."""
     if isinstance(value, Limit):
         return value
     return Limit(checked_option("concurrency", value, _LIMIT))
@@ -104,20 +105,20 @@ class StartPlan:
 
     @property
     def fixed(self) -> StartRules | None:
-        """The rules of every job, if they do not depend on arguments."""
+        """Return the rules of every job, if they do not depend on arguments."""
         if self.key is None:
             return self.rules._replace(key=self.group if self.rules.limit or self.rules.rate else "")
         return None
 
     def rules_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> StartRules:
-        """The rules of a valid call. Raises `InvalidInput` if its key cannot be made."""
+        """Return the rules of a valid call. Raises `InvalidInput` if its key cannot be made."""
         assert self.key is not None
         text = f"{self.group}/{self.key.key_of(args, kwargs)}"
         return self.rules._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
 
 
 def _one_of(task: str, what: str, of_limit: Any, of_rate: Any) -> Any:
-    """A job has one key, so a limit and a rate share their key and group."""
+    """Return the key or group that a limit and a rate share, because a job has only one."""
     if of_limit and of_rate and of_limit != of_rate:
         raise InvalidInput(
             f"task {task}: its concurrency has the {what} {of_limit!r}, its rate {of_rate!r}; a job has one limit key, so "
@@ -134,7 +135,8 @@ def start_plan(
     expires_ms: int,
     expires_wt: int,
 ) -> StartPlan | None:
-    """None if nothing limits the jobs. Raises `InvalidInput`."""
+    """Return how a task's jobs get their start rules, or None if nothing limits them. Raises
+    `InvalidInput`."""
     if concurrency is None and rate is None and not expires_ms and not expires_wt:
         return None
     rules = StartRules(
@@ -181,7 +183,8 @@ class KeyMaker:
         self._check_template(self.key)
 
     def key_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-        """The key of a valid call. Raises `InvalidInput` if it cannot be made of the arguments."""
+        """Return the key of a valid call. Raises `InvalidInput` if it cannot be made of the
+        arguments."""
         try:
             if isinstance(self.key, str):
                 return self.key.format_map(self._by_name(args, kwargs))
@@ -228,7 +231,7 @@ def _is_text(key: object) -> bool:
 
 
 def _with_keywords(bound: inspect.BoundArguments, signature: inspect.Signature) -> dict[str, Any]:
-    """All arguments by name, also those in `**kwargs`."""
+    """Return all arguments by name, also those in `**kwargs`."""
     found = dict(bound.arguments)
     for name, parameter in signature.parameters.items():
         if parameter.kind is parameter.VAR_KEYWORD:
@@ -237,7 +240,8 @@ def _with_keywords(bound: inspect.BoundArguments, signature: inspect.Signature) 
 
 
 def template_of(text: str, signature: inspect.Signature) -> str | None:
-    """A text that may contain data, such as JSON, as a format string; None if it has no field.
+    """Return a text that may contain data, such as JSON, as a format string; None if it has no
+    field.
 
     A name in braces is a field; doubled braces stand for single ones. All other braces are text.
     """
@@ -257,6 +261,6 @@ def template_of(text: str, signature: inspect.Signature) -> str | None:
 
 
 def positional(signature: inspect.Signature) -> list[inspect.Parameter]:
-    """The parameters that accept positional arguments, without `*args`."""
+    """Return the parameters that accept positional arguments, without `*args`."""
     kinds = inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD
     return [each for each in signature.parameters.values() if each.kind in kinds]

@@ -1,4 +1,4 @@
-"""`app.lock(...)`: a lock of the whole cluster around a block of plain, trio or asyncio code."""
+"""`app.lock(...)` holds a cluster-wide lock around a block of sync, asyncio or trio code."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorker.client.gateway import (
     async_library,
     refuse_blocking,
 )
-from quorker.client.lock_requests import WATCH_SECONDS, Held, Hold, LockRequest, OnLost, tell_lost, why_over
+from quorker.client.lock_requests import WATCH_SECONDS, Held, Hold, LockRequest, OnLost, notify_lost, why_over
 from quorker.client.operations import Host, Operation, run_operation, run_operation_sync
 from quorker.errors import LockLost
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
@@ -23,7 +23,7 @@ from quorker_transport.clock import monotonic_ms
 
 
 class HeldLock:
-    """What `with app.lock(...)` returns.
+    """Represents a lock while a `with app.lock(...)` block holds it.
 
     `fence` is greater than that of every earlier holder. Pass it to the systems that the block
     writes to, and let them refuse smaller ones: a frozen process may not know yet that its lock is
@@ -33,7 +33,7 @@ class HeldLock:
     def __init__(self, name: str, fence: int, ask_lost: Callable[[], str]) -> None:
         self.name = name
         self.fence = fence
-        self._ask_lost = ask_lost
+        self._read_loss = ask_lost
         self._lost = ""
 
     def __repr__(self) -> str:
@@ -41,13 +41,14 @@ class HeldLock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether another process may have the lock. Sends no request; once True it stays True."""
+        """Return whether another process may have the lock. Sends no request; once True it stays
+        True."""
         self.see_lost()
         return bool(self._lost)
 
     def see_lost(self) -> None:
         """Remember the loss, if the lock is lost."""
-        self._lost = self._lost or self._ask_lost()
+        self._lost = self._lost or self._read_loss()
 
     def check(self) -> None:
         """Raise `LockLost` if the lock is lost. Call it before each step that needs the lock."""
@@ -55,19 +56,19 @@ class HeldLock:
             raise LockLost(self.name, self._lost)
 
     def end(self, reason: str, error: BaseException | None) -> None:
-        """At the end of the block. Raises `LockLost` if the lock was lost, unless that would hide
-        the error of the block."""
+        """End the block. Raises `LockLost` if the lock was lost, unless that would hide the block's
+        own error."""
         self._lost = reason or self._lost
         if self._lost and error is None:
             raise LockLost(self.name, self._lost)
 
 
 class Lock:
-    """Made by `app.lock(...)`, for one block at a time."""
+    """Holds a lock during one block at a time. `app.lock(...)` makes it."""
 
     def __init__(self, host: Host, wish: LockRequest, on_lost: OnLost | None) -> None:
         self._host = host
-        self._wish = wish
+        self._request = wish
         self._on_lost = on_lost
         self._held: HeldLock | None = None
         self._gateway: Gateway
@@ -91,7 +92,7 @@ class Lock:
     def _take(self, gateway: Gateway) -> Operation[HeldLock]:
         if self._held is not None:
             raise InvalidInput(
-                f"this lock of {self._wish.resource} is in use: make another one with app.lock(...)"
+                f"this lock of {self._request.resource} is in use: make another one with app.lock(...)"
             )
         if isinstance(gateway, LoopGateway):
             self._held = yield from self._take_on_loop(gateway)
@@ -106,8 +107,8 @@ class Lock:
         held.end(reason, error)
 
     def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:
-        """The loop of the connection watches the lock."""
-        hold, name = Hold(self._wish, self._on_lost), self._wish.resource
+        """Take the lock, and let the event loop of the connection watch it."""
+        hold, name = Hold(self._request, self._on_lost), self._request.resource
         holding = gateway.start(HoldLock(hold))
         holding.future.add_done_callback(hold.on_ended)
         try:
@@ -130,9 +131,10 @@ class Lock:
         return HeldLock(name, held.token, why_lost)
 
     def _take_alone(self, gateway: Gateway) -> Operation[HeldLock]:
-        """For worker processes and in-memory stores, where no event loop watches the lock."""
-        name = self._wish.resource
-        held = Held(*(yield TakeLock(self._wish)))
+        """Take the lock in a worker process or an in-memory store, where no event loop watches
+        it."""
+        name = self._request.resource
+        held = Held(*(yield TakeLock(self._request)))
         lock = HeldLock(name, held.token, lambda: gateway.why_lost(name, held))
         watch = LockWatch(name, held, self._on_lost)
 
@@ -176,4 +178,4 @@ class LockWatch:
             if self._ended.wait(min(max(left, 0.0), WATCH_SECONDS)):
                 return
         if not self._ended.is_set():
-            tell_lost(self._on_lost, self._resource, reason)
+            notify_lost(self._on_lost, self._resource, reason)

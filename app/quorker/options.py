@@ -83,7 +83,7 @@ class JobSettings(NamedTuple):
     hide: tuple[str, ...] = ()  # see `quorker.values.hidden`
 
     def new_job(self, task: str, args: bytes) -> NewJob:
-        """The job of an encoded call."""
+        """Return the job of an encoded call."""
         fields: dict[str, Any] = dict(zip(_SHARED, _shared_values(self), strict=True))
         hidden = ((HIDDEN_HEADER, " ".join(self.hide)),) if self.hide else ()
         fields["headers"] = self.retry_headers + hidden + self.headers
@@ -103,7 +103,8 @@ _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
 
 
 def known_options(function: str, given: Mapping[str, Any], known: Any) -> dict[str, Any]:
-    """The keywords of a function as a `TypedDict`. Refuses unknown ones like Python does."""
+    """Return the keyword arguments as a dict. Raises `TypeError`, as Python does, for a name that
+    the `TypedDict` `known` lacks."""
     for name in given:
         if name not in known.__optional_keys__:
             advice = f": {ELSEWHERE[name]}" if name in ELSEWHERE else ""
@@ -131,12 +132,12 @@ ELSEWHERE: Final[Mapping[str, str]] = {
 
 
 def taken_options(given: dict[str, Any], kind: Any) -> dict[str, Any]:
-    """Removes the options of one `TypedDict` from those given."""
+    """Remove the options of one `TypedDict` from those given."""
     return {name: given.pop(name) for name in kind.__optional_keys__ & given.keys()}
 
 
 def read_options(given: Mapping[str, Any], signature: inspect.Signature | None = None) -> dict[str, Any]:
-    """The fields of `JobSettings` for options as users write them. Raises `InvalidInput`.
+    """Return the fields of `JobSettings` for options as users write them. Raises `InvalidInput`.
 
     With the `signature` of the task, its arguments can be part of a `unique` key.
     """
@@ -186,7 +187,7 @@ def _read_retry(value: Any) -> dict[str, Any]:
 
 
 def _retry_meant(value: Any) -> str:
-    """What to write instead of a value that is no `Retry`."""
+    """Return what to write instead of a value that is no `Retry`."""
     if isinstance(value, int):
         return "Retry()" if value is True else f"Retry(max={value})" if value else "NO_RETRY"
     return f"Retry(delays={value!r})" if isinstance(value, (list, tuple)) else "Retry(max=3)"
@@ -218,7 +219,7 @@ def _read_headers(value: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _read_after(value: Any) -> dict[str, Any]:
-    """A job, a job collected for the same batch, or a batch."""
+    """Read the parent, which is a job, a job collected for the same batch, or a batch."""
     if isinstance(value, (list, tuple, set)):
         raise InvalidInput(
             "after= takes one job: enqueue several in an app.batch(...), and write after=batch"
@@ -245,7 +246,7 @@ def _read_timeout(value: Duration) -> dict[str, Any]:
 
 
 def read_waiting_time(value: Duration, name: str) -> float:
-    """In seconds. Raises `InvalidInput`."""
+    """Return a positive duration in seconds. Raises `InvalidInput`."""
     ms = milliseconds(value, name)
     if not ms:
         raise InvalidInput(f"{name} is {value!r}: give at least a millisecond")
@@ -295,8 +296,9 @@ _READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
 
 
 T = TypeVar("T")
-Workers: TypeAlias = int | Mapping[str, int]
+WorkerSlots: TypeAlias = int | Mapping[str, int]
 """Jobs at a time, or a number for each queue: `{"mail": 4, "default": 16}`."""
+Workers = WorkerSlots  # its former name
 QueueChoice: TypeAlias = Sequence[str] | Mapping[str, int]
 """The most urgent first, or with weights: `{"mail": 3, "default": 1}`."""
 
@@ -335,7 +337,7 @@ class WorkerSettings:
 
 
 def read_worker_settings(
-    workers: Workers | None, queues: QueueChoice | None, shutdown_timeout: Duration
+    workers: WorkerSlots | None, queues: QueueChoice | None, shutdown_timeout: Duration
 ) -> WorkerSettings:
     """Raises `InvalidInput`."""
     shutdown_timeout = in_seconds(shutdown_timeout, "shutdown_timeout")

@@ -43,7 +43,7 @@ class TimingOptions(TypedDict, total=False):
     """What happens to slots that passed while the cluster was down. "once" (the default) makes one
     job for all of them, "all" one for each, "skip" one for each that is at most `grace` late."""
     grace: Duration | None
-    """Default: a minute."""
+    """How late a slot may be and still get its job with `misfire="skip"`. Default: a minute."""
 
 
 class Timing(NamedTuple):
@@ -74,7 +74,8 @@ def read_timing(
     start_date: date | None = None,
     end_date: date | None = None,
 ) -> Timing:
-    """Raises `InvalidInput` with the expression, the field and what to write."""
+    """Check and convert the timing options. Raises `InvalidInput` with the wrong field and a
+    remedy."""
     if misfire not in MISFIRES:
         raise InvalidInput(f"misfire={misfire!r}: write one of {', '.join(MISFIRES)}")
     if grace is not None and misfire != "skip":
@@ -95,8 +96,8 @@ def read_timing(
 
 
 def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
-    """The expression and its zone. Raises `InvalidInput` with both, the wrong field, and what it
-    can contain."""
+    """Return the expression and its zone. Raises `InvalidInput` with both, the wrong field, and
+    what it can contain."""
     if not isinstance(cron, str) or not isinstance(tz, str | tzinfo | None):
         raise InvalidInput(f'cron={cron!r}, tz={tz!r}: write text, as in "0 3 * * *" and "Europe/Berlin"')
     zone = cron_rules.zone_name(UTC if tz is None else tz)
@@ -134,7 +135,8 @@ def _date_ms(option: str, value: Any, time_of_day: time, zone: tzinfo) -> int:
 
 
 def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
-    """The command that stores it. Raises `InvalidInput` for what the store would refuse."""
+    """Return the command that stores a recurring job. Raises `InvalidInput` for what the store
+    would refuse."""
     if job.at_wt is not None or job.delay_ms or job.parent_id:
         raise InvalidInput(
             f"recurring job {recurring_id!r}: its schedule decides when its jobs run, so the call cannot have delay=, at= "
@@ -157,27 +159,31 @@ def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
 def declaration(
     recurring_id: str, job: NewJob, timing: Timing, app: str, function: Callable[..., Any]
 ) -> Declaration:
-    """A recurring job that the code of this app declares; a header names the app. Raises
+    """Return a recurring job that the code of this app declares; a header names the app. Raises
     `InvalidInput`."""
     marked = job._replace(headers=(*job.headers, (MANAGED, app)))
     return Declaration(definition(checked_id(recurring_id), marked, timing), function)
 
 
 def checked_id(recurring_id: Any) -> str:
-    """Raises `InvalidInput`."""
+    """Return the id of a recurring job if it is valid. Raises `InvalidInput`."""
     return checked_option("recurring id", recurring_id, RECURRING_ID)
 
 
 @record
 class RecurringJob:
-    """A recurring job as of one moment. Instants are in the time zone of the cron expression.
+    """Describes a recurring job as of one moment. Instants are in the time zone of the cron
+    expression.
 
-    It has either `cron` (in the zone `tz`) or `every`. `next_slot`: None while it is paused, before
-    its first slot is planned, and if `error` says why there is none. `last_slot`: the last slot
-    that made a job. `last_fired`, `last_job`: when the last job was made, and its id; triggers by
-    hand count. `args` and `kwargs`: None if they are longer than 1 KiB in a list, or were not
-    written by quorker. `managed_by`: the app whose code declares it, or "". `start_date`,
-    `end_date`: None for no limit. `has_ended`: no slot is left before the end date.
+    It has either `cron` (in the zone `tz`) or `every`. `start_date` and `end_date` are None for no
+    limit, and `has_ended` says that no slot is left before the end date.
+
+    `next_slot` is None while the recurring job is paused, before its first slot is planned, and if
+    it has an `error`. `last_slot` is the last slot that made a job. `last_fired` and `last_job` are
+    the time and the id of the last job, including jobs triggered by hand.
+
+    `args` and `kwargs` are None if quorker did not write them, and in a list if they are longer
+    than 1 KiB. `managed_by` names the app whose code declares the recurring job, or is empty.
     """
 
     id: str
@@ -209,7 +215,7 @@ class RecurringJob:
 
 
 def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
-    """The record of a row of the store."""
+    """Return the record of a row of the store."""
     zone = zone_of(row)
     args, kwargs = call_values(row)
     return facts(
@@ -233,8 +239,8 @@ def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
 
 
 def coming_slots(row: Mapping[str, Any], count: int, now_wt: int) -> list[datetime]:
-    """The next slots in the zone of the expression, up to the end date; none while it is paused or
-    has an error.
+    """Return the next slots in the zone of the expression, up to the end date; none while it is
+    paused or has an error.
 
     If the leader has not planned the next slot yet, they count from now.
     """
@@ -266,12 +272,12 @@ def _intervals(first: int, every_ms: int, count: int) -> list[int]:
 
 
 def managing_app(row: Mapping[str, Any]) -> str:
-    """The app whose code declares it; "" if it was made at run time."""
+    """Return the app whose code declares a recurring job, or "" if it was made at run time."""
     return str(row["headers"].get(MANAGED, ""))
 
 
 def zone_of(row: Mapping[str, Any]) -> tzinfo:
-    """UTC if this machine does not know the zone, unlike the one that made the job."""
+    """Return the time zone of a recurring job, or UTC if this machine does not know that zone."""
     try:
         return cron_rules.zone_of(row["zone"])
     except cron_rules.BadSchedule:

@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.catalogue import RetryPolicy
 
 
 def wants_failure(function: Callable[..., Any]) -> bool:
-    """Whether the function takes the failure too, or only the number of the retry. Raises
+    """Return whether the function takes the failure too, or only the number of the retry. Raises
     `InvalidInput` if it takes neither."""
     if inspect.iscoroutinefunction(function):
         raise InvalidInput(
@@ -57,7 +57,8 @@ MANAGED: Final = "quorker-managed"
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """When a failed attempt is repeated. Durations are seconds, timedeltas or text such as "10m".
+    """Says when a failed attempt is repeated. Durations are seconds, timedeltas or text such as
+    "10m".
 
     `max` retries follow the first attempt. By default, retry n waits round((n-1)**4 + 15 + r*n)
     seconds, with r drawn from 0..29 (Hangfire's curve). `base` waits base * 2**(n-1), at most
@@ -82,11 +83,11 @@ class Retry:
 
     @property
     def function(self) -> DelayFunction | None:
-        """The function that computes the waits, if `delays` is one."""
+        """Return the function that computes the waits, if `delays` is one."""
         return self.delays if callable(self.delays) else None
 
     def policy(self) -> RetryPolicy:
-        """The part that the state machine applies. Raises `InvalidInput`."""
+        """Return the part that the state machine applies. Raises `InvalidInput`."""
         listed = self._listed()
         if listed and self.base is not None:
             raise InvalidInput("Retry takes either base (and cap) or a list of delays, not both")
@@ -126,8 +127,8 @@ class Retry:
             ) from None
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """The part that the worker applies, as headers of the job: names of exception types, and
-        whether to call the function."""
+        """Return the part that the worker applies, as headers of the job: names of exception types,
+        and whether to call the function."""
         asked = "" if self.function is None else str(self.max)
         on, not_on = _names("Retry(on)", self.on), _names("Retry(not_on)", self.not_on)
         found = ((RETRY_ON, on), (RETRY_NOT_ON, not_on), (RETRIES_ASKED_FOR, asked))
@@ -140,7 +141,8 @@ NO_RETRY: Final = Retry(max=0)
 
 
 def may_retry(headers: Sequence[tuple[str, str]], error_types: Sequence[str]) -> bool:
-    """Whether `on` and `not_on` of the job allow a retry after this error (its class and bases)."""
+    """Return whether `on` and `not_on` of the job allow a retry after this error (its class and
+    bases)."""
     for name, value in headers:
         hit = any(kind in error_types for kind in value.split())
         if (name == RETRY_ON and not hit) or (name == RETRY_NOT_ON and hit):
@@ -149,12 +151,12 @@ def may_retry(headers: Sequence[tuple[str, str]], error_types: Sequence[str]) ->
 
 
 def own_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """The headers of the user, without those of quorker."""
+    """Return the headers of the user, without those of quorker."""
     return {name: value for name, value in headers if not is_kept(name)}
 
 
 def is_kept(name: object) -> bool:
-    """Whether quorker owns this header."""
+    """Return whether quorker owns this header."""
     return name in (RETRY_ON, RETRY_NOT_ON) or str(name).startswith(KEPT_HEADERS)
 
 

@@ -65,7 +65,8 @@ class ScheduleHost(JobHost, Protocol):
 
 
 class Schedules:
-    """The recurring jobs of the cluster, by id. Methods that begin with `a` are for async code.
+    """Lists and changes the recurring jobs of the cluster. Methods that begin with `a` are for
+    async code.
 
     All but `set`, `remove` and `list` raise `RecurringNotFound` for an id that the cluster does not
     know.
@@ -107,7 +108,7 @@ class Schedules:
         )
 
     def remove(self, recurring_id: str) -> bool:
-        """Stop firing; jobs that were created stay. Returns whether it existed.
+        """Remove a recurring job, and return whether it existed. Jobs that it has created stay.
 
         A recurring job that code declares comes back when a member or worker with that code starts.
         """
@@ -119,7 +120,8 @@ class Schedules:
         return bool(await run_async(self._host, _submit(RemoveRecurring(checked_id(recurring_id)))))
 
     def trigger(self, recurring_id: str) -> JobHandle[Any]:
-        """Enqueue a job of it now, even while it is paused. Its next slot does not change."""
+        """Enqueue one job of a recurring job now, even while it is paused. Its next slot does not
+        change."""
         change = self._change(TriggerRecurring(checked_id(recurring_id)))
         return JobHandle(run_sync(self._host, "app.schedules.atrigger(...)", change), self._host)
 
@@ -129,7 +131,7 @@ class Schedules:
         return JobHandle(await run_async(self._host, change), self._host)
 
     def pause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Skip its slots until it is resumed. `author`: USER@HOST by default.
+        """Skip the slots of a recurring job until it is resumed. `author` defaults to USER@HOST.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
         """
@@ -152,7 +154,7 @@ class Schedules:
         )
 
     def get(self, recurring_id: str) -> RecurringJob:
-        """The recurring job as the cluster stores it."""
+        """Return the recurring job as the cluster stores it."""
         return recurring_job(run_sync(self._host, "app.schedules.aget(...)", self._read(recurring_id)))
 
     async def aget(self, recurring_id: str) -> RecurringJob:
@@ -160,7 +162,7 @@ class Schedules:
         return recurring_job(await run_async(self._host, self._read(recurring_id)))
 
     def list(self) -> builtins.list[RecurringJob]:
-        """All recurring jobs, by id."""
+        """Return all recurring jobs, by id."""
         return [recurring_job(row) for row in run_sync(self._host, "app.schedules.alist()", list_recurring())]
 
     async def alist(self) -> builtins.list[RecurringJob]:
@@ -168,8 +170,8 @@ class Schedules:
         return [recurring_job(row) for row in await run_async(self._host, list_recurring())]
 
     def next(self, recurring_id: str, count: int = NEXT_SLOTS) -> builtins.list[datetime]:
-        """Its next slots, in the time zone of its cron expression; none while it is paused or
-        after its end date."""
+        """Return the next slots of a recurring job, in the time zone of its cron expression. There
+        are none while it is paused or after its end date."""
         checked_option("count", count, _SLOTS)
         row = run_sync(self._host, "app.schedules.anext(...)", self._read(recurring_id))
         return coming_slots(row, count, wall_ms())
@@ -227,7 +229,7 @@ def store_recurring(command: SetRecurring) -> Operation[bool]:
 
 
 def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Operation[Any]:
-    """The value of the command. Raises `RecurringNotFound`.
+    """Apply a command to a recurring job, and return its value. Raises `RecurringNotFound`.
 
     A declared recurring job may not be stored yet, because that needs a leader. Then it is stored
     first.
@@ -244,7 +246,7 @@ def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Op
 
 
 def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Operation[Row]:
-    """The row of a recurring job. Like `change_recurring`, it first stores a declared one if
+    """Return the row of a recurring job. Like `change_recurring`, it first stores a declared one if
     needed."""
     row = yield from find_recurring(recurring_id)
     if row is None and recurring_id in declared:
@@ -256,13 +258,13 @@ def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Op
 
 
 def find_recurring(recurring_id: str) -> Operation[Row | None]:
-    """The row, or None if the cluster has no recurring job with this id."""
+    """Return the row, or None if the cluster has no recurring job with this id."""
     row: Row | None = yield from read_anywhere("recurring:get", {"id": recurring_id})
     return row
 
 
 def list_recurring(consistency: Consistency = "local") -> Operation[list[Row]]:
-    """All rows, by id."""
+    """Return all rows, by id."""
     rows: list[Row] = []
     while True:
         args = {"after": rows[-1]["id"] if rows else "", "limit": PAGE_ROWS}

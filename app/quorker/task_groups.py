@@ -48,8 +48,9 @@ class TaskGroup:
 
     @property
     def app(self) -> App:
-        """The App that includes this group, for calls such as `group.app.enqueue_many(...)`. Read
-        it inside a function, because the group is not included yet while its module is imported."""
+        """Return the App that includes this group, for calls such as `group.app.enqueue_many(...)`.
+        Read it inside a function, because the group is not included yet while its module is
+        imported."""
         return self._stand_in.including_app() or self._stand_in
 
     @overload

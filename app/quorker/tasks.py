@@ -52,7 +52,7 @@ class TaskHost(CallHost, Protocol):
 
 @dataclass(frozen=True, slots=True, eq=False, init=False)
 class Task(Generic[P, R]):
-    """A registered function. `P` are its parameters, `R` is what it returns.
+    """A task is a registered function. `P` are its parameters, and `R` is its return type.
 
     Methods that begin with `a` are for async code.
     """
@@ -94,7 +94,7 @@ class Task(Generic[P, R]):
 
     @property
     def runs_in(self) -> RunsIn:
-        """Where a worker runs the function: "asyncio", "trio", "process" or "thread"."""
+        """Return where a worker runs the function: "asyncio", "trio", "process" or "thread"."""
         return self._runs_in or self.host.loop_of(self.function)
 
     if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
@@ -106,10 +106,12 @@ class Task(Generic[P, R]):
             raise no_attribute(self, name, _INSTEAD.get(name, "").format(task=task))
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
-        """Enqueue a job. Returns when a majority of the members has stored it on disk.
+        """Enqueue a job, and return its handle when a majority of the members has stored it on
+        disk.
 
-        Raises `BadPayload` for wrong arguments, `NotConnected`, `NotApplied` (the job does not
-        exist), `Unknown` (it may exist), `JobNotFound` (the job to wait for), `Rejected`.
+        After `NotApplied` or `Rejected` the job does not exist, and after `Unknown` it may exist.
+        Also raises `BadPayload` for wrong arguments, `NotConnected` without a connection, and
+        `JobNotFound` if the job to wait for does not exist.
         """
         return self.enqueue_job(self.new_job(*args, **kwargs))
 
@@ -131,7 +133,7 @@ class Task(Generic[P, R]):
         if job.unique_key or self.host.filters_for(self.name).is_for_clients:
             return await run_async(self.host, self._enqueuing(job))
         command = EnqueueJobs((job,)) if batch is None else self._command(job)
-        try:  # the most frequent call: a plan would take three more steps of the event loop
+        try:  # the most frequent call: an operation would take three more steps of the event loop
             ids = await self.host.gateway().request(Submit(command, self.options.enqueue_seconds))
         except Rejected as refused:
             raise why_not_made(refused) from None
@@ -165,7 +167,8 @@ class Task(Generic[P, R]):
         return Call(job._replace(batch_id=batch.id), None, self.host, self.options.enqueue_seconds)
 
     def using(self, **options: Unpack[UsingOptions]) -> Self:
-        """A copy of this task whose jobs have other options: `send.using(delay=60).enqueue(42)`.
+        """Return a copy of this task whose jobs have other options:
+        `send.using(delay=60).enqueue(42)`.
 
         The options are those of the table below. Raises `InvalidInput`.
         """
@@ -190,7 +193,7 @@ class Task(Generic[P, R]):
         return made
 
     def with_options(self, changes: dict[str, Any]) -> Self:
-        """A copy with other `JobSettings`."""
+        """Return a copy with other `JobSettings`."""
         options = self.options._replace(**changes)
         maker = JobMaker(self.name, self.function, self.signature, options, like=self._maker)
         return type(self)(
@@ -198,12 +201,12 @@ class Task(Generic[P, R]):
         )
 
     def require_own_delays(self, retry: Retry) -> None:
-        """Raises `InvalidInput` for a rule with the function of another task."""
+        """Raise `InvalidInput` for a rule with the function of another task."""
         own = [each.function for each in self.filters if isinstance(each, RetryDelays)]
         require_own(retry.function, own[0] if own else None)
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
-        """The job that `enqueue` would make. Raises `BadPayload` for wrong arguments."""
+        """Return the job that `enqueue` would make. Raises `BadPayload` for wrong arguments."""
         if self.options.parent_id and self.options.parent_id.startswith("#"):
             self._require_block()
         return self._maker.make(args, kwargs, self.host.payload_bytes_max)
@@ -230,7 +233,7 @@ class Registry(JobHost, Protocol):
 
 
 class SyncTask(Task[P, R]):
-    """A task with a plain function."""
+    """A task whose function is a sync `def`."""
 
     __slots__ = ()
 
@@ -318,8 +321,8 @@ BESIDE_LOOPS: Final = ("process", "thread")
 
 
 def own_name(function: Callable[..., Any]) -> str:
-    """Raises `ConfigurationError` for a callable object: worker processes could not find it by
-    name."""
+    """Return the name of a function. Raises `ConfigurationError` for a callable object, which
+    worker processes could not find by name."""
     if not hasattr(function, "__qualname__") or not callable(function):
         raise ConfigurationError(
             f"{function!r} is no function, and other processes could not find it: write a `def` that calls it, and "
@@ -329,7 +332,7 @@ def own_name(function: Callable[..., Any]) -> str:
 
 
 def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn | None) -> None:
-    """Raises `ConfigurationError` for a method, unless it is bound to an object of this process."""
+    """Raise `ConfigurationError` for a method, unless it is bound to an object of this process."""
     owner = function.__qualname__.rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>")
     is_unbound = is_in_class and next(iter(inspect.signature(function).parameters), "") in ("self", "cls")
@@ -342,13 +345,13 @@ def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn | Non
         )
 
 
-def place_of(
+def where_it_runs(
     function: Callable[..., Any], task: str, wanted: RunsIn | None, default: RunsIn | None
 ) -> RunsIn | None:
     """Return where a function runs, or None if the app chooses its event loop later. Raises
     `ConfigurationError` if it cannot run there. `default` is the `runs_in` of the app.
 
-    A plain wrapper of an `async def` may return its coroutine or run it itself, so it runs in a
+    A sync wrapper of an `async def` may return its coroutine or run it itself, so it runs in a
     process unless `runs_in` names an event loop.
     """
     is_async = inspect.iscoroutinefunction(function)
@@ -358,5 +361,5 @@ def place_of(
     if is_wrapper or wanted in (ON_LOOPS if is_async else BESIDE_LOOPS):
         return wanted
     raise ConfigurationError(
-        f"task {task}: an async def runs in trio or asyncio, a plain function in a process or a thread, not in {wanted}"
+        f"task {task}: an async def runs in trio or asyncio, a sync function in a process or a thread, not in {wanted}"
     )

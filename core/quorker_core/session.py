@@ -67,10 +67,12 @@ class Pending:
 
 @dataclass(slots=True)
 class SessionConfig:
-    """`ttl_ms`: after this time without a command the session expires. `retransmit_ms`: unanswered
-    groups are sent again after this time. `replaces`: only this process uses the name, so opening
-    the session ends older ones of that name. `idle_ms`: the session is closed after this time
-    without a command, if nothing ends with it, and needs to be opened again; 0 for never."""
+    """Configures a session.
+
+    The session expires after `ttl_ms` without a command. Unanswered groups are sent again after
+    `retransmit_ms`. With `replaces`, opening the session ends older sessions of the same name.
+    Unless `idle_ms` is 0, a session that holds nothing is closed after that time without a command.
+    """
 
     name: str
     ttl_ms: int = 10_000
@@ -97,7 +99,7 @@ class ClientSession:
     _open_first_sent_ms: int = -1
     _renewed_ms: int = 0
     _used_ms: int = 0  # the last command of a caller
-    _goodbye: bytes | None = None  # of a session that was idle; if it is lost, the session expires
+    _closing_group: bytes | None = None  # of a session that was idle; if it is lost, the session expires
     _retry_at_ms: int = 0
     _overtaking_retry_at_ms: int = 0
     _refused: str = ""  # the last reason for which a group was refused
@@ -142,25 +144,26 @@ class ClientSession:
 
     @property
     def has_unsent(self) -> bool:
-        return bool(self._unsent or self._goodbye) or (
+        return bool(self._unsent or self._closing_group) or (
             self.state is SessionState.OPENING and self._opened_sent_ms < 0
         )
 
     @property
     def lease_deadline_ms(self) -> int:
-        """The instant on this process's monotonic clock at which it must have stopped its jobs and
-        locks."""
+        """Return the instant on this process's monotonic clock at which it must have stopped its
+        jobs and locks."""
         return self._renewed_ms + int(self.config.ttl_ms * LEASE_SHARE)
 
     # ------------------------------------------------------------------ to the leader
 
     def take_group(self) -> bytes | None:
-        """The next commands as one group for the log, or None. They count as sent from now on.
+        """Return the next commands as one group for the log, or None. They count as sent from now
+        on.
 
         While new jobs are refused, only commands of higher priority are sent.
         """
-        if self._goodbye is not None:
-            group, self._goodbye = self._goodbye, None
+        if self._closing_group is not None:
+            group, self._closing_group = self._closing_group, None
             return group
         if self.now_ms < self._retry_at_ms:
             return self._take_overtaking()
@@ -197,7 +200,7 @@ class ClientSession:
         return self._send(known)
 
     def _outranks(self, pending: Pending) -> bool:
-        """Whether it may be sent while new jobs are refused for the last reason."""
+        """Return whether it may be sent while new jobs are refused for the last reason."""
         return may_overtake(pending.op) or (needs_no_space(pending.op) and self._refused == DISK_FULL)
 
     def _send(self, commands: list[Pending]) -> bytes | None:
@@ -322,7 +325,8 @@ class ClientSession:
         self.submit(KeepAlive(), self.now_ms, self.now_ms + self.config.ttl_ms, self._on_renewed)
 
     def _on_renewed(self, is_used: Any, _: QuorkerError | None) -> None:
-        """`is_used`: whether anything would end with the session; None if unknown."""
+        """Close the session if it is idle. `is_used` says whether anything would end with the
+        session, and is None if unknown."""
         idle_since_ms = self.now_ms - self.config.idle_ms
         if (
             self.config.idle_ms
@@ -331,20 +335,20 @@ class ClientSession:
             and self._used_ms <= idle_since_ms
         ):
             seq = self._next_seq
-            self._goodbye = self._pack_group([self._packer.pack((seq, encode(CloseSession())))])
+            self._closing_group = self._pack_group([self._packer.pack((seq, encode(CloseSession())))])
             self._next_seq = self._answered_below = seq + 1
             self.state, self.session_id = SessionState.CLOSED, 0
 
     def _will_renew(self) -> bool:
-        """Whether the reply to a command in flight will renew the session. Recently refused
+        """Return whether the reply to a command in flight will renew the session. Recently refused
         commands may get no reply in time."""
         if self._retry_at_ms > 0 and self.now_ms < self._retry_at_ms + self.config.ttl_ms:
             return any(may_overtake(pending.op) for pending in self._outstanding.values())
         return bool(self._outstanding)
 
     def next_deadline(self) -> int:
-        """The time in ms at which `tick` has something to do. It is never far away, so callers may
-        poll."""
+        """Return the time in ms at which `tick` has something to do. It is never far away, so
+        callers may poll."""
         renew = self._renewed_ms + int(self.config.ttl_ms * RENEW_SHARE)
         if not self._outstanding:
             return renew if self.state is SessionState.OPEN else self.now_ms + self.config.retransmit_ms
@@ -369,7 +373,7 @@ class ClientSession:
 
 
 def check_size(command: Command, size: int) -> None:
-    """Raises `InvalidInput` if the command is larger than a member accepts."""
+    """Raise `InvalidInput` if the command is larger than a member accepts."""
     if size > COMMAND_BYTES_MAX:
         raise InvalidInput(
             f"the command {type(command).__name__} has {size} bytes: one command has at most {COMMAND_BYTES_MAX}; "

@@ -85,7 +85,7 @@ def test_bad_names_are_refused(app: App, name: str) -> None:
 def test_runs_in_must_fit_the_function(app: App) -> None:
     with pytest.raises(ConfigurationError, match="an async def runs in trio"):
         app.task(runs_in="process")(sample)
-    with pytest.raises(ConfigurationError, match="a plain function in a process or a thread, not in trio"):
+    with pytest.raises(ConfigurationError, match="a sync function in a process or a thread, not in trio"):
         app.task(runs_in="trio")(plain_sample)
 
 

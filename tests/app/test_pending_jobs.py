@@ -36,7 +36,7 @@ async def test_job_pending_names_the_state_of_the_job(
             str(caught.value),
         )
         with pytest.raises(
-            JobPending, match=r"it is Enqueued in queue mail, from which no server takes jobs$"
+            JobPending, match=r"it is Enqueued in queue mail, from which no worker takes jobs$"
         ):
             await (await ask.using(queue="mail").aenqueue()).aresult(timeout=1)
         with pytest.raises(JobPending, match=f"it is Awaiting, after {job.id}, which is Scheduled$"):

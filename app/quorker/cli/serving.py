@@ -20,7 +20,7 @@ from quorker.application import App, load_app
 from quorker.cli.options import DESERTED_SECONDS
 from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
-from quorker.options import QueueChoice, Workers, WorkerSettings
+from quorker.options import QueueChoice, WorkerSettings, WorkerSlots
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.runtime.task_logging import app_may_configure_logging
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
@@ -139,7 +139,7 @@ def load_working_app(target: str, workers: str | None) -> App:
     return app
 
 
-def work_text(workers: Workers | None, queues: QueueChoice | Sequence[str]) -> str:
+def work_text(workers: WorkerSlots | None, queues: QueueChoice | Sequence[str]) -> str:
     """Describe what a worker runs: `8 workers on mail, default`."""
     if isinstance(workers, Mapping):
         return "workers: " + ", ".join(f"{count} on {name}" for name, count in workers.items())

@@ -14,7 +14,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables.lifecycle import STATES
 
 if TYPE_CHECKING:
-    from quorker.options import QueueChoice, Workers
+    from quorker.options import QueueChoice, WorkerSlots
 
     StateChoice: TypeAlias = str
 else:
@@ -131,7 +131,7 @@ def read_members(given: Sequence[str]) -> dict[int, str]:
     return members
 
 
-def read_workers(given: str | None) -> Workers | None:
+def read_workers(given: str | None) -> WorkerSlots | None:
     """Parse 8, or mail=4,default=16. Raises `InvalidInput`."""
     if given is None:
         return None

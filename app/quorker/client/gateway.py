@@ -1,7 +1,7 @@
-"""Sends requests of user code to the store: from the same trio loop, from another event loop, or
-from a plain thread.
+"""Sends the requests of user code to the store, from the connection's own trio loop, from another
+event loop, or from sync code.
 
-A request is data (`Ask`), so a worker process can send it through its pipe.
+A `Request` is data, so a worker process can send it through its pipe.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class StatusRequest:
 class TakeLock:
     """Returns `Held` when the lock is granted; raises `LockTimeout`."""
 
-    wish: LockRequest
+    lock: LockRequest
 
 
 @record
@@ -112,28 +112,29 @@ class Gateway(Protocol):
 
     @property
     def cluster(self) -> str:
-        """The name of the cluster that the requests go to."""
+        """Return the name of the cluster that the requests go to."""
         ...
 
     def request(self, request: Request, /) -> Coroutine[Any, Any, Any]:
-        """For async code, on trio or asyncio."""
+        """Return the result of a request to async code, on trio or asyncio."""
         ...
 
     def request_blocking(self, request: Request, /) -> Any:
-        """For plain code. The caller checks that no event loop runs in this thread."""
+        """Return the result of a request to sync code. The caller checks that no event loop runs in
+        this thread."""
         ...
 
     def now_wt(self) -> int:
-        """The wall time in ms by which the age of jobs is measured."""
+        """Return the wall time in ms by which the age of jobs is measured."""
         ...
 
     def why_lost(self, resource: str, held: Held) -> str:
-        """Why a lock taken through this gateway may be lost; "" while it surely is not."""
+        """Return why a lock taken through this gateway may be lost; "" while it surely is not."""
         ...
 
 
 async def perform(connection: Connection, request: LoopRequest) -> Any:
-    """Carry out a request in the event loop of the connection."""
+    """Run a request in the event loop of the connection, and return its result."""
     match request:
         case Submit(command, timeout):
             return await connection.submit(command, timeout=timeout)
@@ -148,8 +149,8 @@ async def perform(connection: Connection, request: LoopRequest) -> Any:
                 raise JobPending(f"job {job_id} did not finish within {timeout:g} s") from None
         case StatusRequest():
             return await connection.status()
-        case TakeLock(wish):
-            return await take_lock(connection, wish)
+        case TakeLock(lock):
+            return await take_lock(connection, lock)
         case HoldLock(hold):
             return await hold_lock(connection, hold)
         case RunThere(run):
@@ -160,17 +161,17 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
     values: list[Any] = [None] * len(commands)
     errors: list[QuorkerError] = []
 
-    async def submit(place: int, command: Command) -> None:
+    async def submit(position: int, command: Command) -> None:
         try:
-            values[place] = await connection.submit(command)
+            values[position] = await connection.submit(command)
         except Rejected:
             pass
         except QuorkerError as error:
             errors.append(error)
 
     async with trio.open_nursery() as nursery:
-        for place, command in enumerate(commands):
-            nursery.start_soon(submit, place, command)
+        for position, command in enumerate(commands):
+            nursery.start_soon(submit, position, command)
     if errors:
         raise errors[0]
     return values
@@ -208,12 +209,12 @@ def inherit_gateway(gateways: InheritedGateways) -> None:
 
 
 def disinherit_gateway() -> None:
-    """For a process that was forked by a worker process."""
+    """Forget the worker's gateways, in a process that a worker process has forked."""
     _inherited.clear()
 
 
 def inherited_gateways() -> InheritedGateways | None:
-    """The gateways of a worker process; None in other processes."""
+    """Return the gateways of a worker process; None in other processes."""
     return _inherited[0] if _inherited else None
 
 
@@ -231,7 +232,7 @@ def plain_code() -> Generator[None]:
 
 
 def async_library() -> str | None:
-    """The event loop that runs in this thread: "trio", "asyncio" or None."""
+    """Return the event loop that runs in this thread: "trio", "asyncio" or None."""
     if not _is_sync_code.get() and in_trio_run():
         return "trio"
     # Another thread may be importing asyncio at this moment. Then no loop runs here.
@@ -516,7 +517,7 @@ def _settle_on_asyncio(answers: list[_Answered]) -> None:
 
 
 async def wait_for(future: concurrent.futures.Future[T]) -> T:
-    """The result of a future that another thread or event loop settles, for all async code.
+    """Return the result of a future that another thread or event loop settles, for all async code.
 
     An error holds the frames that it passed. If one of them held the future, which holds the error,
     only Python's cyclic collector could free them: it would pause a program with many errors.

@@ -18,10 +18,10 @@ from quorker.limits import KeyMaker, StartPlan, start_plan
 from quorker.options import ELSEWHERE, JobSettings
 from quorker.task_options import UsingOptions
 from quorker.values.checks import checked_option
-from quorker.values.hidden import places_of
+from quorker.values.hidden import header_words
 from quorker.values.payload import decode_call, encode_call
 from quorker.values.typed_values import (
-    plain_arguments,
+    primitive_arguments,
     require_storable_result,
     takes_objects,
     typed_arguments,
@@ -40,10 +40,9 @@ class ArgumentEncoder:
         self._task = task
         self._function = function
         self._signature = signature
-        self._valid_shapes: set[tuple[int | str, ...]] = set()  # number of positional arguments, keywords
-        self._takes_objects: bool | None = (
-            None  # known at the first call: types may be defined below the task
-        )
+        self._valid_shapes: set[object] = set()  # (number of positional arguments, *keywords)
+        # This is known at the first call, because types may be defined below the task.
+        self._takes_objects: bool | None = None
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int) -> bytes:
         """Return the arguments as they are stored. Raises `BadPayload`."""
@@ -57,7 +56,7 @@ class ArgumentEncoder:
             self._takes_objects = takes_objects(self._function)
         if not self._takes_objects:
             return encode_call(args, kwargs, bytes_max=bytes_max)
-        packed = encode_call(*plain_arguments(self._function, args, kwargs), bytes_max=bytes_max)
+        packed = encode_call(*primitive_arguments(self._function, args, kwargs), bytes_max=bytes_max)
         # A conversion that fails only on the worker would be retried for hours.
         typed_arguments(self._function, *decode_call(packed))
         return packed
@@ -108,7 +107,7 @@ class JobMaker:
         else:
             self._unique = None if key is None else KeyMaker("unique key", task, key, signature)
         if options.hide:
-            options = options._replace(hide=places_of(options.hide, signature))
+            options = options._replace(hide=header_words(options.hide, signature))
         self._template = options.new_job(task, b"")
         if self._start is not None:
             self._template = self._template._replace(start=self._start.fixed)

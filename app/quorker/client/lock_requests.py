@@ -25,7 +25,7 @@ log = logging.getLogger("quorker.app.lock_line")
 JOIN_SECONDS: Final = 30.0  # for the store's reply, even if the request has a shorter timeout
 POLL_SECONDS: Final = 0.05
 WATCH_SECONDS: Final = 0.2
-GOODBYE_SECONDS: Final = 1.0
+RELEASE_SECONDS: Final = 1.0
 NO_SESSION: Final = 0
 OVER: Final = "its time to live is over"
 OnLost: TypeAlias = Callable[[str], object]
@@ -42,8 +42,8 @@ class LockRequest(NamedTuple):
 
 
 class Held(NamedTuple):
-    """`session_id`: the session that the lock ends with, or 0. `until_ms`: after this instant of
-    `monotonic_ms` it may be lost."""
+    """Describes a granted lock. It ends with the session `session_id` unless that is 0, and may be
+    lost after the instant `until_ms` of `monotonic_ms`."""
 
     token: int
     session_id: int
@@ -58,8 +58,8 @@ class Hold:
     """A request for a lock, with signals between the code that holds it and the event loop that
     watches it."""
 
-    def __init__(self, wish: LockRequest, on_lost: OnLost | None) -> None:
-        self.wish = wish
+    def __init__(self, request: LockRequest, on_lost: OnLost | None) -> None:
+        self.request = request
         self.granted: concurrent.futures.Future[Held] = concurrent.futures.Future()
         self.release = trio.Event()
         self._on_lost = on_lost
@@ -74,13 +74,13 @@ class Hold:
         elif (error := ended.exception()) is not None:
             self.granted.set_exception(error)
 
-    def tell_lost(self, reason: str) -> None:
+    def notify_lost(self, reason: str) -> None:
         if self._on_lost is not None:
-            tell_lost(self._on_lost, self.wish.resource, reason)
+            notify_lost(self._on_lost, self.request.resource, reason)
 
 
-def tell_lost(on_lost: OnLost, resource: str, reason: str) -> None:
-    """Logs errors of the user's function: the lock is lost anyway."""
+def notify_lost(on_lost: OnLost, resource: str, reason: str) -> None:
+    """Call the user's `on_lost`. Its errors are only logged, because the lock is lost anyway."""
     try:
         on_lost(reason)
     except Exception:
@@ -90,33 +90,33 @@ def tell_lost(on_lost: OnLost, resource: str, reason: str) -> None:
 async def hold_lock(connection: Connection, hold: Hold) -> str:
     """Take the lock and keep it until `hold.release` is set, or until it is lost: then returns why.
     Cancelling releases it."""
-    resource = hold.wish.resource
-    held = await take_lock(connection, hold.wish)
+    resource = hold.request.resource
+    held = await take_lock(connection, hold.request)
     try:
         if hold.granted.set_running_or_notify_cancel():
             hold.granted.set_result(held)
             reason = await _until_lost(connection, held, hold.release)
             if reason:
-                hold.tell_lost(reason)
+                hold.notify_lost(reason)
                 return reason
     except trio.Cancelled:
-        await give_back(connection, resource, held.token, GOODBYE_SECONDS)
+        await release_lock(connection, resource, held.token, RELEASE_SECONDS)
         raise
-    return await give_back(connection, resource, held.token, JOIN_SECONDS)
+    return await release_lock(connection, resource, held.token, JOIN_SECONDS)
 
 
-async def take_lock(connection: Connection, wish: LockRequest) -> Held:
-    """Raises `LockTimeout` if it did not become free in time. Then, or when cancelled, nothing
-    stays in the queue."""
+async def take_lock(connection: Connection, request: LockRequest) -> Held:
+    """Wait for a lock, or raise `LockTimeout`. After a timeout or a cancellation, no request stays
+    in the lock's queue."""
     sent_ms = monotonic_ms()
-    kind, number = await _Joining(connection, wish).answer()
+    kind, number = await _Joining(connection, request).answer()
     try:
         if kind == "granted":
-            return await _held(connection, wish, number, sent_ms)
-        token, since_ms = await _wait_turn(connection, wish, number)
-        return await _held(connection, wish, token, since_ms)
+            return await _held(connection, request, number, sent_ms)
+        token, since_ms = await _wait_turn(connection, request, number)
+        return await _held(connection, request, token, since_ms)
     except BaseException:
-        await give_back(connection, wish.resource, number, GOODBYE_SECONDS)
+        await release_lock(connection, request.resource, number, RELEASE_SECONDS)
         raise
 
 
@@ -124,9 +124,9 @@ class _Joining:
     """A request for a lock. If its caller stops waiting, the lock is released as soon as it is
     granted."""
 
-    def __init__(self, connection: Connection, wish: LockRequest) -> None:
+    def __init__(self, connection: Connection, request: LockRequest) -> None:
         self._connection = connection
-        self._wish = wish
+        self._request = request
         self._loop = trio.lowlevel.current_trio_token()
         self._answered = trio.Event()
         self._value: Any = None
@@ -134,11 +134,11 @@ class _Joining:
         self._is_abandoned = False
 
     async def answer(self) -> tuple[str, int]:
-        """("granted", token) or ("waiting", ticket)."""
-        wish = self._wish
-        command = AcquireLock(wish.resource, wish.ttl_ms, wish.timeout != 0)
+        """Return ("granted", token) or ("waiting", ticket)."""
+        request = self._request
+        command = AcquireLock(request.resource, request.ttl_ms, request.timeout != 0)
         self._connection.submit_nowait(command, self._resolve)
-        seconds = math.inf if wish.timeout is None else max(wish.timeout, JOIN_SECONDS)
+        seconds = math.inf if request.timeout is None else max(request.timeout, JOIN_SECONDS)
         try:
             with trio.move_on_after(seconds):
                 await self._answered.wait()
@@ -146,7 +146,7 @@ class _Joining:
             self._is_abandoned = not self._answered.is_set()
         if self._is_abandoned:
             raise LockTimeout(
-                f"the cluster did not answer the request for {wish.resource} within {seconds:g} s"
+                f"the cluster did not answer the request for {request.resource} within {seconds:g} s"
             )
         if self._error is None:
             kind, number = self._value
@@ -160,31 +160,34 @@ class _Joining:
         self._answered.set()
         if self._is_abandoned and error is None:
             # Not from this callback: the session is still delivering replies.
-            self._loop.run_sync_soon(submit_release, self._connection, self._wish.resource, value[1])
+            self._loop.run_sync_soon(submit_release, self._connection, self._request.resource, value[1])
 
 
-async def _wait_turn(connection: Connection, wish: LockRequest, ticket: int) -> tuple[int, int]:
-    """The token, and an instant before which the lock cannot have been granted: that of the last
-    query that found it not granted."""
+async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> tuple[int, int]:
+    """Return the token, and an instant before which the lock cannot have been granted: that of the
+    last query that found it not granted."""
     # A local read may be outdated, and the time to live must not count from too late an instant.
-    consistency: Consistency = "linearizable" if wish.ttl_ms else "local"
-    args = {"resource": wish.resource, "ticket": ticket}
+    consistency: Consistency = "linearizable" if request.ttl_ms else "local"
+    args = {"resource": request.resource, "ticket": ticket}
     since_ms = monotonic_ms()
-    with trio.move_on_after(math.inf if wish.timeout is None else wish.timeout):
+    with trio.move_on_after(math.inf if request.timeout is None else request.timeout):
         while True:
-            asked_ms = monotonic_ms()
-            found = await _ask(connection, args, consistency)
+            requested_ms = monotonic_ms()
+            found = await _query_ticket(connection, args, consistency)
             if found["token"]:
                 return found["token"], since_ms
             if not found["waiting"]:
-                raise NotApplied(f"the session ended while it waited for {wish.resource}: try again")
-            since_ms = asked_ms
+                raise NotApplied(f"the session ended while it waited for {request.resource}: try again")
+            since_ms = requested_ms
             await trio.sleep(POLL_SECONDS)
-    raise LockTimeout(f"{wish.resource} did not become free within {wish.timeout:g} s")
+    raise LockTimeout(f"{request.resource} did not become free within {request.timeout:g} s")
 
 
-async def _ask(connection: Connection, args: dict[str, Any], consistency: Consistency) -> dict[str, Any]:
-    """Retries without a majority: no lock can be granted then."""
+async def _query_ticket(
+    connection: Connection, args: dict[str, Any], consistency: Consistency
+) -> dict[str, Any]:
+    """Query the state of a ticket. Retry while there is no majority, because no lock can be granted
+    then."""
     while True:
         try:
             answer = await connection.query("lock_ticket", args, consistency=consistency)
@@ -195,19 +198,19 @@ async def _ask(connection: Connection, args: dict[str, Any], consistency: Consis
             return found
 
 
-async def _held(connection: Connection, wish: LockRequest, token: int, since_ms: int) -> Held:
-    """Reads which session holds the lock, because this client may have a new one by now."""
-    if wish.ttl_ms:
-        return Held(token, NO_SESSION, since_ms + int(wish.ttl_ms * LEASE_SHARE))
-    found = (await connection.query("lock", {"resource": wish.resource})).value
+async def _held(connection: Connection, request: LockRequest, token: int, since_ms: int) -> Held:
+    """Read which session holds the lock, because this client may have a new one by now."""
+    if request.ttl_ms:
+        return Held(token, NO_SESSION, since_ms + int(request.ttl_ms * LEASE_SHARE))
+    found = (await connection.query("lock", {"resource": request.resource})).value
     if found is None or found["token"] != token:
-        raise NotApplied(f"{wish.resource} was granted, but its session ended: try again")
+        raise NotApplied(f"{request.resource} was granted, but its session ended: try again")
     return Held(token, found["session"])
 
 
 def why_lost(connection: Connection, held: Held) -> str:
-    """Why the lock may be lost; "" while it surely is not. It only reads numbers, so any thread may
-    call it."""
+    """Return why the lock may be lost; "" while it surely is not. It only reads numbers, so any
+    thread may call it."""
     if not held.is_of_session:
         return why_over(held)
     if connection.session_id != held.session_id:
@@ -216,12 +219,12 @@ def why_lost(connection: Connection, held: Held) -> str:
 
 
 def why_over(held: Held) -> str:
-    """The same for a lock with a time to live, without the connection."""
+    """Like `why_lost`, for a lock with a time to live. It needs no connection."""
     return OVER if monotonic_ms() >= held.until_ms else ""
 
 
 async def _until_lost(connection: Connection, held: Held, release: trio.Event) -> str:
-    """Why the lock was lost, or "" if it should be released."""
+    """Return why the lock was lost, or "" if it should be released."""
     while not (reason := why_lost(connection, held)):
         left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000
         with trio.move_on_after(max(0.001, min(left, WATCH_SECONDS))):
@@ -230,7 +233,7 @@ async def _until_lost(connection: Connection, held: Held, release: trio.Event) -
     return reason
 
 
-async def give_back(connection: Connection, resource: str, number: int, seconds: float) -> str:
+async def release_lock(connection: Connection, resource: str, number: int, seconds: float) -> str:
     """Release a lock by its token, or leave the queue by its ticket. Returns why there was nothing
     to release, or "".
 
@@ -251,5 +254,5 @@ async def give_back(connection: Connection, resource: str, number: int, seconds:
 
 
 def submit_release(connection: Connection, resource: str, number: int) -> None:
-    """Ignores the reply: a lost lock needs no release."""
+    """Release a lock without waiting for the reply, because a lost lock needs no release."""
     connection.submit_nowait(ReleaseLock(resource, number), lambda value, error: None)

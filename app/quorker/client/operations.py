@@ -1,6 +1,6 @@
-"""A plan is a generator: it yields requests to the store and receives their results.
+"""An operation is a generator that yields requests to the store and receives their results.
 
-Plain and async code run the same plan, so each call is written once.
+Sync and async code run the same operation, so each call is written once.
 """
 
 from __future__ import annotations
@@ -50,25 +50,27 @@ class JobHost(Host, Protocol):
 
 
 def run_async(host: Host, operation: Operation[T]) -> Coroutine[Any, Any, T]:
-    """Run a plan in async code."""
+    """Run an operation in async code."""
     return run_operation(operation, host.gateway())
 
 
 def run_sync(host: Host, instead: str, operation: Operation[T]) -> T:
-    """Run a plan in plain code. `instead`: what to write in async code."""
+    """Run an operation in sync code. `instead` names the async method, for the error inside an
+    event loop."""
     refuse_blocking(f"await {instead}")
     return run_operation_sync(operation, host.gateway())
 
 
 async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
-    """Carry out the requests of a plan. Errors are raised inside the plan."""
+    """Run the requests of an operation, and return its value. Errors are raised inside the
+    operation."""
     step = partial(operation.send, None)
     try:
         while True:
-            asked = step()
+            request = step()
             try:
-                step = partial(operation.send, await _answer(asked, gateway))
-            except BaseException as error:  # noqa: BLE001  # raised again inside the plan
+                step = partial(operation.send, await _answer(request, gateway))
+            except BaseException as error:  # noqa: BLE001  # raised again inside the operation
                 step = partial(operation.throw, error)
     except StopIteration as end:
         value: T = end.value
@@ -78,14 +80,14 @@ async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
 
 
 def run_operation_sync(operation: Operation[T], gateway: Gateway) -> T:
-    """Like `run_operation`, in plain code."""
+    """Like `run_operation`, in sync code."""
     step = partial(operation.send, None)
     try:
         while True:
-            asked = step()
+            request = step()
             try:
-                step = partial(operation.send, _answer_blocking(asked, gateway))
-            except BaseException as error:  # noqa: BLE001  # raised again inside the plan
+                step = partial(operation.send, _answer_blocking(request, gateway))
+            except BaseException as error:  # noqa: BLE001  # raised again inside the operation
                 step = partial(operation.throw, error)
     except StopIteration as end:
         value: T = end.value
@@ -94,24 +96,24 @@ def run_operation_sync(operation: Operation[T], gateway: Gateway) -> T:
         del step  # it may hold an error: see `quorker.client.gateway.wait_for`
 
 
-def _answer(asked: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, Any]:
-    match asked:
+def _answer(request: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, Any]:
+    match request:
         case CallHooks():
-            return call_hooks(asked)
+            return call_hooks(request)
         case Future():
-            return wait_for(asked)
+            return wait_for(request)
         case _:
-            return gateway.request(asked)
+            return gateway.request(request)
 
 
-def _answer_blocking(asked: OperationRequest, gateway: Gateway) -> Any:
-    match asked:
+def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
+    match request:
         case CallHooks():
-            return call_hooks_blocking(asked)
+            return call_hooks_blocking(request)
         case Future():
-            return asked.result()
+            return request.result()
         case _:
-            return gateway.request_blocking(asked)
+            return gateway.request_blocking(request)
 
 
 def make_jobs(
@@ -144,7 +146,7 @@ def submit_jobs(
 
 
 def why_not_made(refused: Rejected) -> Rejected | JobNotFound:
-    """The error that users get when new jobs are refused."""
+    """Return the error that users get when new jobs are refused."""
     if refused.reason == "not_found":
         return JobNotFound(f"{refused.detail}; nothing was enqueued")
     return refused
@@ -169,7 +171,7 @@ def through_filters(
         for call, chain in zip(calls, chains, strict=True):
             yield CallHooks(chain.enqueuing, call)
         ids = yield from submit(tuple([call.job for call in calls]))
-    except GeneratorExit:  # the plan was abandoned
+    except GeneratorExit:  # the operation was abandoned
         raise
     except BaseException as error:
         yield from _after_enqueuing(calls, chains, stored, error)
@@ -187,8 +189,8 @@ def _after_enqueuing(
 
 
 def read_anywhere(query: str, args: dict[str, Any]) -> Operation[Any]:
-    """A query to any member; None if no member knows the answer. Only a linearizable read can prove
-    that."""
+    """Return the answer to a query. A local answer of None is confirmed by a linearizable read,
+    because the member may lag."""
     consistencies: tuple[Consistency, ...] = ("local", "linearizable")
     for consistency in consistencies:
         found = yield QueryRequest(query, args, consistency)
@@ -200,8 +202,8 @@ def read_anywhere(query: str, args: dict[str, Any]) -> Operation[Any]:
 def all_rows(
     of: Callable[[Mapping[str, Any]], T], query: str, rows: int = PAGE_ROWS, **args: Any
 ) -> Operation[list[T]]:
-    """Every row of a query, `rows` at a time. Rows that come or go in the meantime may hide another
-    one."""
+    """Return every row of a query, `rows` at a time. Rows that come or go in the meantime may hide
+    another one."""
     found: list[T] = []
     while True:
         page = yield QueryRequest(query, {**args, "start": len(found), "count": rows})
@@ -229,11 +231,11 @@ class ConnectionHost:
     def filters_for(self, task: str) -> FilterChain:
         return NO_FILTERS
 
-    async def request(self, run_async: Request) -> Any:
-        return await perform(self.connection, run_async)
+    async def request(self, request: Request) -> Any:
+        return await perform(self.connection, request)
 
-    def request_blocking(self, run_async: Request) -> Any:
-        raise NotImplementedError("a bare connection is asked in async code only")
+    def request_blocking(self, request: Request) -> Any:
+        raise NotImplementedError("a bare connection takes requests in async code only")
 
     def now_wt(self) -> int:
         return wall_ms()

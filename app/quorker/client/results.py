@@ -87,11 +87,13 @@ def _wait(job_id: str, deadline: float, what: str, timeout: float) -> Operation[
 def _read_rows(job_ids: Sequence[str]) -> Operation[dict[str, Row | None]]:
     """Return a row for each job, or None for an unknown job. Only a linearizable read proves that a
     job is unknown."""
-    rows = yield from _ask_rows(job_ids, "local")
-    return rows | (yield from _ask_rows([job_id for job_id in rows if rows[job_id] is None], "linearizable"))
+    rows = yield from _query_rows(job_ids, "local")
+    return rows | (
+        yield from _query_rows([job_id for job_id in rows if rows[job_id] is None], "linearizable")
+    )
 
 
-def _ask_rows(job_ids: Sequence[str], consistency: Consistency) -> Operation[dict[str, Row | None]]:
+def _query_rows(job_ids: Sequence[str], consistency: Consistency) -> Operation[dict[str, Row | None]]:
     rows: list[Row | None] = []
     while len(rows) < len(job_ids):  # an answer ends early if the results are large
         rest = list(job_ids[len(rows) :])
@@ -99,10 +101,10 @@ def _ask_rows(job_ids: Sequence[str], consistency: Consistency) -> Operation[dic
             rows += yield QueryRequest("job_results", {"job_ids": rest}, consistency)
         except (InvalidInput, Rejected):  # members before 0.3.0 lack this query
             for job_id in rest:
-                rows.append((yield from _ask_old_member(job_id, consistency)))  # it yields
+                rows.append((yield from _query_old_member(job_id, consistency)))  # it yields
     return dict(zip(job_ids, rows, strict=True))
 
 
-def _ask_old_member(job_id: str, consistency: Consistency) -> Operation[Row | None]:
+def _query_old_member(job_id: str, consistency: Consistency) -> Operation[Row | None]:
     row: Row | None = yield QueryRequest("job_details", {"job_id": job_id}, consistency)
     return row

@@ -38,9 +38,9 @@ def enter_worker_process() -> None:
     _is_in_process.set(True)
 
 
-def as_received(ask: Request) -> Request:
+def as_received(request: Request) -> Request:
     """Return the request as the store gets it. Raises what the pipe of a worker process refuses."""
-    return request_from_wire(request_to_wire(ask)) if _is_in_process.get() else ask
+    return request_from_wire(request_to_wire(request)) if _is_in_process.get() else request
 
 
 def _is_thread_of_trio() -> bool:
@@ -69,41 +69,41 @@ class MemoryGateway:
         self.connection = connection
         self._drains = drains
 
-    async def request(self, ask: Request) -> Any:
-        ask = as_received(ask)
+    async def request(self, request: Request) -> Any:
+        request = as_received(request)
         if async_library() == "trio":
             await trio.lowlevel.checkpoint()
             if self._drains.is_draining:
-                return await self._answer_among_jobs(ask)
+                return await self._answer_among_jobs(request)
         elif isinstance(loop := asyncio._get_running_loop(), SteppedLoop) and loop.is_stepped:
-            return await loop.wait_in_trio(partial(self._answer_among_jobs, ask))
-        if isinstance(ask, WaitFinished):
+            return await loop.wait_in_trio(partial(self._answer_among_jobs, request))
+        if isinstance(request, WaitFinished):
             if not self._drains.is_draining:  # otherwise a sync task is waiting, and no other job can run
                 await self._drains.adrain()
-            return self._require_finished(ask)
-        return self._answer(ask)
+            return self._require_finished(request)
+        return self._answer(request)
 
-    async def request_among_jobs(self, ask: Request) -> Any:
+    async def request_among_jobs(self, request: Request) -> Any:
         """Like `request` in a trio task beside others, which may wait for each other."""
-        return await self._answer_among_jobs(as_received(ask))
+        return await self._answer_among_jobs(as_received(request))
 
-    async def _answer_among_jobs(self, ask: Request) -> Any:
-        if isinstance(ask, TakeLock):
-            return await self._wait_for_lock(ask.wish)
-        return await perform(self.connection, ask)
+    async def _answer_among_jobs(self, request: Request) -> Any:
+        if isinstance(request, TakeLock):
+            return await self._wait_for_lock(request.lock)
+        return await perform(self.connection, request)
 
-    def request_blocking(self, ask: Request) -> Any:
-        ask = as_received(ask)
-        if not isinstance(ask, WaitFinished):
+    def request_blocking(self, request: Request) -> Any:
+        request = as_received(request)
+        if not isinstance(request, WaitFinished):
             if self._drains.is_draining and _is_thread_of_trio():  # its event loop uses the store too
-                return trio.from_thread.run_sync(self._answer, ask)
+                return trio.from_thread.run_sync(self._answer, request)
             if (loop := stepped_loop.get()) is not None and loop.is_stepped:  # a thread of an asyncio job
-                return trio.from_thread.run_sync(self._answer, ask, trio_token=loop.token)
-            return self._answer(ask)
+                return trio.from_thread.run_sync(self._answer, request, trio_token=loop.token)
+            return self._answer(request)
         # A trio loop in this thread means that a sync task of another App is waiting.
         if not self._drains.is_draining and not trio.lowlevel.in_trio_run():
             self._drains.drain()
-        return self._require_finished(ask)
+        return self._require_finished(request)
 
     def now_wt(self) -> int:
         return self._memory.wt
@@ -112,8 +112,10 @@ class MemoryGateway:
         found = self.connection.query_now("lock", {"resource": resource})
         return "" if found is not None and found["token"] == held.token else OVER
 
-    def _answer(self, ask: Submit | SubmitEach | QueryRequest | StatusRequest | TakeLock | HoldLock) -> Any:
-        match ask:
+    def _answer(
+        self, request: Submit | SubmitEach | QueryRequest | StatusRequest | TakeLock | HoldLock
+    ) -> Any:
+        match request:
             case Submit(command):
                 return self.connection.submit_now(command)
             case SubmitEach(commands):
@@ -122,10 +124,10 @@ class MemoryGateway:
                 return self.connection.query_now(name, args)
             case StatusRequest():
                 return self.connection.status_now()
-            case TakeLock(wish):
-                return self._take_lock(wish)
+            case TakeLock(lock):
+                return self._take_lock(lock)
             case HoldLock(hold):
-                raise AssertionError(f"nothing here holds {hold.wish.resource}: `Lock` takes it instead")
+                raise AssertionError(f"nothing here holds {hold.request.resource}: `Lock` takes it instead")
 
     def _submit_or_none(self, command: Command) -> Any:
         try:
@@ -133,41 +135,41 @@ class MemoryGateway:
         except Rejected:
             return None
 
-    def _require_finished(self, ask: WaitFinished) -> None:
-        if self._memory.has_ended(ask.job_id):
+    def _require_finished(self, request: WaitFinished) -> None:
+        if self._memory.has_ended(request.job_id):
             return
         if current_job.get() is not None:
             raise JobPending(
-                f"job {ask.job_id} has not finished, and in a test nothing else runs while a plain task does: "
+                f"job {request.job_id} has not finished, and in a test nothing else runs while a plain task does: "
                 f"it cannot wait for another job there"
             )
         raise JobPending(
-            f"job {ask.job_id} has not finished, and nothing more runs unless time passes: advance(...) and drain()"
+            f"job {request.job_id} has not finished, and nothing more runs unless time passes: advance(...) and drain()"
         )
 
-    def _take_lock(self, wish: LockRequest) -> Held:
+    def _take_lock(self, lock: LockRequest) -> Held:
         try:
-            _, token = self.connection.submit_now(AcquireLock(wish.resource, wish.ttl_ms, wait=False))
+            _, token = self.connection.submit_now(AcquireLock(lock.resource, lock.ttl_ms, wait=False))
         except Rejected as refused:
             if refused.reason != "lock_held":
                 raise
             raise LockTimeout(f"{refused.detail}; in a test nothing else runs that could free it") from None
         return Held(token, NO_SESSION)
 
-    async def _wait_for_lock(self, wish: LockRequest) -> Held:
+    async def _wait_for_lock(self, lock: LockRequest) -> Held:
         """Jobs queue for the lock. If the caller stops waiting, it leaves the queue."""
-        if wish.timeout == 0:
-            return self._take_lock(wish)
-        kind, number = self.connection.submit_now(AcquireLock(wish.resource, wish.ttl_ms, wait=True))
+        if lock.timeout == 0:
+            return self._take_lock(lock)
+        kind, number = self.connection.submit_now(AcquireLock(lock.resource, lock.ttl_ms, wait=True))
         try:
-            with trio.move_on_after(float("inf") if wish.timeout is None else wish.timeout):
-                token = number if kind == "granted" else await self._turn(wish.resource, number)
+            with trio.move_on_after(float("inf") if lock.timeout is None else lock.timeout):
+                token = number if kind == "granted" else await self._turn(lock.resource, number)
                 return Held(token, NO_SESSION)
         except trio.Cancelled:
-            submit_release(self.connection, wish.resource, number)
+            submit_release(self.connection, lock.resource, number)
             raise
-        submit_release(self.connection, wish.resource, number)
-        raise LockTimeout(f"{wish.resource} did not become free within {wish.timeout:g} s")
+        submit_release(self.connection, lock.resource, number)
+        raise LockTimeout(f"{lock.resource} did not become free within {lock.timeout:g} s")
 
     async def _turn(self, resource: str, ticket: int) -> int:
         args = {"resource": resource, "ticket": ticket}

@@ -74,7 +74,7 @@ def timeout_in_seconds(timeout: Duration) -> float:
 
 
 def instant_ms(value: datetime, what: str) -> int:
-    """Milliseconds since the epoch. The datetime needs a time zone."""
+    """Return an aware datetime as milliseconds since the epoch."""
     given: Any = value
     if not isinstance(given, datetime):
         raise InvalidInput(f"{what}={value!r}: write a datetime, as in datetime(2027, 1, 1, tzinfo=UTC)")
@@ -86,7 +86,8 @@ def instant_ms(value: datetime, what: str) -> int:
 
 
 def start_instant(delay: Duration | None, at: datetime | None) -> tuple[int | None, int]:
-    """`at_wt` and `delay_ms` of a command; one of them is given."""
+    """Return `at_wt` and `delay_ms` for a command. Exactly one of `delay` and `at` must be
+    given."""
     if (delay is None) == (at is None):
         raise InvalidInput(
             'give either delay= (a duration, such as 90 or "10m") or at= (a time with its zone)'
@@ -103,7 +104,7 @@ JobState: TypeAlias = Literal[
 
 
 def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
-    """The names of states, in upper or lower case."""
+    """Return the names of states, in upper or lower case."""
     names = (given,) if isinstance(given, str) else tuple(given)
     unknown = [name for name in names if str(name).capitalize() not in STATES]
     if unknown:
@@ -112,7 +113,8 @@ def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def checked_option(what: str, value: Any, check: bounds.Check[T]) -> T:
-    """`value` if it is within the bounds of a command. `what`: the option, for the error."""
+    """Return `value` if it is within the bounds of a command. `what` names the option in the
+    error."""
     try:
         return check(value)
     except BadCommand as error:
@@ -120,7 +122,8 @@ def checked_option(what: str, value: Any, check: bounds.Check[T]) -> T:
 
 
 def items_of(what: str, given: Any) -> tuple[Any, ...]:
-    """The items of a list. Text is refused, although Python would take its letters for items."""
+    """Return the items of a list. Text is refused, although Python would take its letters for
+    items."""
     if isinstance(given, Iterable) and not isinstance(given, (str, bytes, type)):
         return tuple(given)  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]  # of anything
     shown = given.__name__ if isinstance(given, type) else repr(given)
@@ -137,12 +140,12 @@ _AUTHOR: Final = bounds.text("author", 0, bounds.NAME_CHARS_MAX)
 
 
 def reason_and_author(reason: str, author: str | None) -> tuple[str, str]:
-    """Why something is paused, and by whom."""
+    """Return why something is paused, and by whom."""
     return checked_option("reason", reason, bounds.REASON), author_or_default(author)
 
 
 def author_or_default(author: str | None) -> str:
-    """The given name, or USER@HOST of this process."""
+    """Return the given name, or USER@HOST of this process."""
     if author is not None:
         return checked_option("author", author, _AUTHOR)
     try:

@@ -57,7 +57,7 @@ class Failure(NamedTuple):
 
     @property
     def kind(self) -> str:
-        """The name of its class, as long as the store allows."""
+        """Return the name of its class, as long as the store allows."""
         return self.error_types[0][:KIND_CHARS_MAX]
 
 
@@ -99,14 +99,14 @@ def failure_from_wire(
 
 
 def timed_out(task: str, timeout: float | None, but: str = "") -> Failure:
-    """The failure of an attempt whose time was up."""
+    """Return the failure of an attempt whose time was up."""
     message = f"{task} was stopped after {timeout} s, its timeout{but}"
     return Failure(("JobTimeout", "TimeoutError"), message, "")
 
 
 def describe(error: BaseException) -> Failure:
-    """The text of an exception. A group with one member counts as that member, as trio's nurseries
-    make them."""
+    """Return the text of an exception. A group with one member counts as that member, as trio's
+    nurseries make them."""
     error = sole_member(error)
     return Failure(type_names(type(error)), _message_of(error), _trace_of(error))
 
@@ -121,13 +121,13 @@ def raised_failure(error: BaseException) -> Failure:
 
 
 def error_line(kind: str, message: str) -> str:
-    """`ConnectionError: no route to host`, on one line of limited length."""
+    """Return an error as one line of limited length: `ConnectionError: no route to host`."""
     text = printable(" ".join(f"{kind}: {message}".split()))
     return text if len(text) <= LINE_CHARS_MAX else f"{text[: LINE_CHARS_MAX - 1]}…"
 
 
 def type_names(kind: type[BaseException]) -> tuple[str, ...]:
-    """The names by which retry rules find an exception type: `ValueError`,
+    """Return the names by which retry rules find an exception type: `ValueError`,
     `requests.exceptions.Timeout`, then its bases."""
     bases = [base for base in kind.__mro__ if issubclass(base, BaseException)]
     return tuple(qualified_name(base) for base in bases[:TYPES_MAX])
@@ -140,7 +140,7 @@ def qualified_name(kind: type) -> str:
 
 
 def sole_member(error: BaseException) -> BaseException:
-    """The only exception in a group of one, at any depth; other exceptions as they are."""
+    """Return the only exception in a group of one, at any depth; other exceptions as they are."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
@@ -171,8 +171,8 @@ def _user_traceback(error: BaseException) -> TracebackType | None:
 
 
 def _trace_of(error: BaseException) -> str:
-    """It starts in the user's code. If it is too long, most of its end is kept, which says what was
-    raised and where."""
+    """Return the traceback from the user's code on. If it is too long, most of its end is kept,
+    which says what was raised and where."""
     text = _clean("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:
@@ -182,10 +182,11 @@ def _trace_of(error: BaseException) -> str:
 
 
 def _is_runner(frame: FrameType) -> bool:
-    """Whether this code only calls the task, or imports its module."""
+    """Return whether this code only calls the task, or imports its module."""
     return str(frame.f_globals.get("__name__")).partition(".")[0] in _RUNNERS
 
 
 def _clean(text: str) -> str:
-    """The store takes no lone surrogates, which come from undecodable file names for example."""
+    """Return text without lone surrogates, which the store refuses. Undecodable file names contain
+    them."""
     return text.encode(errors="backslashreplace").decode()

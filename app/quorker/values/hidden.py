@@ -17,7 +17,7 @@ from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 
 class _Shown(str):
-    """Without quotes in a call: `token=<hidden>`."""
+    """Is displayed without quotes in a call: `token=<hidden>`."""
 
     __slots__ = ()
     __repr__ = str.__str__
@@ -26,12 +26,12 @@ class _Shown(str):
 SHOWN: Final = _Shown("<hidden>")
 
 
-def places_of(names: Sequence[str], signature: inspect.Signature) -> tuple[str, ...]:
-    """What the header says: each name, and its place if it can be positional. Raises
-    `InvalidInput`."""
+def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[str, ...]:
+    """Return the words of the header: each hidden name, and its position if it can be positional.
+    Raises `InvalidInput`."""
     parameters = signature.parameters
     takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
-    places = {each.name: str(place) for place, each in enumerate(positional(signature))}
+    positions = {each.name: str(position) for position, each in enumerate(positional(signature))}
     found: list[str] = []
     for name in names:
         is_own = name in parameters and parameters[name].kind is not inspect.Parameter.VAR_POSITIONAL
@@ -39,12 +39,12 @@ def places_of(names: Sequence[str], signature: inspect.Signature) -> tuple[str, 
             raise InvalidInput(
                 f"hide: the task has no argument {name!r}. It has: {', '.join(parameters) or 'none'}"
             )
-        found += [name, places[name]] if name in places else [name]
+        found += [name, positions[name]] if name in positions else [name]
     return tuple(found)
 
 
 def hidden_in(row: Mapping[str, Any]) -> frozenset[str]:
-    """Names and places of the hidden arguments in a row of the store."""
+    """Return the names and positions of the hidden arguments in a row of the store."""
     headers: Mapping[str, str] = row.get("headers", {})
     return frozenset(row.get("hidden", headers.get(HIDDEN_HEADER, "")).split())
 
@@ -53,12 +53,12 @@ def without_hidden(
     args: Sequence[Any], kwargs: Mapping[str, Any], hidden: frozenset[str]
 ) -> tuple[list[Any], dict[str, Any]]:
     return (
-        [SHOWN if str(place) in hidden else value for place, value in enumerate(args)],
+        [SHOWN if str(position) in hidden else value for position, value in enumerate(args)],
         {name: SHOWN if name in hidden else value for name, value in kwargs.items()},
     )
 
 
 def shown_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any] | None]:
-    """`call_values` for people."""
+    """Return the arguments in a row of the store, with hidden values replaced."""
     args, kwargs = call_values(row)
     return (args, kwargs) if args is None or kwargs is None else without_hidden(args, kwargs, hidden_in(row))

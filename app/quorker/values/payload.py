@@ -23,7 +23,7 @@ EXPANDED_BYTES_MAX: Final = 2 * WIDE_PAYLOAD_MAX
 NO_RESULT: Final[bytes] = _codec.packb(None)
 _packer: Final[Any] = _codec.Packer()  # for scalars: threads may share it
 _SCALARS: Final = frozenset({bytes, str, int, bool, type(None)})
-PLAIN_TYPES: Final = (
+PRIMITIVE_TYPES: Final = (
     *(type(None), bool, int, float, str, bytes, bytearray, memoryview, list, tuple, dict),
     *(_codec.Timestamp, _codec.ExtType),
 )
@@ -50,8 +50,8 @@ _ADVICE: Final = {
 
 
 def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_max: int) -> bytes:
-    """The bytes of a call. Raises `BadPayload` with the unsupported value, its place, and what to
-    pass instead."""
+    """Return the bytes of a call. Raises `BadPayload` with the unsupported value, its place, and
+    what to pass instead."""
     if not kwargs and _SCALARS.issuperset(map(type, args)):
         # Without nesting and floats, everything that can be packed can be unpacked.
         packed = _packed(_packer.pack, (args, kwargs))
@@ -68,7 +68,8 @@ def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_m
 
 
 def decode_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
-    """The arguments of a call. Raises `BadPayload` for bytes that `encode_call` did not write."""
+    """Return the arguments of a call. Raises `BadPayload` for bytes that `encode_call` did not
+    write."""
     call: Any = _unpack(data, "the arguments of this job")
     args, kwargs = call if call.__class__ is list and len(call) == 2 else (None, None)
     if args.__class__ is not list or kwargs.__class__ is not dict or (kwargs and _has_other_keys(kwargs)):
@@ -79,8 +80,8 @@ def decode_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
 
 
 def readable_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
-    """`decode_call`, for people and searches. Raises `BadPayload` also where 0.1.0 accepted more
-    levels than can be shown."""
+    """Decode arguments for display and searches. Raises `BadPayload` also if 0.1.0 stored them
+    nested too deeply to show."""
     call = decode_call(data)
     if _is_too_deep(call[0]) or _is_too_deep(call[1]):
         raise BadPayload(f"the arguments are nested more than {DEPTH_MAX} levels deep")
@@ -88,8 +89,8 @@ def readable_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
 
 
 def call_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any] | None]:
-    """The arguments in a row of the store. Both are None if they were cut, or written by another
-    program."""
+    """Return the arguments in a row of the store. Both are None if they were cut, or written by
+    another program."""
     if row["args_size"] > len(row["args"]):
         return None, None
     try:
@@ -103,7 +104,7 @@ def _has_other_keys(keywords: Any) -> bool:
 
 
 def encode_result(value: object, *, bytes_max: int) -> bytes:
-    """The bytes of a result. Raises `BadPayload`."""
+    """Return the bytes of a result. Raises `BadPayload`."""
     packed = NO_RESULT if value is None else _pack(value, "result")
     if packed is None:
         _refuse(_first_fault(value, "result", 0), "result", "cannot be encoded")
@@ -116,7 +117,7 @@ def encode_result(value: object, *, bytes_max: int) -> bytes:
 
 
 def decode_result(data: bytes) -> Any:
-    """The value of a result; None for no bytes. Raises `BadPayload`."""
+    """Return the value of a result; None for no bytes. Raises `BadPayload`."""
     return _unpack(data, "the result of this job") if data else None
 
 
@@ -161,7 +162,7 @@ def _contents(value: Any) -> tuple[Collection[Any], ...]:
 
 
 def _pack(value: object, where: str) -> bytes | None:
-    """The packed value, or None if something in it must be refused."""
+    """Return the packed value, or None if something in it must be refused."""
     if measure_depth(value, where) == _LEVELS_MAX:
         return None
     packed = _packed(_codec.packb, value)
@@ -189,7 +190,7 @@ def _is_decodable(packed: bytes) -> bool:
 
 
 def _is_too_deep(value: Any) -> bool:
-    """More than `DEPTH_MAX` lists and dicts inside each other, below those of the call itself."""
+    """Return whether an argument nests more than `DEPTH_MAX` lists and dicts."""
     level: list[Any] = [value]
     for _ in range(_LEVELS_MAX):
         inside: list[Any] = [
@@ -219,7 +220,7 @@ def _first_fault_of_call(args: Sequence[object], kwargs: Mapping[str, object]) -
 
 
 def _first_fault(value: object, where: str, depth: int) -> str | None:
-    """The path of the first value that cannot be encoded, and why; None if there is none."""
+    """Return the path of the first value that cannot be encoded, and why; None if there is none."""
     if depth > DEPTH_MAX:
         return f"{where[:60]}...: nested more than {DEPTH_MAX} levels deep (or it contains itself)"
     if isinstance(value, Mapping):

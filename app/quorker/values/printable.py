@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def printable(text: str) -> str:
-    """One line for terminals and logs: control, bidirectional and line-break characters are
+    """Return one line for terminals and logs: control, bidirectional and line-break characters are
     escaped, so the text of a job cannot move the cursor or forge lines."""
     if text.isprintable():
         return text
@@ -12,5 +12,6 @@ def printable(text: str) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """The same for text of several lines. All but the first are indented, so none can be forged."""
+    """Escape text of several lines like `printable`. All lines but the first are indented, so that
+    none can be forged."""
     return "\n    ".join(map(printable, text.expandtabs().split("\n")))

@@ -21,7 +21,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypeAlias, Union, get_args
 from quorker.errors import BadPayload, ResultNotStored
 from quorker.limits import positional
 from quorker.values.failure import qualified_name
-from quorker.values.payload import PLAIN_TYPES, encode_result, measure_depth
+from quorker.values.payload import PRIMITIVE_TYPES, encode_result, measure_depth
 from quorker_core.errors import ConfigurationError, QuorkerError
 
 Function: TypeAlias = Callable[..., Any]
@@ -49,38 +49,39 @@ class _Tuples(NamedTuple):
 class _Types(NamedTuple):
     """The parameter and return types that are not plain data; positional arguments by index."""
 
-    places: tuple[Any, ...]
+    positions: tuple[Any, ...]
     rest: Any  # of *args
     names: Mapping[str, Any]
     others: Any  # of **kwargs
     result: Any
 
 
-_PLAIN: Final = _Types((), None, {}, None, None)
+_NO_OBJECTS: Final = _Types((), None, {}, None, None)
 
 
 def takes_objects(function: Function) -> bool:
-    """Whether an annotation names more than plain data."""
+    """Return whether an annotation names more than plain data."""
     types = _types_of(function)
     return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
 
 
-def plain_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
-    """The arguments with objects as plain data. Raises `BadPayload`."""
-    return _converted(_types_of(function), args, kwargs, _to_plain)
+def primitive_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+    """Return the arguments with objects as plain data. Raises `BadPayload`."""
+    return _converted(_types_of(function), args, kwargs, _to_primitive)
 
 
 def typed_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
-    """The arguments converted to the annotated types of the function. Raises `BadPayload`."""
+    """Return the arguments converted to the annotated types of the function. Raises
+    `BadPayload`."""
     types = _types_of(function)
-    return (args, kwargs) if types is _PLAIN else _converted(types, args, kwargs, _to_type)
+    return (args, kwargs) if types is _NO_OBJECTS else _converted(types, args, kwargs, _to_type)
 
 
 def packed_result(function: Function, value: Any, bytes_max: int) -> bytes:
-    """The bytes of the result of a job. Raises `ResultNotStored`, which nothing retries: the job
-    has done its work."""
+    """Return the bytes of the result of a job. Raises `ResultNotStored`, which nothing retries: the
+    job has done its work."""
     try:
-        return encode_result(plain_result(function, value), bytes_max=bytes_max)
+        return encode_result(primitive_result(function, value), bytes_max=bytes_max)
     except Exception as error:  # noqa: BLE001  # properties and serializers of its class may raise anything
         why = str(error) if isinstance(error, QuorkerError) else repr(error)
         raise ResultNotStored(
@@ -89,7 +90,8 @@ def packed_result(function: Function, value: Any, bytes_max: int) -> bytes:
 
 
 def _kind_and_size(value: Any) -> str:
-    """`list of 3 items`, `shop.models.Order`. Counting other objects could run code."""
+    """Describe a value as `list of 3 items` or `shop.models.Order`. Counting other objects could
+    run code."""
     kind: type[Any] = value.__class__
     unit = next((_UNITS[each] for each in kind.__mro__ if each in _UNITS), "")
     return f"{qualified_name(kind)} of {len(value)} {unit}" if unit else qualified_name(kind)
@@ -97,7 +99,7 @@ def _kind_and_size(value: Any) -> str:
 
 @lru_cache(_FUNCTIONS_MAX)
 def require_storable_result(function: Function) -> None:
-    """Raises `BadPayload` if the function is annotated to return what can never be stored."""
+    """Raise `BadPayload` if the function is annotated to return what can never be stored."""
     try:
         wanted = get_type_hints(function).get("return")
     except (NameError, TypeError, AttributeError):
@@ -110,7 +112,8 @@ def require_storable_result(function: Function) -> None:
 
 
 def _is_never_stored(wanted: Any) -> bool:
-    """Only if no value of this type can be: a list of anything may be empty."""
+    """Return whether no value of this type can be stored. A list of anything can, because it may be
+    empty."""
     kind, parts = _split(wanted)
     if kind in UNIONS:
         return all(map(_is_never_stored, parts))
@@ -121,27 +124,29 @@ def _is_never_stored(wanted: Any) -> bool:
 
 def _may_be_stored(kind: type[Any]) -> bool:
     try:
-        is_plain = issubclass(kind, PLAIN_TYPES) or any(issubclass(each, kind) for each in PLAIN_TYPES)
+        is_primitive = issubclass(kind, PRIMITIVE_TYPES) or any(
+            issubclass(each, kind) for each in PRIMITIVE_TYPES
+        )
     except TypeError:  # a protocol
         return True
     return (
-        is_plain
+        is_primitive
         or issubclass(kind, Awaitable)
         or is_object(kind)
         or any(map(_may_be_stored, type.__subclasses__(kind)))
     )
 
 
-def plain_result(function: Function, value: Any) -> Any:
-    """The result as plain data, if the annotation names an object. Raises `ConfigurationError` for
-    a coroutine."""
+def primitive_result(function: Function, value: Any) -> Any:
+    """Return the result as plain data, if the annotation names an object. Raises
+    `ConfigurationError` for a coroutine."""
     require_no_coroutine(value)
     wanted = _types_of(function).result
-    return value if wanted is None else _to_plain(value, wanted, "result")
+    return value if wanted is None else _to_primitive(value, wanted, "result")
 
 
 def typed_result(function: Function, value: Any) -> Any:
-    """The result converted to the annotated type of the function. Raises `BadPayload`."""
+    """Return the result converted to the annotated type of the function. Raises `BadPayload`."""
     wanted = _types_of(function).result
     return value if wanted is None else _to_type(value, wanted, "result")
 
@@ -149,35 +154,35 @@ def typed_result(function: Function, value: Any) -> Any:
 def _converted(
     types: _Types, args: Sequence[Any], kwargs: Mapping[str, Any], convert: Callable[[Any, Any, str], Any]
 ) -> Arguments:
-    places = types.places + (types.rest,) * (len(args) - len(types.places))
+    positions = types.positions + (types.rest,) * (len(args) - len(types.positions))
     return (
-        [convert(value, places[place], f"args[{place}]") for place, value in enumerate(args)],
+        [convert(value, positions[position], f"args[{position}]") for position, value in enumerate(args)],
         {name: convert(value, types.names.get(name, types.others), name) for name, value in kwargs.items()},
     )
 
 
 @lru_cache(_FUNCTIONS_MAX)
 def _types_of(function: Function) -> _Types:
-    """`_PLAIN` itself if there is nothing to convert, as for most functions. Annotations that
+    """Return the types to convert, or `_NO_OBJECTS` itself if there are none. Annotations that
     cannot be resolved are ignored."""
     try:
         hints = get_type_hints(function, include_extras=True)
     except (NameError, TypeError, AttributeError):
-        return _PLAIN
+        return _NO_OBJECTS
     wanted = {name: found for name, hint in hints.items() if (found := _wanted(hint)) is not None}
     if not wanted:
-        return _PLAIN
+        return _NO_OBJECTS
     signature = inspect.signature(function)
     parameters = signature.parameters.values()
     rest = next((wanted.get(each.name) for each in parameters if each.kind is each.VAR_POSITIONAL), None)
     others = next((wanted.get(each.name) for each in parameters if each.kind is each.VAR_KEYWORD), None)
     names = {each.name: wanted.get(each.name) for each in parameters}
-    places = tuple([wanted.get(each.name) for each in positional(signature)])
-    return _Types(places, rest, names, others, wanted.get("return"))
+    positions = tuple([wanted.get(each.name) for each in positional(signature)])
+    return _Types(positions, rest, names, others, wanted.get("return"))
 
 
 def _wanted(hint: Any) -> Any:
-    """The annotation if it names objects; None for plain data."""
+    """Return the annotation if it names objects; None for plain data."""
     leaves = list(_leaves(hint))
     if any(map(is_object, leaves)):
         return hint
@@ -185,7 +190,7 @@ def _wanted(hint: Any) -> Any:
 
 
 def _leaves(hint: Any) -> Generator[Any]:
-    """The types that an annotation consists of."""
+    """Yield the types that an annotation consists of."""
     if get_origin(hint) is Annotated:
         hint = get_args(hint)[0]
     yield get_origin(hint) or hint
@@ -201,7 +206,7 @@ def is_object(leaf: Any) -> bool:
     return is_dataclass(leaf) or issubclass(leaf, values) or any(hasattr(leaf, mark) for mark in _MARKS)
 
 
-def _to_plain(value: Any, wanted: Any, where: str) -> Any:
+def _to_primitive(value: Any, wanted: Any, where: str) -> Any:
     if wanted is None or value is None or isinstance(wanted, _Tuples):
         return value
     measure_depth(value, where)  # the conversion copies every part as often as it occurs
@@ -221,8 +226,8 @@ def _to_type(value: Any, wanted: Any, where: str) -> Any:
     except TypeError as error:
         return _to_one_of(value, wanted, where, error)
     except ValueError as error:
-        is_told = not isinstance(value, (str, int, float)) or repr(value) in str(error)
-        got = "" if is_told else f": {value!r:.100}"
+        names_value = not isinstance(value, (str, int, float)) or repr(value) in str(error)
+        got = "" if names_value else f": {value!r:.100}"
         raise BadPayload(f"{where} is no {_name(wanted)}: {error}{got}") from error
 
 
@@ -235,16 +240,18 @@ def is_convertible(value: Any, wanted: Any) -> bool:
 
 
 def _to_one_of(value: Any, wanted: Any, where: str, refusal: TypeError) -> Any:
-    """For unions like `UUID | str`, which msgspec refuses because both are text in plain data.
-    Plain data stays unchanged if the union has its type; otherwise the first type that fits is
-    used."""
+    """Convert to a union like `UUID | str`, which msgspec refuses because both are stored as text.
+    A value stays unchanged if the union has its type; otherwise the first type that fits is used.
+    """
     parts = get_args(wanted)
     kinds: tuple[Any, Any] = get_origin(wanted), value.__class__
     if kinds == (list, list):
-        return [_to_type(each, parts[0], f"{where}[{place}]") for place, each in enumerate(value)]
+        return [_to_type(each, parts[0], f"{where}[{position}]") for position, each in enumerate(value)]
     if kinds == (tuple, list):
         items = zip(value, item_types(parts, len(value)), strict=True)
-        return tuple([_to_type(each, part, f"{where}[{place}]") for place, (each, part) in enumerate(items)])
+        return tuple(
+            [_to_type(each, part, f"{where}[{position}]") for position, (each, part) in enumerate(items)]
+        )
     if kinds == (dict, dict):
         return {
             _to_type(key, parts[0], where): _to_type(each, parts[1], f"{where}[{key!r}]")
@@ -259,7 +266,7 @@ def _to_one_of(value: Any, wanted: Any, where: str, refusal: TypeError) -> Any:
 
 
 def _dumped(value: Any) -> Any:
-    """The plain data of a pydantic model; msgspec converts all other objects."""
+    """Return the plain data of a pydantic model; msgspec converts all other objects."""
     if hasattr(value, "model_dump"):
         return value.model_dump(by_alias=True, round_trip=True)
     raise TypeError(f"{type(value).__name__} is no dataclass, attrs or pydantic object")
@@ -286,7 +293,7 @@ def _msgspec(where: str, wanted: Any) -> Any:
 
 
 def require_no_coroutine(returned: object) -> None:
-    """Raises `ConfigurationError` if a function returned a coroutine that nothing awaits."""
+    """Raise `ConfigurationError` if a function returned a coroutine that nothing awaits."""
     if inspect.iscoroutine(returned):
         returned.close()
         raise ConfigurationError(
@@ -299,8 +306,8 @@ UNIONS: Final = (Union, UnionType)
 
 
 def with_tuples(value: Any, wanted: Any) -> Any:
-    """The value with tuples instead of lists where the annotation has tuples. Other plain data is
-    unchanged."""
+    """Return the value with tuples instead of lists where the annotation has tuples. Other plain
+    data is unchanged."""
     kind, parts = _split(wanted)
     if kind in UNIONS:
         return with_tuples(value, _part_for(value, parts))
@@ -315,7 +322,7 @@ def with_tuples(value: Any, wanted: Any) -> Any:
 
 
 def item_types(parts: tuple[Any, ...], count: int) -> tuple[Any, ...]:
-    """The types of `count` items of `tuple[parts]`; `Any` for items without one."""
+    """Return the types of `count` items of `tuple[parts]`; `Any` for items without one."""
     if parts[1:] == (Ellipsis,):
         return parts[:1] * count
     return (*parts, *(Any,) * count)[:count]
@@ -328,6 +335,6 @@ def _split(wanted: Any) -> tuple[Any, tuple[Any, ...]]:
 
 
 def _part_for(value: Any, parts: tuple[Any, ...]) -> Any:
-    """The part of a union that fits. A list stays a list if the union has lists."""
+    """Return the part of a union that fits. A list stays a list if the union has lists."""
     kinds = {_split(part)[0]: part for part in parts if part is not NoneType}
     return next(iter(kinds.values())) if len(kinds) == 1 else kinds.get(type(value), kinds.get(tuple))

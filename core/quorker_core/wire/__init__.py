@@ -1,1 +1,2 @@
-"""The formats of the network and of the disk. No socket, file or clock is used here."""
+"""Defines the formats of the network and of flight recordings. No socket, file or clock is used
+here."""

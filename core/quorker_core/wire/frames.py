@@ -63,7 +63,7 @@ class FrameTag:
         self._sequence = 0
 
     def next(self, head: bytes | memoryview, payload: bytes | memoryview) -> bytes:
-        """The tag of the next frame of this direction."""
+        """Return the tag of the next frame of this direction."""
         mac = self._keyed.copy()
         mac.update(_SEQUENCE.pack(self._sequence))
         mac.update(head)
@@ -82,7 +82,8 @@ class FrameWriter:
         self._tag = FrameTag(tag_key) if tag_key is not None else None
 
     def join(self, frames: Iterable[Outgoing]) -> bytes:
-        """All frames as one piece. Raises `InvalidInput`, and tags none, if one is too large."""
+        """Return all frames as one chunk. Raises `InvalidInput`, and tags none, if one is too
+        large."""
         frames = [*frames]
         for kind, payload in frames:
             if len(payload) > self.limit:
@@ -141,7 +142,7 @@ class FrameReader:
         self._at = 0
 
     def pull(self) -> Frame | None:
-        """The next complete frame, or None."""
+        """Return the next complete frame, or None."""
         if self._partial:
             return self._pull_split()
         source, start = self._source, self._at
@@ -162,7 +163,7 @@ class FrameReader:
         return kind, payload
 
     def _pull_split(self) -> Frame | None:
-        """The next frame, if it began in earlier data."""
+        """Return the next frame, if it began in earlier data."""
         partial = self._partial
         if not self._fill_partial(HEADER_BYTES):
             return None
@@ -178,9 +179,9 @@ class FrameReader:
         """Move bytes to the incomplete frame; True once it has `size` bytes."""
         missing = size - len(self._partial)
         if missing > 0:
-            piece = self._source[self._at : self._at + missing]
-            self._partial += piece
-            self._at += len(piece)
+            chunk = self._source[self._at : self._at + missing]
+            self._partial += chunk
+            self._at += len(chunk)
         return len(self._partial) >= size
 
     def _check_length(self, length: int, kind: int) -> None:

@@ -103,7 +103,7 @@ class Refusal:
         return REFUSED, pack((self.reason.value, self.detail[:DETAIL_MAX]))
 
     def to_error(self, where: str) -> QuorkerError:
-        """The error to raise on the side whose connection to `where` was refused."""
+        """Return the error to raise on the side whose connection to `where` was refused."""
         text = f"{where}: {self.reason.value}: {self.detail}"
         if self.reason is Reason.TOO_MANY_CONNECTIONS:
             return Busy(text, retry_after_ms=1_000)
@@ -139,7 +139,8 @@ class PeerIdentity:
     first_index: int = 0
 
     def can_share_log(self, other: PeerIdentity) -> bool:
-        """Whether both come from the same restore, and each can apply the log of the other."""
+        """Return whether both come from the same restore, and each can apply the log of the
+        other."""
         can_apply = self.supports >= other.state_machine and other.supports >= self.state_machine
         return can_apply and _compare_restores(other, self) is None
 
@@ -184,12 +185,12 @@ Admit: TypeAlias = Callable[[Hello], Refusal | None]
 
 
 def cluster_id_of(name: str) -> bytes:
-    """The 16 bytes that identify the cluster of this name."""
+    """Return the 16 bytes that identify the cluster of this name."""
     return hashlib.sha256(b"quorker cluster\x00" + name.encode()).digest()[:ID_BYTES]
 
 
 def check_secrets(secrets: Sequence[Secret]) -> tuple[bytes, ...]:
-    """The secrets as bytes, without surrounding white space such as a file's last newline.
+    """Return the secrets as bytes, without surrounding white space such as a file's last newline.
 
     Raises `ConfigurationError`, which never names the secret.
     """
@@ -246,7 +247,7 @@ class _Side:
         return self.established is not None or self.refusal is not None
 
     def _proven_by(self, proofs: Sequence[bytes], label: bytes) -> bytes | None:
-        """The own secret that one of these proofs used."""
+        """Return the own secret that one of these proofs used."""
         for secret in self._secrets:
             expected = self._transcript.mac(secret, label)
             if any(hmac.compare_digest(expected, proof) for proof in proofs):
@@ -254,7 +255,7 @@ class _Side:
         return None
 
     def _frame_keys(self, secret: bytes | None) -> tuple[bytes | None, bytes | None]:
-        """The keys of the dialling and of the accepting side."""
+        """Return the keys of the dialling and of the accepting side."""
         if secret is None or not self._tags:
             return None, None
         return self._transcript.mac(secret, _DIALLER_FRAMES), self._transcript.mac(secret, _ACCEPTOR_FRAMES)
@@ -286,7 +287,7 @@ class Dialler(_Side):
         return HELLO, payload
 
     def receive(self, kind: int, payload: bytes | memoryview) -> Outgoing | None:
-        """The frame to send next, if any. Raises `ProtocolError`."""
+        """Return the frame to send next, if any. Raises `ProtocolError`."""
         if self.is_over:
             raise ProtocolError("the handshake is over")
         data = bytes(payload)
@@ -364,7 +365,8 @@ class Acceptor(_Side):
         self._hello: Hello | None = None
 
     def receive(self, kind: int, payload: bytes | memoryview) -> Outgoing:
-        """The frame to send next; close the connection after REFUSED. Raises `ProtocolError`."""
+        """Return the frame to send next; close the connection after REFUSED. Raises
+        `ProtocolError`."""
         if self.is_over:
             raise ProtocolError("the handshake is over")
         data = bytes(payload)
@@ -429,7 +431,8 @@ class Acceptor(_Side):
 
 
 def _other_cluster(who: str, name: str) -> Refusal:
-    """`name` is "" if only the id of the cluster is known."""
+    """Return the refusal for a side of another cluster. `name` is "" if only the cluster's id is
+    known."""
     where = f"cluster '{name}', which is {_BY_NAME}" if name else f"another cluster: compare {_BY_NAME}"
     return Refusal(Reason.WRONG_CLUSTER, f"{who} belongs to {where}")
 
@@ -481,7 +484,7 @@ def _pack_hello(hello: Hello) -> bytes:
 
 
 def _unpack_hello(payload: bytes) -> Hello:
-    """Ignores fields that a later protocol version appends."""
+    """Decode a HELLO, and ignore fields that a later protocol version appends."""
     if len(payload) > HELLO_BYTES_MAX:
         raise ProtocolError(f"HELLO has {len(payload)} bytes, at most {HELLO_BYTES_MAX} are read")
     values = list_of(unpack(payload, depth_max=1))
@@ -505,7 +508,7 @@ def _unpack_hello(payload: bytes) -> Hello:
 
 
 def _party(values: list[Any], *, whole: bool) -> PeerIdentity:
-    """`whole`: a member, which must send all fields."""
+    """Decode an identity. With `whole` it is that of a member, which must send all fields."""
     cluster_id, node_id, dir_uuid, incarnation, instance, *rest = values
     needs = checked_int(rest[1]) if len(rest) > 1 else 0
     party = PeerIdentity(
@@ -562,7 +565,7 @@ def _unpack_refusal(payload: bytes) -> Refusal:
 
 
 def _printable(text: str) -> str:
-    """Text of the other side, safe to log."""
+    """Return text of the other side, safe to log."""
     return "".join(character if character.isprintable() else "?" for character in text)
 
 

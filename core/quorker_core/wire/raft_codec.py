@@ -128,7 +128,7 @@ def _pack_entries(entries: tuple[Entry, ...]) -> bytes:
 
 
 def decode(payload: Data) -> Message:
-    """The message in these bytes. Raises only `ProtocolError`."""
+    """Return the message in these bytes. Raises only `ProtocolError`."""
     if len(payload) < 2 or len(payload) < 2 + payload[1]:
         raise ProtocolError(f"raft message of {len(payload)} bytes is too short")
     kind, end = payload[0], 2 + payload[1]
@@ -146,7 +146,8 @@ def decode(payload: Data) -> Message:
 
 
 def _unpack_short(data: Data) -> list[Any]:
-    """So few bytes cannot keep the library busy. The caller checks each element's type."""
+    """Decode a few bytes, which cannot keep the library busy. The caller checks each element's
+    type."""
     try:
         found: list[Any] = _codec.unpackb(data)
     except REFUSALS as error:
@@ -212,7 +213,7 @@ def pack_conf_state(conf: ConfState) -> bytes:
 
 
 def unpack_conf_state(data: Data) -> ConfState:
-    """Four sorted lists of distinct positive ids, and a flag. Raises `ProtocolError`."""
+    """Decode four sorted lists of distinct positive ids, and a flag. Raises `ProtocolError`."""
     values: list[Any] = list_of(unpack(data, depth_max=2, elements_max=MEMBERS_MAX), 5)
     if type(values[4]) is not bool:
         raise ProtocolError("a configuration's flag is not a flag")

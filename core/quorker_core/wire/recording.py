@@ -32,7 +32,8 @@ ENTIRE_STORE = "state"  # written instead of a whole state machine, which is com
 
 
 def to_plain(value: Any) -> Any:
-    """A value that msgpack can pack. A dataclass becomes a list: its name, then its fields."""
+    """Return a value that msgpack can pack. A dataclass becomes a list: its name, then its
+    fields."""
     if value is None or (isinstance(value, (bool, int, str, bytes, float)) and not isinstance(value, Enum)):
         return value
     if isinstance(value, Enum):
@@ -48,7 +49,7 @@ def to_plain(value: Any) -> Any:
 
 
 def from_plain(wanted: type[T], plain: Any) -> T:
-    """The reverse of `to_plain`, for this class. Raises `ProtocolError`."""
+    """Return the reverse of `to_plain`, for this class. Raises `ProtocolError`."""
     try:
         record: T = _value(wanted, plain)
     except (TypeError, ValueError, AttributeError, KeyError) as error:
@@ -143,14 +144,15 @@ class Beginning:
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """`looks`: fingerprint of the state after it, or of a DRAIN's effects."""
+    """Records one input of a core, with a fingerprint of the state after it or of a DRAIN's
+    effects."""
 
     number: int
     kind: InputKind
     monotonic_ns: int
     wall_ns: int
     arguments: list[Any]
-    looks: int
+    fingerprint: int
     offset: int
 
 
@@ -161,9 +163,9 @@ def encode_beginning(beginning: Beginning) -> bytes:
 
 
 def encode_input(
-    kind: InputKind, monotonic_ns: int, wall_ns: int, arguments: Sequence[Any], looks: int
+    kind: InputKind, monotonic_ns: int, wall_ns: int, arguments: Sequence[Any], fingerprint: int
 ) -> bytes:
-    packed: bytes = _codec.packb((kind, monotonic_ns, wall_ns, arguments, looks))
+    packed: bytes = _codec.packb((kind, monotonic_ns, wall_ns, arguments, fingerprint))
     return packed
 
 
@@ -185,14 +187,14 @@ class Framer:
 
 
 def state_fingerprint(raft: Raft, store_index: int) -> int:
-    """A fingerprint of the state of a core."""
+    """Return a fingerprint of the state of a core."""
     role, leader = _ROLES[raft.role], raft.leader
     state = _STATE.pack(raft.term, role, leader, raft.commit_index, raft.last_index, store_index)
     return crc32(state)
 
 
 def effects_fingerprint(effects: Sequence[object]) -> int:
-    """A fingerprint of effects and their order."""
+    """Return a fingerprint of effects and their order."""
     packed = _codec.packb([to_plain(effect) for effect in effects])
     return int.from_bytes(blake2b(packed, digest_size=7).digest(), "big")
 
@@ -202,7 +204,8 @@ def effects_fingerprint(effects: Sequence[object]) -> int:
 
 @dataclass(slots=True)
 class Recording:
-    """`cut_at`: the offset of an incomplete last frame, which a killed process leaves behind."""
+    """Holds a decoded recording. `cut_at` is the offset of an incomplete last frame, which a killed
+    process leaves behind."""
 
     name: str
     beginning: Beginning
@@ -233,7 +236,7 @@ def read_recording(data: bytes, name: str) -> Recording:
 
 
 def _frames(data: bytes, name: str) -> Iterator[tuple[int, bytes]]:
-    """(offset, payload) of each complete frame."""
+    """Yield (offset, payload) of each complete frame."""
     offset, crc = len(MAGIC), crc32(MAGIC)
     while offset + FRAME.size <= len(data):
         length, head_wanted, wanted = FRAME.unpack_from(data, offset)
@@ -263,8 +266,8 @@ def _beginning(payload: bytes, name: str) -> Beginning:
 
 def _input(payload: bytes, number: int, offset: int, name: str) -> Input:
     try:
-        kind, monotonic_ns, wall_ns, arguments, looks = _codec.unpackb(payload, strict_map_key=False)
-        return Input(number, InputKind(kind), monotonic_ns, wall_ns, arguments, looks, offset)
+        kind, monotonic_ns, wall_ns, arguments, fingerprint = _codec.unpackb(payload, strict_map_key=False)
+        return Input(number, InputKind(kind), monotonic_ns, wall_ns, arguments, fingerprint, offset)
     except REFUSALS as error:
         why = f"input {number} was written by another version: {error}"
         raise CorruptionError(name, offset, why) from None

@@ -87,7 +87,7 @@ def unpack_flat(data: bytes | memoryview, elements_max: int = ELEMENTS_MAX) -> l
 
 
 def list_of(value: Any, length: int | None = None) -> list[Any]:
-    """`value`, checked to be a list of this length. Raises `ProtocolError`."""
+    """Return `value`, checked to be a list of this length. Raises `ProtocolError`."""
     if not isinstance(value, list):
         raise ProtocolError(f"expected a list, got {type(value).__name__}")
     items: list[Any] = value  # pyright: ignore[reportUnknownVariableType]  # elements are the caller's to check
@@ -97,7 +97,7 @@ def list_of(value: Any, length: int | None = None) -> list[Any]:
 
 
 def checked_int(value: Any) -> int:
-    """`value`, if it is a number in range. These functions raise `ProtocolError`."""
+    """Return `value`, if it is a number in range. These functions raise `ProtocolError`."""
     if type(value) is not int or not 0 <= value <= INT_MAX:
         raise ProtocolError("a field is not a number in range")
     return value
@@ -197,7 +197,7 @@ _UINT_BYTES: Final = {0x00: 0, 0xCE: 4, 0xCF: 8}  # that follow the first byte o
 
 
 def group_names(group: bytes) -> tuple[int, tuple[int, ...]]:
-    """(session, sequence numbers) of a group of commands.
+    """Return (session, sequence numbers) of a group of commands.
 
     A group is `[session, acknowledged below, [[sequence, command], ...]]`. Commands are skipped,
     not decoded, so the cost does not depend on their contents. Raises `ProtocolError`.
@@ -215,7 +215,8 @@ def group_names(group: bytes) -> tuple[int, tuple[int, ...]]:
 
 
 def session_of(group: bytes) -> int:
-    """The session of a group that `group_names` accepts, at a cost independent of its length."""
+    """Return the session of a group that `group_names` accepts, at a cost independent of its
+    length."""
     size = _UINT_BYTES.get(group[1])
     if group[0] == _ARRAY_OF_THREE and size is not None:  # an `Unpacker` takes five times as long
         return int.from_bytes(group[2 : 2 + size], "big")
@@ -245,7 +246,7 @@ def _enter(reader: Any, length: int) -> None:
 
 
 def _number(reader: Any, group: bytes) -> int:
-    """The next value. Decodes it only if it begins like a number."""
+    """Return the next value. Decodes it only if it begins like a number."""
     at: int = reader.tell()
     value: Any = reader.unpack() if at < len(group) and group[at] in _OF_NUMBERS else None
     if type(value) is not int or not 0 <= value <= INT_MAX:

@@ -214,7 +214,7 @@ class ChangeMember:
 
 @record
 class CopyStore:
-    """Answered with a piece of an instant copy of the job store, an empty one at its end.
+    """Answered with a chunk of an instant copy of the job store, an empty one at its end.
 
     `begins`: make the copy; else continue the one of this connection. For the rest see `Query`.
     """
@@ -227,7 +227,7 @@ class CopyStore:
 
 @record
 class CopyLogTail:
-    """Answered with a piece of the log entries that were not applied when `CopyStore` began.
+    """Answered with a chunk of the log entries that were not applied when `CopyStore` began.
 
     The answer is empty at the end. Its index is that of the last entry.
     """
@@ -237,7 +237,7 @@ class CopyLogTail:
 
 @record
 class Listen:
-    """Send this connection a `Heard` for each broadcast whose topic starts with one of `prefixes`.
+    """Send this connection each broadcast whose topic starts with one of `prefixes`.
 
     It replaces the `Listen` before it.
     """
@@ -317,7 +317,7 @@ class Notice:
 
 
 @record
-class Heard:
+class RelayedBroadcast:
     """A `Broadcast` on its way to the other members, and from each to its listening clients."""
 
     topic: str
@@ -325,14 +325,21 @@ class Heard:
 
 
 PeerMessage: TypeAlias = (
-    Message | Propose | ProposeRefused | SnapshotBegin | SnapshotChunk | SnapshotEnd | SnapshotResult | Heard
+    Message
+    | Propose
+    | ProposeRefused
+    | SnapshotBegin
+    | SnapshotChunk
+    | SnapshotEnd
+    | SnapshotResult
+    | RelayedBroadcast
 )
 ClientRequest: TypeAlias = (
     Attach | Submit | SubmitLater | Query | StatusRequest | Wait | Cancel
     | ChangeMember | CopyStore | CopyLogTail | Listen | Broadcast
 )  # fmt: skip
-ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | Heard
-Speech: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
+ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | RelayedBroadcast
+WireRecord: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
 
 # Kind bytes are part of the protocol: append, never renumber. Every connection uses 1 to 15.
 PING: Final = 6
@@ -344,7 +351,7 @@ _PEER_KINDS: Final[dict[int, type[Any]]] = {
     20: SnapshotChunk,
     21: SnapshotEnd,
     22: SnapshotResult,
-    23: Heard,
+    23: RelayedBroadcast,
 }
 _READ_KINDS: Final[dict[int, type[Any]]] = {
     34: Query,
@@ -378,7 +385,9 @@ ACCEPTED_FROM: Final[dict[Role, frozenset[int]]] = {
     Role.CLIENT: frozenset({*_COMMON_KINDS, *_READ_KINDS, *_WRITE_KINDS}),
     Role.OBSERVER: frozenset({*_COMMON_KINDS, *_READ_KINDS}),
 }
-SENT_TO_CLIENTS: Final = frozenset({*_COMMON_KINDS, *_ANSWER_KINDS, _KINDS[ProposeRefused], _KINDS[Heard]})
+SENT_TO_CLIENTS: Final = frozenset(
+    {*_COMMON_KINDS, *_ANSWER_KINDS, _KINDS[ProposeRefused], _KINDS[RelayedBroadcast]}
+)
 KNOWN: Final = frozenset({RAFT, *_CLASSES})
 AGE_UNKNOWN: Final = INT_MAX
 
@@ -455,32 +464,32 @@ class Encoder:
     def __init__(self) -> None:
         self.raft = raft_codec.RaftEncoder()
 
-    def encode(self, speech: Speech) -> Outgoing:
-        cls = type(speech)
+    def encode(self, message: WireRecord) -> Outgoing:
+        cls = type(message)
         kind = _KINDS.get(cls)
         if kind is None:
-            return RAFT, self.raft.encode(speech)  # type: ignore[arg-type]  # a message of Raft
-        if isinstance(speech, SnapshotBegin):
-            return kind, pack((speech.transfer, self.raft.encode(speech.message)))
-        values = _FIELDS[cls](speech)
+            return RAFT, self.raft.encode(message)  # type: ignore[arg-type]  # a message of Raft
+        if isinstance(message, SnapshotBegin):
+            return kind, pack((message.transfer, self.raft.encode(message.message)))
+        values = _FIELDS[cls](message)
         return kind, pack((values,) if cls in _SINGLE_FIELD else values)
 
 
-def encode(speech: Speech) -> Outgoing:
-    """The frame of one record."""
-    return Encoder().encode(speech)
+def encode(message: WireRecord) -> Outgoing:
+    """Return the frame of one record."""
+    return Encoder().encode(message)
 
 
-def decode(kind: int, payload: bytes | memoryview) -> Speech:
-    """The record in this frame. Raises only `ProtocolError`, also for unknown kinds."""
+def decode(kind: int, payload: bytes | memoryview) -> WireRecord:
+    """Return the record in this frame. Raises only `ProtocolError`, also for unknown kinds."""
     if kind == RAFT:
         return raft_codec.decode(payload)
     checks = _SHAPES.get(kind)
     if checks is None:
         raise ProtocolError(f"frame kind {kind} is unknown")
     values = unpack_flat(payload) if kind in _FLAT else unpack(payload, depth_max=2)
-    speech: Speech = _CLASSES[kind](*map(_call, checks, list_of(values, len(checks))))
-    return speech
+    message: WireRecord = _CLASSES[kind](*map(_call, checks, list_of(values, len(checks))))
+    return message
 
 
 def pack_replies(replies: list[tuple[int, int, Any]]) -> bytes:
@@ -489,7 +498,7 @@ def pack_replies(replies: list[tuple[int, int, Any]]) -> bytes:
 
 
 def unpack_replies(data: bytes) -> list[tuple[int, int, list[Any]]]:
-    """The (session, seq, reply) tuples; a reply is `[0, value]` or `[1, reason, detail]`."""
+    """Return the (session, seq, reply) tuples; a reply is `[0, value]` or `[1, reason, detail]`."""
     found: list[tuple[int, int, list[Any]]] = []
     for item in list_of(unpack(data, elements_max=REPLY_ELEMENTS_MAX, finite=False)):
         session, seq, reply = list_of(item, 3)

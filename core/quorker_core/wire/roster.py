@@ -17,7 +17,7 @@ from quorker_core.wire.requests import Role
 
 
 def _ignore(*_: object) -> None:
-    """The default of the callbacks."""
+    """Do nothing. This is the default of the callbacks."""
 
 
 class Roster:
@@ -35,7 +35,7 @@ class Roster:
         self._refused: dict[NodeId, str] = {}  # why a member was refused last
         self._on_alarm = on_alarm
         self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore  # from the replicated state
-        self.on_news: Callable[[NodeId, str, int], None] = _ignore  # a member that is ahead: address, index
+        self.on_change: Callable[[NodeId, str, int], None] = _ignore  # a member that is ahead: address, index
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
     def set_members(self, members: Iterable[NodeId], removed: Collection[NodeId] = ()) -> None:
@@ -56,7 +56,7 @@ class Roster:
         node = hello.party.node_id
         is_ahead = hello.member_since > self.as_of() and node != self.local.node_id
         if is_ahead and hello.party.can_share_log(self.local):
-            self.on_news(node, hello.address, hello.member_since)
+            self.on_change(node, hello.address, hello.member_since)
             if self._members is not None and node not in self._members:
                 return None  # it joined while this node was away
         return self.admit_member(hello.party)
@@ -65,20 +65,20 @@ class Roster:
         """Check a member that this node dialled. None admits it."""
         refusal = self._judge(party)
         if refusal is None:
-            self._tell_replaced(party)
+            self._report_replaced(party)
             self._seen[party.node_id] = party
             self._refused.pop(party.node_id, None)
         elif refusal.reason not in (Reason.UNKNOWN_MEMBER, Reason.REMOVED_MEMBER):
-            self._tell_refused(party.node_id, refusal)
+            self._report_refused(party.node_id, refusal)
         return refusal
 
-    def _tell_refused(self, node: NodeId, refusal: Refusal) -> None:
+    def _report_refused(self, node: NodeId, refusal: Refusal) -> None:
         """Alarm once for each reason: the member keeps dialling."""
         if self._refused.get(node) != refusal.detail:
             self._refused[node] = refusal.detail
             self._on_alarm(f"node {node} was refused: {refusal.reason.value}: {refusal.detail}")
 
-    def _tell_replaced(self, party: PeerIdentity) -> None:
+    def _report_replaced(self, party: PeerIdentity) -> None:
         """A member that rejoins replaces its former process, which is refused from then on."""
         seen = self._seen.get(party.node_id)
         if seen is None or not party.rejoins:
@@ -115,7 +115,7 @@ class Roster:
 
 
 def _other_level(party: PeerIdentity, local: PeerIdentity) -> Refusal:
-    """An older version would apply the log differently, or not at all."""
+    """Return the refusal for a member that would apply the log differently, or not at all."""
     older, newer = (party, local) if party.supports < local.state_machine else (local, party)
     known = RULES.get(newer.state_machine)
     install = f"quorker {known.since} or newer" if known else f"the version of node {newer.node_id}"

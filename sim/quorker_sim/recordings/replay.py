@@ -104,9 +104,9 @@ def perform(replica: Replica, each: Input) -> Sequence[ReplicaEffect]:
 
 def _compare(replica: Replica, each: Input, effects: Sequence[ReplicaEffect]) -> str:
     if each.kind is InputKind.DRAIN:
-        if effects_fingerprint(effects) != each.looks:
+        if effects_fingerprint(effects) != each.fingerprint:
             return f"it gave other effects than these {len(effects)}: {shown(effects)}"
-    elif state_fingerprint(replica.raft, replica.store_index) != each.looks:
+    elif state_fingerprint(replica.raft, replica.store_index) != each.fingerprint:
         raft = replica.raft
         return (
             f"it left another state than {raft.role.value} in term {raft.term}, log to {raft.last_index}, "

@@ -20,7 +20,7 @@ from pydantic.alias_generators import to_camel
 
 from quorker import NO_RETRY, App, BadPayload, JobFailed
 from quorker.values.payload import decode_call
-from quorker.values.typed_values import plain_result, typed_arguments, typed_result
+from quorker.values.typed_values import primitive_result, typed_arguments, typed_result
 from quorker_core.errors import ConfigurationError
 
 
@@ -204,7 +204,7 @@ def test_object_for_an_untyped_parameter_is_refused() -> None:
 def test_functions_of_plain_data_are_not_converted() -> None:
     args, kwargs = [2, ["a"]], {"x": 1}
     assert typed_arguments(plain, args, kwargs) == (args, kwargs)
-    assert plain_result(plain, args) is args
+    assert primitive_result(plain, args) is args
     assert typed_result(plain, args) is args
 
 

@@ -42,7 +42,7 @@ def test_recording_is_read_back() -> None:
     assert found.beginning == BEGINNING
     assert from_plain(ReplicaConfig, found.beginning.config) == ReplicaConfig(RaftConfig(1))
     assert [
-        (each.number, each.kind, each.monotonic_ns, each.wall_ns, each.looks) for each in found.inputs
+        (each.number, each.kind, each.monotonic_ns, each.wall_ns, each.fingerprint) for each in found.inputs
     ] == [
         (1, InputKind.TICK, 0, 100, 0),
         (2, InputKind.DRAIN, 1, 101, 7),

@@ -31,7 +31,6 @@ from quorker_core.wire.requests import (
     Encoder,
     Failed,
     Failure,
-    Heard,
     Listen,
     Notice,
     PeerMessage,
@@ -40,24 +39,25 @@ from quorker_core.wire.requests import (
     Propose,
     ProposeRefused,
     Query,
+    RelayedBroadcast,
     Reply,
     Role,
     SnapshotBegin,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotResult,
-    Speech,
     StatusRequest,
     Submit,
     SubmitLater,
     Unsupported,
     Wait,
+    WireRecord,
     decode,
     encode,
 )
 from tests.support.wire_corpus import BOMBS
 
-SAMPLES: list[Speech] = [
+SAMPLES: list[WireRecord] = [
     Ping(1, 2),
     Pong(1, 2, 3),
     Unsupported(99),
@@ -80,7 +80,7 @@ SAMPLES: list[Speech] = [
     CopyLogTail(1),
     Listen(("news", "")),
     Broadcast(1, "news", b"data", 1000),
-    Heard("news", b"data"),
+    RelayedBroadcast("news", b"data"),
     Reply(9, b"\x90"),
     Answer(1, 9, 0, b"\xc0"),
     Failed(1, Failure.BUSY, "busy", "detail", 100, 2),
@@ -89,7 +89,7 @@ SAMPLES: list[Speech] = [
 
 
 @pytest.mark.parametrize("record", SAMPLES, ids=lambda record: type(record).__name__)
-def test_round_trip(record: Speech) -> None:
+def test_round_trip(record: WireRecord) -> None:
     kind, payload = encode(record)
     assert kind in KNOWN
     assert decode(kind, payload) == record
@@ -98,7 +98,7 @@ def test_round_trip(record: Speech) -> None:
 
 def test_samples_cover_all_message_kinds() -> None:
     said = {type(record) for record in SAMPLES}
-    assert said == {*get_args(Speech)} - {*get_args(Message)} | {Heartbeat}
+    assert said == {*get_args(WireRecord)} - {*get_args(Message)} | {Heartbeat}
     assert {encode(record)[0] for record in SAMPLES} == KNOWN
 
 
@@ -123,7 +123,7 @@ def test_members_send_only_answers_to_clients() -> None:
 
 
 @pytest.mark.parametrize("record", [each for each in SAMPLES if type(each) is not Heartbeat])
-def test_wrong_or_missing_fields_are_refused(record: Speech) -> None:
+def test_wrong_or_missing_fields_are_refused(record: WireRecord) -> None:
     kind, payload = encode(record)
     values = list_of(unpack(payload))
     wrong = [pack(values[:-1]), pack([*values, 0]), pack(None), pack({})]
@@ -180,7 +180,7 @@ def test_malformed_groups_are_refused_in_requests(group: bytes) -> None:
 
 
 @given(st.sampled_from(SAMPLES), st.data())
-def test_any_change_gives_a_record_or_a_protocol_error(record: Speech, data: st.DataObject) -> None:
+def test_any_change_gives_a_record_or_a_protocol_error(record: WireRecord, data: st.DataObject) -> None:
     kind, payload = encode(record)
     changed = bytearray(payload)
     changed[data.draw(st.integers(0, len(changed) - 1))] = data.draw(st.integers(0, 255))

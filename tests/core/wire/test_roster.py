@@ -142,7 +142,7 @@ def test_replicated_identity_is_read_again_before_a_refusal() -> None:
 
 def test_member_that_joined_meanwhile_is_admitted(roster: Roster) -> None:
     news: list[tuple[int, str, int]] = []
-    roster.on_news = lambda node, address, as_of: news.append((node, address, as_of))
+    roster.on_change = lambda node, address, as_of: news.append((node, address, as_of))
     roster.as_of = lambda: 50
     hello = Hello(Role.PEER, replace(TWO, node_id=4), b"n" * 32, address="10.0.0.4:7701")
     for since in (0, 50):
@@ -195,7 +195,9 @@ def test_members_share_a_log_when_each_supports_what_the_other_needs(roster: Ros
 
 @pytest.mark.parametrize("node", [2, 4], ids=["member", "joined meanwhile"])
 def test_address_of_a_member_at_a_newer_level_is_ignored(roster: Roster, node: int) -> None:
-    roster.on_news = lambda node, address, as_of: pytest.fail(f"{node, address, as_of} must not be believed")
+    roster.on_change = lambda node, address, as_of: pytest.fail(
+        f"{node, address, as_of} must not be believed"
+    )
     party = replace(TWO, node_id=node, state_machine=1)
     refusal = roster.admit(Hello(Role.PEER, party, b"n" * 32, address="10.0.0.4:7701", member_since=51))
     assert refusal is not None

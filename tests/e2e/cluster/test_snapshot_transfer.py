@@ -52,15 +52,15 @@ class Lossy:
         self.losing = trio.Event()
         self.heals = False
         self._chunks = 0
-        self._say: Callable[[int, PeerMessage], bool] = node.links.say
-        monkeypatch.setattr(node.links, "say", self.say)
+        self._send_now: Callable[[int, PeerMessage], bool] = node.links.send_now
+        monkeypatch.setattr(node.links, "send_now", self.send_now)
 
-    def say(self, to: int, record: PeerMessage) -> bool:
+    def send_now(self, to: int, record: PeerMessage) -> bool:
         self._chunks += isinstance(record, SnapshotChunk)
         if isinstance(record, SnapshotChunk) and self._chunks > 2 and not self.heals:
             self.losing.set()
             return True
-        return self._say(to, record)
+        return self._send_now(to, record)
 
 
 @pytest.mark.slow

@@ -191,7 +191,7 @@ async def test_calls_end_in_time_while_the_next_segment_is_allocated(tmp_path, m
 async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch):
     async with local_cluster(tmp_path, 1) as cluster:
         node, said = await cluster.wait_leader(), []
-        monkeypatch.setattr(node.links, "say", lambda _, record: said.append(record))
+        monkeypatch.setattr(node.links, "send_now", lambda _, record: said.append(record))
         term, piece = node.replica.raft.term, bytes(1 << 20)
         with Syncs(cluster, 1, monkeypatch) as syncs:
             node.snapshots.receiver.on_begin(
@@ -210,7 +210,7 @@ async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch
 async def test_chunk_that_is_too_large_ends_only_its_transfer(tmp_path, monkeypatch):
     async with local_cluster(tmp_path, 1) as cluster:
         node, said = await cluster.wait_leader(), []
-        monkeypatch.setattr(node.links, "say", lambda _, record: said.append(record))
+        monkeypatch.setattr(node.links, "send_now", lambda _, record: said.append(record))
         term, receiver = node.replica.raft.term, node.snapshots.receiver
         receiver.on_begin(2, SnapshotBegin(1, InstallSnapshot(2, 1, term, SnapshotMeta(99, term))))
         receiver.on_piece(2, SnapshotChunk(1, 0, bytes(CHUNK_BYTES_MAX + 1)))

@@ -20,7 +20,7 @@ TABLE = MemberTable(
 
 def test_configured_address_counts_until_the_log_has_one(tmp_path: Path) -> None:
     book = AddressBook(tmp_path, {2: "told:2", 4: "told:4"})
-    book.hear(2, "heard:2", as_of=9)
+    book.learn(2, "heard:2", as_of=9)
     assert book.where(2, as_of=5) == "told:2"
     book.settle(TABLE)
     assert [book.where(node, as_of=9) for node in (2, 4, 5)] == ["log:2", "told:4", ""]
@@ -30,9 +30,9 @@ def test_configured_address_counts_until_the_log_has_one(tmp_path: Path) -> None
 def test_member_that_is_ahead_names_its_own_address(tmp_path: Path) -> None:
     book = AddressBook(tmp_path, {})
     book.settle(TABLE)
-    book.hear(2, "moved:2", as_of=9)
+    book.learn(2, "moved:2", as_of=9)
     assert [book.where(2, as_of) for as_of in (8, 9)] == ["moved:2", "log:2"]
-    book.hear(6, "new:6", as_of=9)
+    book.learn(6, "new:6", as_of=9)
     assert book.where(6, as_of=20) == "new:6"
 
 

@@ -24,10 +24,10 @@ from quorker_core.wire.requests import (
     Reply,
     Role,
     SnapshotBegin,
-    Speech,
     StatusRequest,
     Submit,
     Unsupported,
+    WireRecord,
     encode,
 )
 from tests.support.loopback import SECRET, ListeningNode, RawDialler, hello_of, party_of
@@ -47,7 +47,7 @@ async def server(nursery: trio.Nursery) -> ListeningNode:
     return server
 
 
-async def answer_of(dialler: RawDialler) -> Speech:
+async def answer_of(dialler: RawDialler) -> WireRecord:
     with trio.fail_after(10):
         frame = await dialler.receive()
     assert frame is not None
@@ -190,7 +190,7 @@ async def test_unix_socket_is_for_clients_without_a_secret(nursery: trio.Nursery
     ],
 )
 async def test_message_of_another_role_ends_the_connection(
-    server: ListeningNode, hello: Hello, record: Speech
+    server: ListeningNode, hello: Hello, record: WireRecord
 ) -> None:
     dialler = await server.connect(hello, SECRET)
     await dialler.send(encode(record))
@@ -222,7 +222,7 @@ async def test_replayed_and_untagged_frames_end_their_connection(server: Listeni
     assert len(server.recorder.named("message")) == 2
 
 
-def numbered(kind: str, number: int) -> Speech:
+def numbered(kind: str, number: int) -> WireRecord:
     if kind == "status":
         return StatusRequest(number)
     return Submit(number, GROUP) if kind == "submit" else Query(number, "job", b"\x80", False, 0, 9)
@@ -247,7 +247,7 @@ async def test_request_numbers_must_increase(
 @pytest.mark.parametrize("error", [RuntimeError("our bug"), ProtocolError("so it says"), OSError(5, "no")])
 @pytest.mark.parametrize(("hello", "record"), [(CLIENT, Submit(1, GROUP)), (hello_of(2), BEAT)])
 async def test_error_of_a_handler_ends_one_connection(
-    server: ListeningNode, hello: Hello, record: Speech, error: Exception
+    server: ListeningNode, hello: Hello, record: WireRecord, error: Exception
 ) -> None:
     other = await server.connect(OBSERVER, SECRET)
     dialler = await server.connect(hello, SECRET)

@@ -76,14 +76,14 @@ def test_closed_addresses_are_forgotten() -> None:
 def test_clients_cannot_use_the_reserve_for_members() -> None:
     counts = ConnectionCounts(LIMITS)
     for clients in range(960):
-        assert counts.has_room_for(Role.CLIENT), clients
+        assert counts.has_capacity_for(Role.CLIENT), clients
         counts.add(Role.CLIENT, 1)
-    assert not counts.has_room_for(Role.CLIENT)
-    assert not counts.has_room_for(Role.OBSERVER)
+    assert not counts.has_capacity_for(Role.CLIENT)
+    assert not counts.has_capacity_for(Role.OBSERVER)
     for peers in range(64):
-        assert counts.has_room_for(Role.PEER), peers
+        assert counts.has_capacity_for(Role.PEER), peers
         counts.add(Role.PEER, 1)
-    assert not counts.has_room_for(Role.PEER)
+    assert not counts.has_capacity_for(Role.PEER)
 
 
 # ---------------------------------------------------------------------- over connections

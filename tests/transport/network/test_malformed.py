@@ -25,10 +25,10 @@ from quorker_core.wire.requests import (
     SnapshotChunk,
     SnapshotEnd,
     SnapshotResult,
-    Speech,
     StatusRequest,
     Submit,
     Wait,
+    WireRecord,
     encode,
 )
 from quorker_transport.network.endpoint import Endpoint
@@ -39,7 +39,7 @@ from tests.support.wire_corpus import WireCorpus
 pytestmark = pytest.mark.trio
 
 CLIENT = hello_of(7, role=Role.CLIENT)
-CLIENT_SAYS: list[Speech] = [
+CLIENT_SAYS: list[WireRecord] = [
     Ping(1, 2),
     Attach(5),
     Submit(1, pack([5, 0, [[1, [64]]]])),
@@ -48,7 +48,7 @@ CLIENT_SAYS: list[Speech] = [
     Wait(1, "0000000000001", 1000, 0),
     Cancel(1),
 ]
-MEMBER_SAYS: list[Speech] = [
+MEMBER_SAYS: list[WireRecord] = [
     Heartbeat(2, 1, 5, 4),
     AppendEntries(2, 1, 5, 4, 5, (Entry(5, 5, b"data"), Entry(5, 6, b"more")), 4, 1),
     Propose(Role.CLIENT, (pack([5, 0, [[1, [64]]]]),)),
@@ -115,7 +115,7 @@ async def test_malformed_input_without_authentication_has_no_effect() -> None:
 @pytest.mark.parametrize(
     ("hello", "records"), [(CLIENT, CLIENT_SAYS), (hello_of(2), MEMBER_SAYS)], ids=["client", "member"]
 )
-async def test_malformed_input_has_no_effect_beyond_its_role(hello: Hello, records: list[Speech]) -> None:
+async def test_malformed_input_has_no_effect_beyond_its_role(hello: Hello, records: list[WireRecord]) -> None:
     """No secret here, so that frames carry no tags and reach the decoders."""
     valid = [encode(record) for record in records]
     async with real_door() as (server, bound):

@@ -121,7 +121,7 @@ async def test_groups_are_joined_up_to_a_size() -> None:
 async def test_immediate_record_follows_waiting_messages() -> None:
     async with connected() as (dialling, server):
         dialling.links.send(1, APPEND)
-        assert dialling.links.say(1, SnapshotChunk(1, 0, b"bytes"))
+        assert dialling.links.send_now(1, SnapshotChunk(1, 0, b"bytes"))
         got = await server.recorder.wait_named("message", 2)
         assert [message for _, message in got] == [APPEND, SnapshotChunk(1, 0, b"bytes")]
         assert await dialling.links.wait_capacity(1)
@@ -153,7 +153,7 @@ async def test_messages_to_unconnected_members_are_dropped() -> None:
     for to in (1, 9):
         dialling.links.send(to, APPEND)
         dialling.links.forward(to, b"group")
-        assert not dialling.links.say(to, SnapshotChunk(1, 0, b""))
+        assert not dialling.links.send_now(to, SnapshotChunk(1, 0, b""))
         assert not await dialling.links.wait_capacity(to)
         assert not dialling.links.is_up(to)
     dialling.links.flush()

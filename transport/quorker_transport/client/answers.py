@@ -29,7 +29,7 @@ def error_of_read(failed: Failed | None, seconds: float) -> OperationError:
 
 
 def status_in(answer: Answer) -> Status:
-    """Ignores fields that a newer member adds."""
+    """Decode a status, and ignore fields that a newer member adds."""
     values: Any = unpack(answer.value)
     names = [each.name for each in fields(Status)]
     if not isinstance(values, dict):

@@ -47,19 +47,19 @@ from quorker_core.wire.requests import (
     CopyStore,
     Failed,
     Failure,
-    Heard,
     Listen,
     Notice,
     ProposeRefused,
     Query,
+    RelayedBroadcast,
     Reply,
     Role,
-    Speech,
     StatusRequest,
     Submit,
     SubmitLater,
     Unsupported,
     Wait,
+    WireRecord,
 )
 from quorker_transport.client.answers import error_of_read, grant_in, status_in
 from quorker_transport.client.following import follow_members, start_at_leader
@@ -101,10 +101,10 @@ class _OpenRequest:
 
 
 class Client:
-    """Made by `open_client`; satisfies `Connection`.
+    """Implements `Connection` over the network. `open_client` makes it.
 
-    `follows_leader`: it moves to the leader, which saves each command two messages. Not while it
-    listens, as it could miss a broadcast.
+    With `follows_leader` it moves to the leader, which saves each command two messages. It does not
+    move while it listens, because it could miss a broadcast.
     """
 
     follows_leader = False
@@ -131,7 +131,7 @@ class Client:
 
     @property
     def session_id(self) -> int:
-        """0 while no session is open: before the first command, after idle times, and for
+        """Return the id of the session. It is 0 before the first command, after idle times, and for
         observers."""
         return self.driver.session.session_id
 
@@ -148,8 +148,8 @@ class Client:
     def submit_from_thread(
         self, command: Command, timeout: float | None, resolve: Resolve, loop: trio.lowlevel.TrioToken
     ) -> bool:
-        """For `DirectSender`, so it calls nothing of trio. False, without effect, unless this
-        client is connected and idle."""
+        """Send a command for `DirectSender`, without calling trio. Return False, and do nothing,
+        unless this client is connected and idle."""
         session = self.driver.session
         if session.state is not SessionState.OPEN or self._is_waiting or not self.route.is_up:
             return False
@@ -180,7 +180,7 @@ class Client:
         return QueryResult(value, answer.applied_index, age_ms)
 
     async def status(self) -> Status:
-        """The status of the member that this client is connected to."""
+        """Return the status of the member that this client is connected to."""
         return status_in(await self._read(StatusRequest, self.default_timeout))
 
     async def _unreachable_members(self) -> str:
@@ -203,7 +203,8 @@ class Client:
     async def copy_store(
         self, *, consistency: Consistency = "linearizable"
     ) -> AsyncIterator[requests.Answer]:
-        """The pieces of a copy of the whole job store as of one log index; one copy at a time.
+        """Yield the chunks of a copy of the whole job store as of one log index. Only one copy can
+        run at a time.
 
         Raises `Rejected` if the connection ends before the copy.
         """
@@ -217,7 +218,7 @@ class Client:
             yield chunk
 
     async def copy_log_tail(self) -> AsyncIterator[requests.Answer]:
-        """Yield in pieces the log entries that the member had not applied when `copy_store` began.
+        """Yield in chunks the log entries that the member had not applied when `copy_store` began.
 
         Raises `Rejected` if the connection has ended since, or if the member is too old.
         """
@@ -292,7 +293,7 @@ class Client:
     def _send_listen(self) -> None:
         self.route.send(Listen(tuple({prefix for each in self._listening.values() for prefix in each})))
 
-    def _on_broadcast(self, received: Heard) -> None:
+    def _on_broadcast(self, received: RelayedBroadcast) -> None:
         for listener, prefixes in self._listening.items():
             if received.topic.startswith(prefixes):
                 listener(received.topic, received.data)
@@ -341,7 +342,8 @@ class Client:
 
     @property
     def _is_waiting(self) -> bool:
-        """An answer is due soon. Waits for a job and membership changes may take long."""
+        """Return whether an answer is due soon. Waits for a job and membership changes do not
+        count, because they may take long."""
         session = self.driver.session
         if session.unanswered or session.state is SessionState.OPENING:
             return True
@@ -357,7 +359,8 @@ class Client:
         nursery.start_soon(follow_members, self.route, self._status_if_any, self._wants_leader)
 
     async def wait_connected(self, who: str, no_listener_seconds: float = math.inf) -> None:
-        """Raises what `open_client` raises. `who`: this side, for errors."""
+        """Wait for the first connection, or raise what `open_client` raises. `who` names this side
+        in errors."""
         with naming_this_side(who):
             await self.route.wait_up(self.default_timeout, no_listener_seconds)
         if self._wants_leader() and not self.session_id:
@@ -443,12 +446,13 @@ class Client:
         self._flush()
 
     def _forget_former_cluster(self) -> None:
-        """The log of a cluster that was restored from a backup begins before what was seen."""
+        """Reset `seen_index` if the cluster was restored from a backup, because its log begins
+        earlier."""
         epoch = self.route.remote.restore_epoch if self.route.remote else None
         if epoch is not None and epoch != self._epoch:
             self._epoch, self.seen_index = epoch, 0
 
-    def on_records(self, records: list[Speech]) -> None:
+    def on_records(self, records: list[WireRecord]) -> None:
         self.driver.session.now_ms = monotonic_ms()
         grants: list[JobGrant] = []
         for record in records:
@@ -466,7 +470,7 @@ class Client:
                     self._on_unsupported(kind)
                 case Notice():
                     grants += self._on_notice(record)
-                case Heard():
+                case RelayedBroadcast():
                     self._on_broadcast(record)
                 case _:
                     raise ProtocolError(f"a member sent {type(record).__name__}, which answers nothing")
@@ -528,7 +532,7 @@ class Client:
             self._rearmed.set()
 
     def _on_notice(self, notice: Notice) -> list[JobGrant]:
-        """Returns the granted job, so that the worker gets all grants of one wake together."""
+        """Return the granted job, so that the worker gets all grants of one wake together."""
         if notice.session != self.session_id:
             return []
         payload: Any = unpack(notice.payload, finite=False)

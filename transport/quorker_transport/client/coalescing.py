@@ -1,6 +1,6 @@
 """Sends the enqueues of one turn of the event loop as one command, and likewise its completions.
 
-If the store refuses such a command, each part is sent alone and gets its own answer (decision 15).
+If the store refuses such a command, each part is sent alone and gets its own answer (decision 29).
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ class Sender(Protocol):
         ...
 
     def knows(self, kind: type[Command]) -> bool:
-        """Whether the cluster is known to be at a level with this command."""
+        """Return whether the cluster is known to be at a level with this command."""
         ...
 
 
 class SendCounts:
-    """New jobs as their callers see them: `seconds` for an answer, by the type of the error or "";
-    `jobs` enqueued, by queue."""
+    """Counts enqueues for metrics. `seconds` has the time until the answer, by the type of the
+    error or "". `jobs` has the enqueued jobs by queue."""
 
     def __init__(self) -> None:
         self.seconds = Histograms(FAST)
@@ -165,7 +165,8 @@ class Enqueues:
 
 
 class Completions:
-    """Jobs that have succeeded. `on_answered` gets how many of them the store has answered."""
+    """Joins the reports of jobs that have succeeded. `on_answered` gets how many of them the store
+    has answered."""
 
     def __init__(self, sender: Sender, on_answered: Callable[[int], None]) -> None:
         self._sender = sender

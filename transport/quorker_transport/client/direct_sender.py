@@ -18,12 +18,15 @@ from quorker_core.jobs.commands.catalogue import Command
 from quorker_transport.client.client import Client
 
 Answer: TypeAlias = tuple[Any, QuorkerError | None]
-"""(value, None) or (None, error)."""
+"""An answer is (value, None) or (None, error)."""
 
 
 class DirectSender(trio.abc.Instrument):
-    """The loop holds `_turn` except while it sleeps, so one thread at a time uses the client. Only
-    for a loop that runs nothing else, as each of its rounds takes the lock."""
+    """Shares a client between its event loop and sync callers.
+
+    The loop holds `_turn` except while it sleeps, so one thread at a time uses the client. Use it
+    only for a loop that runs nothing else, because each turn of the loop takes the lock.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -40,7 +43,8 @@ class DirectSender(trio.abc.Instrument):
 
     @contextmanager
     def opened(self) -> Generator[None]:
-        """Use it in the event loop. Afterwards no command is sent, and none waits."""
+        """Accept commands during the block, which runs in the event loop. At its end, callers that
+        still wait get `Unknown`."""
         self._turn.acquire()
         self._is_open = True
         trio.lowlevel.add_instrument(self)
@@ -54,7 +58,8 @@ class DirectSender(trio.abc.Instrument):
                 answers.put((None, Unknown("the connection was closed before the answer arrived")))
 
     def submit(self, command: Command, timeout: float | None) -> Answer | None:
-        """Waits for the answer. None if nothing was sent, because the loop or the client is busy.
+        """Send a command and wait for its answer. Return None if nothing was sent, because the loop
+        or the client is busy.
 
         Raises `InvalidInput` for a command that is too large.
         """

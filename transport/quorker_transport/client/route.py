@@ -23,7 +23,7 @@ from quorker_core.wire.requests import (
     ClientRequest,
     Encoder,
     Role,
-    Speech,
+    WireRecord,
 )
 from quorker_transport.network.endpoint import LOCALHOST, UNIX_PREFIX, Endpoint, parse_endpoint
 from quorker_transport.network.handshake import (
@@ -62,7 +62,8 @@ class CertificateRefused(ConfigurationError):
 
 
 class Route:
-    """`on_records` gets all records of one wake; it must not block."""
+    """Keeps a connection to one of the members. `on_records` gets all records that arrive together,
+    and must not block."""
 
     def __init__(
         self,
@@ -71,7 +72,7 @@ class Route:
         role: Role,
         party: PeerIdentity,
         name: str,
-        on_records: Callable[[list[Speech]], None],
+        on_records: Callable[[list[WireRecord]], None],
         on_up: Callable[[], None],
     ) -> None:
         self.addresses = self._given = _in_order_of_trial(addresses, Random())
@@ -93,7 +94,8 @@ class Route:
 
     @property
     def level(self) -> int:
-        """The one that the log of the connected member needed at the greeting; 0 without one."""
+        """Return the level of the connected member's log as of the handshake, or 0 without a
+        connection."""
         return self.remote.state_machine if self.remote else 0
 
     @property
@@ -101,7 +103,7 @@ class Route:
         return self._stream is not None
 
     def send(self, record: ClientRequest) -> bool:
-        """False if it is not connected or the queue is full."""
+        """Send a record. Return False if there is no connection or its queue is full."""
         return self._stream is not None and self._stream.send((self._encoder.encode(record),))
 
     def send_from_thread(self, record: ClientRequest, loop: trio.lowlevel.TrioToken) -> None:
@@ -110,7 +112,7 @@ class Route:
 
     @property
     def has_capacity(self) -> bool:
-        """Whether it is connected, and the member keeps up with what is sent."""
+        """Return whether it is connected, and the member keeps up with what is sent."""
         return self._stream is not None and not self._stream.is_behind
 
     async def wait_sent(self) -> None:
@@ -157,7 +159,7 @@ class Route:
 
     @property
     def tried(self) -> str:
-        """Why the last attempt at each address failed."""
+        """Return why the last attempt at each address failed."""
         errors = self._errors.items()
         each = [f"{address}: {str(error).removeprefix(f'{address}: ')}" for address, error in errors]
         return "; ".join(each) or "no attempt has ended"
@@ -171,7 +173,7 @@ class Route:
 
     @property
     def _has_no_listener(self) -> bool:
-        """All addresses were tried, and nothing listens there."""
+        """Return whether all addresses were tried, and nothing listens there."""
         errors = self._errors.values()
         return len(errors) == len(self.addresses) and all(
             isinstance(error, NothingListening) for error in errors
@@ -212,8 +214,7 @@ class Route:
         while True:
             for address in tuple(self.addresses):
                 began = trio.current_time()
-                wanted, self._wanted = self._wanted, None
-                await self._attempt(wanted or address)
+                await self._attempt(self._wanted or address)
                 if trio.current_time() > began + STABLE_SECONDS:
                     backoff.reset()
                 self._notify()
@@ -231,8 +232,9 @@ class Route:
         changed.set()
 
     async def _attempt(self, address: Endpoint | Path) -> None:
-        """One connection, from dial to end. Records its error."""
-        self._address, text = address, text_of(address)
+        """Dial an address and use the connection until it ends. Record its error."""
+        self._address, self._wanted = address, None
+        text = text_of(address)
         before = str(self._errors.get(text, ""))
         try:
             async with self._connected(address) as framed:
@@ -256,8 +258,8 @@ class Route:
             log.info("%s: %s", text, self._errors[text])
 
     def _hint(self, address: Endpoint | Path) -> str:
-        """The likely cause if a member closes the first connection at once. Later it has probably
-        stopped."""
+        """Return the likely cause if a member closes the first connection at once. Later it has
+        probably stopped."""
         if isinstance(address, Path) or self.connections:
             return ""
         return f": {WANTS_TLS if self._credentials.tls is None else WANTS_NO_TLS}"
@@ -283,7 +285,7 @@ class Route:
             self._warn_at = trio.current_time() + WARN_SECONDS
 
     def _on_frames(self, frames: list[Frame]) -> None:
-        records: list[Speech] = []
+        records: list[WireRecord] = []
         for kind, payload in frames:
             if kind not in KNOWN:
                 continue  # of a newer member
@@ -305,7 +307,7 @@ def _unanswered(error: OSError | ConnectionLost, hint: str) -> NotApplied:
 
 
 def _in_order_of_trial(addresses: Sequence[Endpoint | Path], random: Random) -> list[Endpoint | Path]:
-    """Unix sockets first, then the others in random order, which spreads the clients."""
+    """Return unix sockets first, then the others in random order, which spreads the clients."""
     near = [address for address in addresses if isinstance(address, Path)]
     far = [address for address in addresses if not isinstance(address, Path)]
     return near + random.sample(far, len(far))

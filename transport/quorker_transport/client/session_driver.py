@@ -52,7 +52,7 @@ OnCancel = Callable[[int, str], None]
 
 
 def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
-    """Whether the store refused a command that the newest level would take."""
+    """Return whether the store refused a command that the newest level would take."""
     if not isinstance(error, Rejected) or error.reason != "bad_command":
         return False
     try:
@@ -75,7 +75,7 @@ def _wake_task(
 
 
 def _stop_waiting(_: object) -> trio.lowlevel.Abort:
-    """The command is still sent, repeated and applied once."""
+    """Let a cancelled caller stop waiting. Its command is still sent, repeated and applied once."""
     return trio.lowlevel.Abort.SUCCEEDED
 
 
@@ -169,7 +169,8 @@ class SessionDriver:
         return resolve
 
     async def _let_others_run(self, answered: list[Outcome[Any]]) -> Any:
-        """After an answer at once. The next callers of this turn must share an entry."""
+        """Yield to other tasks, then return an answer that was known at once. The next callers of
+        this turn must share a log entry."""
         self._was_alone = True
         try:
             await trio.lowlevel.checkpoint()
@@ -178,7 +179,7 @@ class SessionDriver:
         return answered.pop().unwrap()  # no frame may hold an error, which holds the frames
 
     async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
-        """The error of a command, with what only this side knows of its cause."""
+        """Return the error of a command, with what only this side knows of its cause."""
         if type(error) is NotApplied:  # subclasses name their reason
             return explained(error, await self._out_of_reach())
         if isinstance(error, Rejected) and needs_higher_level(command, error):
@@ -186,7 +187,7 @@ class SessionDriver:
         return error
 
     def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = OUTCOME_DEADLINE_MS) -> int:
-        """Returns its sequence number."""
+        """Queue a command, and return its sequence number."""
         self.wake()  # first, so that the owner sees whether anything waited before
         if self.coalescing:
             self.flush_coalesced()

@@ -103,7 +103,7 @@ class SnapshotReceiver:
                 with incoming.scope:
                     size, level = await self._write_chunks(incoming, writer)
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    self._channel.say(sender, SnapshotResult(transfer, True, True, size, ""))
+                    self._channel.send_now(sender, SnapshotResult(transfer, True, True, size, ""))
                     self._replica.need_level(level)
                     self._replica.receive(message)
                     self._wake()
@@ -123,7 +123,7 @@ class SnapshotReceiver:
             size += len(piece.data)
             if size - confirmed >= CONFIRM_BYTES:
                 confirmed = size
-                self._channel.say(incoming.sender, SnapshotResult(piece.transfer, False, True, size, ""))
+                self._channel.send_now(incoming.sender, SnapshotResult(piece.transfer, False, True, size, ""))
         await self._disk_thread.run(writer.finish, piece.sha256)
         return size, level
 
@@ -134,4 +134,4 @@ class SnapshotReceiver:
             self._incoming = None
 
     def _refuse(self, sender: NodeId, transfer: int, why: str) -> None:
-        self._channel.say(sender, SnapshotResult(transfer, True, False, 0, why))
+        self._channel.send_now(sender, SnapshotResult(transfer, True, False, 0, why))

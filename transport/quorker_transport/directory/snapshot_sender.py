@@ -26,7 +26,7 @@ PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
 class Channel(Protocol):
     """Sends records to members, and reports what it cannot send."""
 
-    def say(self, to: NodeId, record: PeerMessage) -> bool: ...
+    def send_now(self, to: NodeId, record: PeerMessage) -> bool: ...
 
     async def wait_capacity(self, to: NodeId) -> bool: ...
 
@@ -87,7 +87,7 @@ class SnapshotSender:
             chunks = self._disk.open_snapshot(message.snapshot)
         except InvalidInput:
             return False  # a newer one replaced it, which Raft sends next
-        if not self._channel.say(message.to, SnapshotBegin(number, message)):
+        if not self._channel.send_now(message.to, SnapshotBegin(number, message)):
             return False
         digest, size, time_slice = hashlib.sha256(), 0, TimeSlice()
         while (chunk := await run_beside(lambda: next(chunks, None))) is not None:
@@ -113,7 +113,7 @@ class SnapshotSender:
         await self._progress(outgoing, has_capacity)
         if outgoing.result is not None or not has_capacity():
             return False
-        return await self._channel.wait_capacity(outgoing.to) and self._channel.say(outgoing.to, record)
+        return await self._channel.wait_capacity(outgoing.to) and self._channel.send_now(outgoing.to, record)
 
     async def _progress(self, outgoing: _Outgoing, reached: Callable[[], bool]) -> None:
         while not reached():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorker_core.wire.requests import Heard
+from quorker_core.wire.requests import RelayedBroadcast
 from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.peers import PeerLinks
 
@@ -21,12 +21,12 @@ class Broadcasts:
         else:
             self._prefixes.pop(client, None)
 
-    def spread(self, heard: Heard, links: PeerLinks) -> None:
+    def spread(self, heard: RelayedBroadcast, links: PeerLinks) -> None:
         """Pass the broadcast of a local client to the listeners of all members."""
         links.offer_to_all(heard)
         self.deliver(heard)
 
-    def deliver(self, heard: Heard) -> None:
+    def deliver(self, heard: RelayedBroadcast) -> None:
         for client, prefixes in self._prefixes.items():
             if heard.topic.startswith(prefixes):
                 client.offer(heard)

@@ -104,7 +104,7 @@ class Links(Protocol):
 
     def forward(self, to: NodeId, group: bytes) -> None: ...
 
-    def say(self, to: NodeId, record: PeerMessage) -> bool: ...
+    def send_now(self, to: NodeId, record: PeerMessage) -> bool: ...
 
     def flush(self) -> None:
         """Send all messages since the last flush, except for answers that say nothing new."""
@@ -229,7 +229,7 @@ class Driver:
             Send: self._send,
             Persist: self._unwritten.append,
             Forward: self._forward,
-            RefuseForwarded: lambda effect: links.say(effect.to, effect.refused),
+            RefuseForwarded: lambda effect: links.send_now(effect.to, effect.refused),
             SendToClient: self._outbox.append,
             WaitOver: lambda effect: effect.wait.done(),
             SaveSnapshot: snapshots.save,

@@ -79,7 +79,7 @@ class Membership:
         self._asked = 0
         self._answered = trio.Event()
         roster.as_of = self._change_after
-        roster.on_news = self.on_newer_address
+        roster.on_change = self.on_newer_address
         links.introduce = self._introduce
 
     # ------------------------------------------------------------------ members
@@ -104,7 +104,7 @@ class Membership:
             return self._book.where(node, self._raft.config_index)
         bound = self.bound
         is_known = bound is not None and bound.port and not (bound.ip and bound.ip.is_unspecified)
-        return self._book.said_of(node) or (str(bound) if is_known else "")
+        return self._book.declared_address(node) or (str(bound) if is_known else "")
 
     def refresh(self) -> None:
         """Follow the current configuration and table of addresses."""
@@ -123,7 +123,7 @@ class Membership:
 
     def on_newer_address(self, node: NodeId, address: str, as_of: int) -> None:
         """Learn the address of a member whose configuration is newer than ours."""
-        self._book.hear(node, address, as_of)
+        self._book.learn(node, address, as_of)
         self._connect()
 
     def _connect(self) -> None:

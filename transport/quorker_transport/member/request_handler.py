@@ -36,12 +36,12 @@ from quorker_core.wire.requests import (
     CopyStore,
     Failed,
     Failure,
-    Heard,
     Listen,
     PeerMessage,
     Propose,
     ProposeRefused,
     Query,
+    RelayedBroadcast,
     SnapshotBegin,
     SnapshotChunk,
     SnapshotEnd,
@@ -121,7 +121,7 @@ class RequestHandler:
                 case ForwardRead():
                     self._node.driver.announce_eagerly(peer)
                     replica.receive(message)
-                case Heard():
+                case RelayedBroadcast():
                     self._broadcasts.deliver(message)
                 case _:
                     replica.receive(message)
@@ -269,7 +269,7 @@ class ConnectedClient:
         """A member without a leader may be cut off from the listeners, so it waits for one."""
         if self._node.replica.raft.leader == NOBODY:
             await self._query(Query(request.request, "clock", pack({}), True, 0, request.timeout_ms))
-        self._broadcasts.spread(Heard(request.topic, request.data), self._node.links)
+        self._broadcasts.spread(RelayedBroadcast(request.topic, request.data), self._node.links)
         return self._done(request.request)
 
     async def _status(self, number: int) -> Answer:

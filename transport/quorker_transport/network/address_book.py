@@ -27,7 +27,8 @@ _SOURCES: Final = {"log": True, "told": False}
 
 @dataclass(frozen=True, slots=True)
 class MemberAddress:
-    """`from_log`: the address comes from the replicated state, else from the configuration."""
+    """Holds a member's address. It comes from the replicated state if `from_log`, and else from the
+    configuration."""
 
     address: str
     from_log: bool = False
@@ -43,7 +44,7 @@ def encode_addresses(known: Mapping[NodeId, MemberAddress]) -> bytes:
 
 
 def decode_addresses(data: bytes) -> dict[NodeId, MemberAddress]:
-    """The addresses in a PEERS file. Ignores malformed lines: they are only hints."""
+    """Return the addresses in a PEERS file. Ignores malformed lines: they are only hints."""
     found: dict[NodeId, MemberAddress] = {}
     for line in data.decode(errors="replace").splitlines():
         match line.split(" "):
@@ -60,13 +61,14 @@ log = logging.getLogger("quorker.transport.node")
 
 
 class AddressBook:
-    """`told`: the members in the configuration of this start."""
+    """Knows the address of each member. `configured` has the members in the configuration of this
+    start."""
 
-    def __init__(self, data_dir: Path, told: Mapping[NodeId, str]) -> None:
+    def __init__(self, data_dir: Path, configured: Mapping[NodeId, str]) -> None:
         self._path = data_dir / PEERS
         self._remembered = _read(self._path)
-        self._told = dict(told)
-        self._heard: dict[NodeId, tuple[str, int]] = {}
+        self._configured = dict(configured)
+        self._announced: dict[NodeId, tuple[str, int]] = {}
         self._written = b""
         self.places = {
             node: MemberEntry(each.address, each.votes)
@@ -76,13 +78,15 @@ class AddressBook:
 
     @property
     def known(self) -> set[NodeId]:
-        """All nodes with a known address, including this one and perhaps removed ones."""
-        return {*self.places, *self._told, *self._heard, *self._remembered}
+        """Return all nodes with a known address, including this one and perhaps removed ones."""
+        return {*self.places, *self._configured, *self._announced, *self._remembered}
 
     @property
     def others_help(self) -> bool:
-        """Whether the other members are a majority without this one, as of its last run."""
-        voters = sum(place.votes for place in self.places.values()) or len(self._told or self._remembered)
+        """Return whether the other members are a majority without this one, as of its last run."""
+        voters = sum(entry.votes for entry in self.places.values()) or len(
+            self._configured or self._remembered
+        )
         return voters - 1 > voters // 2
 
     def settle(self, table: MemberTable) -> None:
@@ -90,33 +94,37 @@ class AddressBook:
         if table.places:
             self.places = dict(table.places)
 
-    def hear(self, node: NodeId, address: str, as_of: int) -> None:
+    def learn(self, node: NodeId, address: str, as_of: int) -> None:
         """Take a member's own address, as of its log index `as_of`."""
         if address:
-            self._heard[node] = address, as_of
+            self._announced[node] = address, as_of
 
     def where(self, node: NodeId, as_of: int) -> str:
-        """ "host:port", or "" if unknown. `as_of`: this node's log index."""
-        if node in self._told and not self.places:
-            return self._told[node]
-        heard, heard_as_of = self._heard.get(node, ("", 0))
-        if heard_as_of > as_of:
-            return heard
+        """Return a member's "host:port", or "" if it is unknown. `as_of` is this node's log
+        index."""
+        if node in self._configured and not self.places:
+            return self._configured[node]
+        announced, announced_as_of = self._announced.get(node, ("", 0))
+        if announced_as_of > as_of:
+            return announced
         if node in self.places:
             return self.places[node].address
-        return self._told.get(node) or heard or self._remembered.get(node, MemberAddress("")).address
+        return (
+            self._configured.get(node) or announced or self._remembered.get(node, MemberAddress("")).address
+        )
 
-    def said_of(self, node: NodeId) -> str:
-        """The address in the replicated state or the configuration of this start, else ""."""
-        return self.places[node].address if node in self.places else self._told.get(node, "")
+    def declared_address(self, node: NodeId) -> str:
+        """Return the address in the replicated state or the configuration of this start, else
+        ""."""
+        return self.places[node].address if node in self.places else self._configured.get(node, "")
 
     def contradictions(self) -> list[str]:
-        """Where the configuration differs from the replicated state, for the operator."""
+        """Return where the configuration differs from the replicated state, for the operator."""
         return [
-            f"the cluster knows node {node} at {place.address}, but this start was given {self._told[node]}: "
+            f"the cluster knows node {node} at {entry.address}, but this start was given {self._configured[node]}: "
             f"correct the given members, or run `quorker member update {node}=HOST:PORT`"
-            for node, place in sorted(self.places.items())
-            if self._told.get(node, place.address) != place.address
+            for node, entry in sorted(self.places.items())
+            if self._configured.get(node, entry.address) != entry.address
         ]
 
     def save(self, members: Mapping[NodeId, str]) -> None:

@@ -35,7 +35,8 @@ class FromFiles(Generic[T]):
     """What `read` gets from `paths`. If they change and it fails, the last value stays."""
 
     def __init__(self, what: str, paths: tuple[Path, ...], read: Callable[[], T]) -> None:
-        """`what`: for the log. Raises the error of `read`, a `ConfigurationError`."""
+        """Read the files, or raise the `ConfigurationError` of `read`. `what` names the value in
+        the log."""
         self._what = what
         self._paths = paths
         self._read = read
@@ -78,7 +79,7 @@ Secrets: TypeAlias = tuple[bytes, ...] | FromFiles[tuple[bytes, ...]]
 
 
 def open_secrets(given: Secret | Path | None) -> Secrets:
-    """The secrets that are valid. Raises `ConfigurationError`."""
+    """Return the secrets that are valid. Raises `ConfigurationError`."""
     if given is None:
         return ()
     if not isinstance(given, Path):
@@ -89,7 +90,8 @@ def open_secrets(given: Secret | Path | None) -> Secrets:
 
 
 def _read_secrets(path: Path, successor: Path) -> tuple[bytes, ...]:
-    """The successor first: if it takes the place of the other file meanwhile, it is found there."""
+    """Read the current and the next secret. The successor is read first, so that it is still found
+    if it replaces the other file meanwhile."""
     try:
         try:
             later = [successor.read_bytes()]

@@ -37,7 +37,7 @@ class Endpoint:
 
     @property
     def ip(self) -> IPv4Address | IPv6Address | None:
-        """The IP address, None for a name."""
+        """Return the IP address, None for a name."""
         try:
             return ip_address(self.host)
         except ValueError:
@@ -45,13 +45,13 @@ class Endpoint:
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it."""
+        """Return whether only this machine can reach it."""
         ip = self.ip
         return self.host.lower() == LOCALHOST if ip is None else ip.is_loopback
 
     @property
     def bind_hosts(self) -> tuple[str, ...]:
-        """The addresses to listen on: all interfaces for a name other than localhost."""
+        """Return the addresses to listen on: all interfaces for a name other than localhost."""
         if self.ip is not None:
             return (self.host,)
         return ("127.0.0.1",) if self.is_loopback else ("0.0.0.0", "::")  # guarded by check_exposure
@@ -72,7 +72,7 @@ def parse_endpoint(text: str, *, what: str = "address", listening: bool = False)
 
 
 def parse_address(text: str, *, what: str = "address", listening: bool = False) -> Endpoint | Path:
-    """ "host:port", or "unix:" and the path of a socket or data directory."""
+    """Parse "host:port", or "unix:" and the path of a socket or data directory."""
     if not text.startswith(UNIX_PREFIX):
         return parse_endpoint(text, what=what, listening=listening)
     path = text[len(UNIX_PREFIX) :]
@@ -82,14 +82,15 @@ def parse_address(text: str, *, what: str = "address", listening: bool = False) 
 
 
 def unix_beside(text: str, directory: Path) -> str:
-    """An address as a file in `directory` names it: the path of a unix socket is relative to it."""
+    """Return an address as a file in `directory` names it: the path of a unix socket is relative to
+    it."""
     if not text.startswith(UNIX_PREFIX):
         return text
     return f"{UNIX_PREFIX}{directory.absolute() / text[len(UNIX_PREFIX) :]}"
 
 
 def parse_addresses(texts: Iterable[str]) -> list[Endpoint | Path]:
-    """Several addresses. One text may hold several "host:port", separated by commas."""
+    """Parse several addresses. One text may hold several "host:port", separated by commas."""
     return [parse_address(address) for text in texts for address in _separated(text)]
 
 

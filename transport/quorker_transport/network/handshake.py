@@ -79,7 +79,7 @@ class Credentials:
 
     @property
     def valid_secrets(self) -> tuple[bytes, ...]:
-        """Two while the secret is being changed."""
+        """Return the valid secrets. There are two while the secret is being changed."""
         return self.secrets if isinstance(self.secrets, tuple) else self.secrets.value
 
 
@@ -102,7 +102,8 @@ async def greet_dialled(
     *,
     private: bool = False,
 ) -> FrameStream:
-    """The dialling side; `admit` checks the accepting one. The caller must close `stream`.
+    """Run the handshake as the dialling side. `admit` checks the accepting side. The caller must
+    close `stream`.
 
     `hello` needs no nonce. `private`: a unix socket, protected by its file mode. Raises
     `ConnectionRefused`, `ConnectionLost`, `ProtocolError`.
@@ -129,7 +130,7 @@ async def greet_dialled(
     return FrameStream(pipe, reader, established, config)
 
 
-async def greet_accepted(
+async def handshake_accepted(
     stream: trio.abc.Stream,
     credentials: Credentials,
     party: PeerIdentity,
@@ -137,7 +138,8 @@ async def greet_accepted(
     admit: Admit,
     host_of: Callable[[NodeId], str | None],
 ) -> FrameStream:
-    """The accepting side; raises as above. `host_of` returns the host of a member."""
+    """Run the handshake as the accepting side. Raises what `greet_dialled` raises. `host_of`
+    returns the host of a member."""
     limits = credentials.limits
     with _deadline(limits):
         pipe = pipe_over(stream)
@@ -180,7 +182,7 @@ def _deadline(limits: WireLimits) -> Generator[None]:
 
 @contextmanager
 def _classifying_errors() -> Generator[None]:
-    """Tell a rejected certificate from another early end."""
+    """Raise `Distrusted` for a rejected certificate, and `CutShort` for any other early end."""
     try:
         yield
     except ConnectionLost as error:
@@ -227,7 +229,7 @@ async def _next_frame(pipe: Pipe, reader: FrameReader) -> Frame:
 def _certified(
     admit: Admit, certificate: Mapping[str, Any], host_of: Callable[[NodeId], str | None]
 ) -> Admit:
-    """`admit`, after a check that a member's certificate names it."""
+    """Return `admit`, preceded by a check that a member's certificate names that member."""
 
     def judge(hello: Hello) -> Refusal | None:
         node = hello.party.node_id

@@ -38,22 +38,22 @@ from quorker_core.wire.requests import (
     Query,
     Role,
     SnapshotBegin,
-    Speech,
     StatusRequest,
     Submit,
     Unsupported,
     Wait,
+    WireRecord,
 )
 from quorker_core.wire.roster import Roster
 from quorker_transport.descriptors import PatientListener
-from quorker_transport.network.handshake import ConnectionRefused, Credentials, greet_accepted
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_accepted
 from quorker_transport.network.sockets import keep_from_children
 from quorker_transport.network.stream import ConnectionLost, FrameStream
 
 log = logging.getLogger("quorker.transport.listener")
 
 NUMBERED: Final = (Submit, Query, StatusRequest, Wait, ChangeMember, CopyStore, CopyLogTail, Broadcast)
-TOLD_MAX: Final = 1_000
+LOGGED_MAX: Final = 1_000
 LOCAL: Final = "local"  # the address of a connection that is not TCP
 
 
@@ -65,7 +65,8 @@ class ConnectionHandler(Protocol):
         ...
 
     def on_peer_messages(self, peer: NodeId, messages: list[PeerMessage]) -> None:
-        """Sender and receiver of Raft's messages are checked."""
+        """Handle messages of a member. The sender and receiver of Raft's messages are already
+        checked."""
         ...
 
     def on_client_connected(self, client: ClientLink) -> None: ...
@@ -100,7 +101,8 @@ class ClientLink:
         return f"<ClientLink {self.number} {self.name!r} from {self.address}>"
 
     def send(self, *records: ClientAnswer) -> None:
-        """Never blocks. Disconnects a client whose queue is full: it repeats its requests."""
+        """Send without blocking. A client whose queue is full is disconnected, and repeats its
+        requests."""
         if not self._stream.send([self._fitting(record) for record in records]):
             self.close()
 
@@ -110,7 +112,7 @@ class ClientLink:
 
     @property
     def is_behind(self) -> bool:
-        """Whether so much waits for this client that large records should wait elsewhere."""
+        """Return whether so much waits for this client that large records should wait elsewhere."""
         return self._stream.is_behind
 
     async def wait_sent(self) -> None:
@@ -142,7 +144,8 @@ class ConnectionCounts:
     """Connections that wait for others from their address. One address may be a whole fleet."""
 
     async def enter(self, address: str) -> bool:
-        """Count a new connection, once it may be greeted. False if there are too many."""
+        """Count a new connection once its handshake may start. Return False if there are too
+        many."""
         if not self._is_full(address):
             return self.try_enter(address)
         turns = self.turns.setdefault(address, trio.lowlevel.ParkingLot())
@@ -173,7 +176,7 @@ class ConnectionCounts:
         if not self.unauthenticated[address]:
             del self.unauthenticated[address]
 
-    def has_room_for(self, role: Role) -> bool:
+    def has_capacity_for(self, role: Role) -> bool:
         connections = self.peers + self.clients
         if role is Role.PEER:
             return connections < self.limits.connections_max
@@ -201,7 +204,7 @@ class _Admission:
     def admit(self, hello: Hello) -> Refusal | None:
         if self.private and hello.role is Role.PEER:
             return Refusal(Reason.WRONG_ROLE, "members do not speak over the unix socket")
-        if not self._counts.has_room_for(hello.role):
+        if not self._counts.has_capacity_for(hello.role):
             limit = self._counts.limits.connections_max
             return Refusal(Reason.TOO_MANY_CONNECTIONS, f"this node serves at most {limit}")
         refusal = self._roster.admit(hello)
@@ -236,7 +239,7 @@ class Listener:
         self._host_of = host_of
         self._next_connection = 1
         self._peer_streams: dict[NodeId, FrameStream] = {}
-        self._told: dict[tuple[str, str], None] = {}
+        self._logged: dict[tuple[str, str], None] = {}
 
     def set_party(self, party: PeerIdentity) -> None:
         """Set the identity that later connections are shown."""
@@ -277,10 +280,10 @@ class Listener:
         if isinstance(stream, trio.SocketStream):
             keep_from_children(stream.socket)
         try:
-            await self._greet_and_serve(private, stream, address)
+            await self._authenticate_and_serve(private, stream, address)
         except (ConnectionLost, ConnectionRefused, ProtocolError) as error:
             self.events[type(error).__name__] += 1
-            self._tell(address, str(error))
+            self._log_once(address, str(error))
         except StorageFailed:  # guarantee D4: the process must end
             raise
         except Exception:  # a bug in a handler must not end the node
@@ -289,36 +292,36 @@ class Listener:
         finally:
             await trio.aclose_forcefully(stream)
 
-    def _tell(self, address: str, why: str) -> None:
+    def _log_once(self, address: str, why: str) -> None:
         """Log each reason once for an address: what is refused dials again and again."""
-        level = logging.DEBUG if (address, why) in self._told else logging.INFO
+        level = logging.DEBUG if (address, why) in self._logged else logging.INFO
         log.log(level, "connection from %s ended: %s", address, why)
-        self._told[address, why] = None
-        if len(self._told) > TOLD_MAX:
-            del self._told[next(iter(self._told))]
+        self._logged[address, why] = None
+        if len(self._logged) > LOGGED_MAX:
+            del self._logged[next(iter(self._logged))]
 
-    async def _greet_and_serve(self, private: bool, stream: trio.abc.Stream, address: str) -> None:
+    async def _authenticate_and_serve(self, private: bool, stream: trio.abc.Stream, address: str) -> None:
         if not await self.counts.enter(address):
             self.events["too many unauthenticated"] += 1
             return
         admission = _Admission(self.counts, self._roster, private)
         try:
             try:
-                framed = await self._greet(admission, stream)
+                framed = await self._authenticate(admission, stream)
             finally:
                 self.counts.leave(address)
             await self._serve(framed, address)
         finally:
             admission.leave()
 
-    async def _greet(self, admission: _Admission, stream: trio.abc.Stream) -> FrameStream:
+    async def _authenticate(self, admission: _Admission, stream: trio.abc.Stream) -> FrameStream:
         connection = self._next_connection
         self._next_connection += 1
         credentials = self._credentials
         if admission.private:
             credentials = replace(credentials, secrets=(), tls=None)
         admit = admission.admit
-        return await greet_accepted(stream, credentials, self._party, connection, admit, self._host_of)
+        return await handshake_accepted(stream, credentials, self._party, connection, admit, self._host_of)
 
     async def _serve(self, framed: FrameStream, address: str) -> None:
         try:
@@ -382,18 +385,18 @@ class Listener:
 
 
 def _understand(framed: FrameStream, role: Role, kind: int, payload: memoryview) -> Any:
-    """The record, if there is one to handle. Raises `ProtocolError` for a wrong role."""
+    """Return the record, if there is one to handle. Raises `ProtocolError` for a wrong role."""
     if kind not in KNOWN:
         framed.send((requests.encode(Unsupported(kind)),))
         return None
     if kind not in ACCEPTED_FROM[role]:
         raise ProtocolError(f"a {role.name.lower()} must not send frames of kind {kind}")
-    record: Speech = requests.decode(kind, payload)
+    record: WireRecord = requests.decode(kind, payload)
     return None if isinstance(record, Unsupported) else record
 
 
 def _address_of(stream: trio.abc.Stream) -> str:
-    """The IP address of the other side, or `LOCAL`."""
+    """Return the IP address of the other side, or `LOCAL`."""
     if not isinstance(stream, trio.SocketStream) or stream.socket.family == trio.socket.AF_UNIX:
         return LOCAL
     try:

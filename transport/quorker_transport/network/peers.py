@@ -45,7 +45,7 @@ Dial = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
 
 @asynccontextmanager
 async def dialled(dialling: Awaitable[trio.abc.Stream]) -> AsyncGenerator[trio.abc.Stream]:
-    """The new stream, closed afterwards. Raises `ConnectionLost` after `DIAL_SECONDS_MAX`."""
+    """Yield the new stream, closed afterwards. Raises `ConnectionLost` after `DIAL_SECONDS_MAX`."""
     stream: trio.abc.Stream | None = None
     with trio.move_on_after(DIAL_SECONDS_MAX):
         stream = await dialling
@@ -80,7 +80,7 @@ class Backoff:
         self._next = PAUSE_MIN
 
     def next_pause(self) -> float:
-        """Seconds."""
+        """Return the next pause in seconds."""
         pause, self._next = self._next, min(2 * self._next, self._longest)
         return pause * self._random.uniform(0.5, 1.0)
 
@@ -197,7 +197,7 @@ class PeerLinks:
                 link.stream.close()
 
     def host_of(self, peer: NodeId) -> str | None:
-        """The configured host of this member, or None."""
+        """Return the configured host of this member, or None."""
         link = self._links.get(peer)
         return None if link is None else link.endpoint.host
 
@@ -206,7 +206,7 @@ class PeerLinks:
         return link is not None and link.stream is not None
 
     def supports(self, peer: NodeId) -> int:
-        """The highest level that this member can apply, 0 if it is not connected."""
+        """Return the highest level that this member can apply, 0 if it is not connected."""
         link = self._links.get(peer)
         return 0 if link is None or link.stream is None else link.stream.established.remote.supports
 
@@ -217,14 +217,14 @@ class PeerLinks:
                 link.stream.close()
 
     def trouble_with(self, peer: NodeId) -> str:
-        """Why this member is not connected, "" if it is."""
+        """Return why this member is not connected, "" if it is."""
         link = self._links.get(peer)
         if link is None:
             return "it is not dialled yet"
         return "" if link.stream is not None else link.last_error or "no answer yet"
 
     def rtt_ms(self, peer: NodeId) -> int | None:
-        """The last measured round trip, or None."""
+        """Return the last measured round trip, or None."""
         link = self._links.get(peer)
         return None if link is None or link.stream is None else link.stream.rtt_ms
 
@@ -267,7 +267,7 @@ class PeerLinks:
         link.groups_bytes += len(group)
         self._unflushed[to] = link
 
-    def say(self, to: NodeId, record: PeerMessage) -> bool:
+    def send_now(self, to: NodeId, record: PeerMessage) -> bool:
         """Flush, then send this at once; False if it was not sent."""
         link = self._links.get(to)
         if link is None or link.stream is None:
@@ -303,7 +303,7 @@ class PeerLinks:
         self.flush()
 
     def flush(self) -> None:
-        """Send all messages since the last flush, as one piece for each member."""
+        """Send all messages since the last flush, as one chunk for each member."""
         if self._unflushed:
             unflushed, self._unflushed = self._unflushed, {}
             for link in unflushed.values():
@@ -332,7 +332,7 @@ class PeerLinks:
                     await link.kicked.wait()
 
     async def _attempt(self, link: _Link) -> None:
-        """One connection, from dial to end. Its errors do not end the node."""
+        """Dial a member and use the connection until it ends. Its errors do not end the node."""
         try:
             await self._connect_and_report(link)
         except (OSError, ConnectionLost, ProtocolError) as error:

@@ -13,7 +13,7 @@ from quorker_transport.connection import Status
 
 
 def reason_of(error: BaseException) -> str:
-    """Why a connection failed: the message of the system, without the address."""
+    """Return why a connection failed: the message of the system, without the address."""
     cause = error
     while not getattr(cause, "errno", None) and (inner := _inner(cause)) is not None:
         cause = inner
@@ -26,7 +26,7 @@ def reason_of(error: BaseException) -> str:
 
 
 def _inner(error: BaseException) -> BaseException | None:
-    """The first cause: trio tries each address of a name, and groups the errors."""
+    """Return the first cause: trio tries each address of a name, and groups the errors."""
     if isinstance(error, BaseExceptionGroup):
         group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
         return group.exceptions[0]
@@ -34,7 +34,8 @@ def _inner(error: BaseException) -> BaseException | None:
 
 
 def out_of_reach(status: Status) -> str:
-    """The voting members that this one cannot reach, with addresses and reasons; "" if none."""
+    """Return the voting members that this one cannot reach, with addresses and reasons; "" if
+    none."""
     addresses = dict(status.addresses)
     missing = [(node, why) for node, why in status.unreachable if node in status.members]
     if not missing:
@@ -55,5 +56,5 @@ def naming_this_side(who: str) -> Generator[None]:
 
 
 def explained(error: NotApplied, missing: str) -> NotApplied:
-    """The same error, with the members that cannot be reached, if any."""
+    """Return the same error, with the members that cannot be reached, if any."""
     return NotApplied(f"{error}; {missing}") if missing else error

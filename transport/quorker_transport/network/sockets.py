@@ -79,7 +79,7 @@ def _explained(error: OSError) -> str:
 
 @contextmanager
 def unix_socket_path(data_dir: Path) -> Generator[Path]:
-    """The path of the socket for `data_dir`, removed afterwards.
+    """Yield the path of the socket for `data_dir`, removed afterwards.
 
     The caller holds the lock of the directory, so an existing socket was left by a dead process.
     """
@@ -101,7 +101,7 @@ def unix_socket_path(data_dir: Path) -> Generator[Path]:
 
 @contextmanager
 def own_socket_path(path: Path) -> Generator[Path]:
-    """A path that the user chose, removed afterwards. Raises `ConfigurationError` for a taken
+    """Yield a path that the user chose, removed afterwards. Raises `ConfigurationError` for a taken
     one."""
     if path.is_socket():
         with socket.socket(socket.AF_UNIX) as probe, suppress(OSError):
@@ -126,7 +126,7 @@ def _remove_private(pointer: Path) -> None:
 
 
 def find_unix_socket(data_dir: Path) -> Path | None:
-    """The socket of this directory, None if there is none. Its process may be dead."""
+    """Return the socket of this directory, None if there is none. Its process may be dead."""
     path = data_dir / UNIX_NAME
     if path.is_socket():
         return path

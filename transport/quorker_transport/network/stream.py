@@ -38,7 +38,7 @@ class Pipe(Protocol):
     """A stream of bytes in both directions."""
 
     async def receive(self) -> bytes:
-        """Some bytes, none at the end. Raises `ConnectionLost`."""
+        """Wait for some bytes, and return b"" at the end of the stream. Raises `ConnectionLost`."""
         ...
 
     def read_some(self) -> bytes:
@@ -149,7 +149,7 @@ def pipe_over(stream: trio.abc.Stream) -> Pipe:
 
 
 def innermost(error: BaseException) -> str:
-    """The message of the first cause, such as TLS's own, which trio wraps."""
+    """Return the message of the first cause, such as TLS's own, which trio wraps."""
     while error.__cause__ is not None:
         error = error.__cause__
     return str(error) or type(error).__name__
@@ -167,7 +167,8 @@ class StreamConfig:
 
 
 class FrameStream:
-    """Frames in both directions. `run` it in a task; only `wait_capacity` waits too."""
+    """Sends and receives frames while a task calls `run`. Of the other methods, only
+    `wait_capacity` waits."""
 
     def __init__(
         self, pipe: Pipe, reader: FrameReader, established: Established, config: StreamConfig
@@ -314,8 +315,8 @@ class FrameStream:
         self.close()
 
     async def _guarded_read(self, on_frames: Callable[[list[Frame]], None], others: trio.CancelScope) -> None:
-        """A task of its own, as each wake passes all coroutines that await it. Keeps the error for
-        `run`, so that it raises no group."""
+        """Read until the connection ends, and keep the error so that `run` raises no group. This is
+        a task of its own, because each wake-up passes through all coroutines that await it."""
         try:
             await self._read(on_frames)
         except Exception as error:  # noqa: BLE001  # raised again by `run`
@@ -377,7 +378,7 @@ class FrameStream:
                 self._drained = trio.Event()
 
     def _take(self) -> bytes:
-        """The next piece for the writer task, heartbeats first."""
+        """Return the next chunk for the writer task, heartbeats first."""
         if self._rest:
             data, self._rest = self._rest[:WRITE_BYTES], self._rest[WRITE_BYTES:]
             return data
@@ -408,7 +409,7 @@ class FrameStream:
                 self._on_ping(requests.decode(kind, payload))
         return [frame for frame in frames if frame[0] not in _OF_PINGS]
 
-    def _on_ping(self, record: requests.Speech) -> None:
+    def _on_ping(self, record: requests.WireRecord) -> None:
         if isinstance(record, Ping):
             answer = Pong(record.number, record.clock_ms, monotonic_ms())
             self.send_latest(_PONG, requests.encode(answer))

@@ -28,7 +28,8 @@ _ABOUT_CERTIFICATES: Final = re.compile("ALERT_.*(CERTIFICATE|UNKNOWN_CA)")  # w
 
 @dataclass(frozen=True, slots=True)
 class TlsPaths:
-    """PEM files: own certificate and key, and the authority that signed all certificates."""
+    """Names three PEM files: this side's certificate, its unencrypted key, and the authority that
+    signed all certificates."""
 
     certificate: Path
     key: Path
@@ -39,7 +40,7 @@ class Tls:
     """The ssl contexts for both sides, made anew when the files have changed."""
 
     def __init__(self, paths: TlsPaths) -> None:
-        """Raises `ConfigurationError` naming the file that cannot be used."""
+        """Raise `ConfigurationError` naming the file that cannot be used."""
         paths = TlsPaths(paths.certificate.absolute(), paths.key.absolute(), paths.authority.absolute())
         files = (paths.certificate, paths.key, paths.authority)
         self._contexts = FromFiles("TLS certificate", files, partial(_make_contexts, paths))
@@ -176,7 +177,7 @@ class TlsPipe:
 
 
 def distrust_in(error: BaseException) -> str:
-    """Which side rejected the other's certificate, if that ended the connection; else ""."""
+    """Return which side rejected the other's certificate, if that ended the connection; else ""."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
@@ -188,7 +189,7 @@ def distrust_in(error: BaseException) -> str:
 
 
 def certificate_names(certificate: Mapping[str, Any]) -> tuple[str, ...]:
-    """The DNS names (lower case) and IP addresses in a verified certificate."""
+    """Return the DNS names (lower case) and IP addresses in a verified certificate."""
     names: list[str] = []
     for kind, value in certificate.get("subjectAltName", ()):
         if kind == "DNS":
@@ -199,7 +200,7 @@ def certificate_names(certificate: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def names_node(certificate: Mapping[str, Any], node: NodeId, host: str | None) -> bool:
-    """Whether this certificate is valid for `node` at `host`.
+    """Return whether this certificate is valid for `node` at `host`.
 
     A certificate with names `quorker-node-N` is valid for exactly these nodes, any other for its
     hosts.

@@ -6,7 +6,6 @@ from quorker import App, Retry, current_job
 from quorker.admin.records import JobLog, LogLine, Progress
 from quorker.application import App
 from quorker.batches import Batch, BatchCounts, BatchHandle
-from quorker.calls import Call
 from quorker.connection_context import OpenConnection
 from quorker.context import JobLogHandler, current_job
 from quorker.errors import (
@@ -41,7 +40,7 @@ from quorker.filters import (
     Performing,
     Succeed,
 )
-from quorker.jobs import JobHandle
+from quorker.jobs import Call, JobHandle
 from quorker.limits import Limit, Rate
 from quorker.locks import HeldLock
 from quorker.queues import Queues, Servers, Workers

@@ -22,7 +22,6 @@ from typing import (
 )
 
 from quorker.batches import Batch, BatchHandle, Callbacks
-from quorker.calls import Callback, jobs_of
 from quorker.client.bulk_enqueue import enqueue_calls
 from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.client.lock_requests import LockRequest
@@ -38,7 +37,7 @@ from quorker.connection_context import (
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
-from quorker.jobs import WAIT_SECONDS, JobHandle
+from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, jobs_of
 from quorker.locks import Lock
 from quorker.options import (
     SHUTDOWN_SECONDS,

@@ -12,12 +12,11 @@ from itertools import count
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
 from quorker.admin.records import Page, instant, unknown_page
-from quorker.calls import Callback, call_of, jobs_of
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
 from quorker.client.operations import (
-    JobHost,
+    Host,
     Operation,
     read_anywhere,
     run_async,
@@ -28,7 +27,7 @@ from quorker.client.operations import (
 from quorker.client.results import likely_last, read_results
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
-from quorker.jobs import WAIT_SECONDS, JobHandle, ReadResult, wait_finished
+from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
 from quorker.options import After
 from quorker.values.checks import Duration, JobState, checked_option, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
@@ -83,7 +82,7 @@ class BatchHandle:
     All raise `BatchNotFound` if the cluster does not know the batch, or no longer.
     """
 
-    def __init__(self, host: JobHost, batch_id: str) -> None:
+    def __init__(self, host: Host, batch_id: str) -> None:
         self._host = host
         self._id = batch_id
 
@@ -96,7 +95,7 @@ class BatchHandle:
         return self._id
 
     @property
-    def host(self) -> JobHost:
+    def host(self) -> Host:
         return self._host
 
     @property
@@ -182,7 +181,7 @@ class Batch(BatchHandle):
     """
 
     def __init__(
-        self, host: JobHost, name: str, callbacks: tuple[tuple[Callbacks, After], ...], retention_ms: int
+        self, host: Host, name: str, callbacks: tuple[tuple[Callbacks, After], ...], retention_ms: int
     ) -> None:
         super().__init__(host, "")
         self.name = name
@@ -228,7 +227,7 @@ class Batch(BatchHandle):
 
     def collect(self, job: NewJob) -> JobHandle[Any]:
         """Return the handle of a job that the end of the block will enqueue."""
-        unmade = cast("JobHost", NotEnqueued(self.name))
+        unmade = cast("Host", NotEnqueued(self.name))
         handle: JobHandle[Any] = JobHandle(f"{self._prefix}{len(self._collected)}", unmade)
         self._collected.append(self._with_parent_by_position(job))
         self.jobs.append(handle)
@@ -299,7 +298,7 @@ class NotEnqueued:
         )
 
 
-def _waiting(given: Callbacks, on: After, host: JobHost) -> Iterable[NewJob]:
+def _waiting(given: Callbacks, on: After, host: Host) -> Iterable[NewJob]:
     if given is None:
         return []
     callbacks = given if isinstance(given, Sequence) else [given]

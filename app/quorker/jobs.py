@@ -1,17 +1,20 @@
-"""`JobHandle`: reads the state and result of a job, and changes it."""
+"""A `JobHandle` reads and changes a job, and a `Call` is a job that is not enqueued yet.
+
+Each leads to the other: enqueueing a call returns a handle, and `handle.then` takes a call.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
-from quorker.calls import Callback, call_of
+from quorker.client.bulk_enqueue import require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
 from quorker.client.operations import (
-    JobHost,
+    Host,
     Operation,
     make_jobs,
     read_anywhere,
@@ -21,9 +24,10 @@ from quorker.client.operations import (
     run_sync,
 )
 from quorker.context import GATE_PREFIX, current_job
-from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
+from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.options import After
 from quorker.retry import Retry
+from quorker.runtime.app_origin import require_same_cluster
 from quorker.runtime.hints import no_attribute
 from quorker.values.checks import (
     Duration,
@@ -38,7 +42,14 @@ from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, JobGrant, RequeueJob, RescheduleJob
+from quorker_core.jobs.commands.catalogue import (
+    DeleteJob,
+    EnqueueJobs,
+    JobGrant,
+    NewJob,
+    RequeueJob,
+    RescheduleJob,
+)
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_SERVER, UNFINISHED
 
@@ -76,7 +87,7 @@ class JobHandle(Generic[R_co]):
     """
 
     id: str
-    host: JobHost = field(repr=False, compare=False)
+    host: Host = field(repr=False, compare=False)
     existed: bool | None = field(default=None, repr=False, compare=False)
 
     if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
@@ -361,17 +372,6 @@ def workers_of(
     return sum(queue in row["queues"] for row in working)
 
 
-def slots_for(
-    queue: str, sessions: Iterable[Mapping[str, Any]], announced: Iterable[Mapping[str, Any]]
-) -> int:
-    """Return how many jobs of a queue its workers can run at a time, if they run no other jobs."""
-    own: list[int] = [
-        row["slots_by_queue"].get(queue, row["slots"]) for row in sessions if queue in row["queues"]
-    ]
-    others: list[int] = [row["worker_count"] for row in announced if queue in row["queues"]]
-    return sum(own) + sum(others)
-
-
 def known_text(found: Mapping[str, Any], hint: str = "") -> str:
     """Return the state of an unfinished job, from a reply to `job_details`: `it is Scheduled, retry
     1 of 10 at 2027-01-01 12:00:00 UTC; last failure: ...`. `hint` follows the state."""
@@ -396,3 +396,140 @@ def _retry_text(found: Mapping[str, Any]) -> str:
     policy = found["retry"]
     retries = Retry().max if policy is None else policy["attempts"]
     return f"retry {found['failures']} of {retries} " if found["failures"] else ""
+
+
+# ---------------------------------------- calls
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Call(Generic[R_co]):
+    """A task with its arguments and options, made by `task.call(...)`.
+
+    `first.then(second)` makes a chain, which is a call too: its `parent` is the call that it waits
+    for.
+    """
+
+    job: NewJob
+    parent: Call[Any] | None = None
+    host: Host | None = field(default=None, repr=False)
+    enqueue_seconds: float | None = field(default=None, repr=False)
+
+    def then(self, call: Callback[T], on: After = "success") -> Call[T]:
+        """Return a chain in which the other call starts when this one has finished as `on` says."""
+        other = call_of(call, self.host)
+        return Call(other.waiting(on), self, other.host, other.enqueue_seconds or self.enqueue_seconds)
+
+    def enqueue(self) -> JobHandle[R_co]:
+        """Enqueue this call and the calls before it in its chain, all or none. Returns the handle
+        of the last job. Raises what `task.enqueue` raises."""
+        host = self._own_host()
+        return JobHandle(run_sync(host, "call.aenqueue()", self._enqueueing(host))[-1], host)
+
+    async def aenqueue(self) -> JobHandle[R_co]:
+        """Like `enqueue`, for async code."""
+        host = self._own_host()
+        return JobHandle((await run_async(host, self._enqueueing(host)))[-1], host)
+
+    def _own_host(self) -> Host:
+        if self.host is None:
+            raise InvalidInput(f"this call of {self.job.task} belongs to no app: make it with task.call(...)")
+        return self.host
+
+    def _enqueueing(self, host: Host) -> Operation[list[str]]:
+        jobs = jobs_of([self], host).jobs
+        require_whole_chain(jobs)
+        return make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds)
+
+    if not TYPE_CHECKING:  # type checkers refuse the operator only if they do not see this
+
+        def __or__(self, other: object) -> NoReturn:
+            raise TypeError("calls have no `|`: write first.then(second)")
+
+    def following(self, job_id: str, on: After) -> NewJob:
+        """Return the job as a continuation of an existing one."""
+        return self.waiting(on)._replace(parent_id=job_id)
+
+    def waiting(self, on: After) -> NewJob:
+        """Return the job as a continuation of one that has no id yet. Raises `InvalidInput` if it
+        is a continuation already."""
+        if self.job.parent_id or self.parent is not None:
+            raise InvalidInput(
+                f"the call of {self.job.task} waits for a job already: it can wait for one only. "
+                f"Write a longer chain as first.then(second).then(third)"
+            )
+        return self.job._replace(on=checked_option("on", on, bounds.condition))
+
+
+class CallableAlone(Protocol[R_co]):
+    """A task that needs no arguments."""
+
+    def call(self) -> Call[R_co]: ...
+
+
+Callback: TypeAlias = Call[T] | CallableAlone[T]
+"""A task that needs no arguments, or `task.call(...)`."""
+
+
+def call_of(given: Callback[T], host: object) -> Call[T]:
+    """Return the call for a command of the App `host`.
+
+    Raises `InvalidInput` for other values, for a task that needs arguments, and for a task of
+    another cluster.
+    """
+    call = _as_call(given)
+    if call.host is not host:
+        require_same_cluster(host, call.host, f"task {call.job.task}")
+    return call
+
+
+def _as_call(given: Callback[T]) -> Call[T]:
+    if isinstance(given, Call):
+        return given
+    call: Any = getattr(given, "call", None)
+    if call is None:
+        raise InvalidInput(f"{given!r} is no call: write task.call(...), or a task that needs no arguments")
+    try:
+        made: Call[T] = call()
+    except BadPayload as error:
+        raise InvalidInput(f"write task.call(...) with the arguments: {error}") from None
+    return made
+
+
+class JobsOfCalls(NamedTuple):
+    """The jobs of a list of calls. `positions` has, for each call, the position of its own job."""
+
+    jobs: tuple[NewJob, ...]
+    positions: list[int]
+
+
+def jobs_of(given: Iterable[Callback[Any]], host: object) -> JobsOfCalls:
+    """Return the jobs of the calls and of the earlier links of their chains. Raises `InvalidInput`.
+
+    A call that several chains share becomes one job. Each job comes after its parent, which it
+    names by position.
+    """
+    if not hasattr(given, "__iter__"):
+        raise InvalidInput("enqueue_many takes a list: write [task.call(...), ...]")
+    jobs: list[NewJob] = []
+    positions: dict[Call[Any], int] = {}
+    listed: dict[Call[Any], int] = {}
+    for number, call in enumerate(map(_as_call, given)):
+        if listed.setdefault(call, number) != number:
+            raise InvalidInput(
+                f"call {number} of enqueue_many is call {listed[call]} again: make another one with task.call(...)"
+            )
+        for link in _new_links(call, positions):
+            call_of(link, host)
+            positions[link] = len(jobs)
+            parent = link.parent
+            jobs.append(link.job if parent is None else link.job._replace(parent_id=f"#{positions[parent]}"))
+    return JobsOfCalls(tuple(jobs), [positions[call] for call in listed])
+
+
+def _new_links(call: Call[Any] | None, known: dict[Call[Any], int]) -> list[Call[Any]]:
+    """Return the links of a chain that have no job yet, the first link first."""
+    links: list[Call[Any]] = []
+    while call is not None and call not in known:
+        links.append(call)
+        call = call.parent
+    return links[::-1]

@@ -10,18 +10,17 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final, Protocol, TypeAlias, Unpack
 
-from quorker.calls import Callback, call_of
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import (
     PAGE_ROWS,
-    JobHost,
+    Host,
     Operation,
     read_anywhere,
     run_async,
     run_sync,
 )
 from quorker.errors import RecurringNotFound
-from quorker.jobs import JobHandle
+from quorker.jobs import Callback, JobHandle, call_of
 from quorker.options import known_options
 from quorker.recurring import (
     Declaration,
@@ -53,7 +52,7 @@ NEXT_SLOTS: Final = 5
 _SLOTS: Final = bounds.whole("slots", 1, 10_000)
 
 
-class ScheduleHost(JobHost, Protocol):
+class ScheduleHost(Host, Protocol):
     """The parts of an app that its recurring jobs need."""
 
     name: str

@@ -20,13 +20,12 @@ from typing import (
     overload,
 )
 
-from quorker.calls import Call, CallHost
 from quorker.client.gateway import Submit
 from quorker.client.job_maker import JobMaker
-from quorker.client.operations import JobHost, Operation, make_jobs, run_async, run_sync, why_not_made
+from quorker.client.operations import Host, Operation, make_jobs, run_async, run_sync, why_not_made
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import with_job_hooks
-from quorker.jobs import JobHandle
+from quorker.jobs import Call, JobHandle
 from quorker.options import JobSettings, RunsIn, known_options, read_options
 from quorker.retry import Retry, require_own
 from quorker.runtime.app_origin import require_same_cluster
@@ -42,7 +41,7 @@ COPIES_MAX: Final = 64  # that `using` remembers
 _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
-class TaskHost(CallHost, Protocol):
+class TaskHost(Host, Protocol):
     """The parts of an app that its tasks need."""
 
     @property
@@ -224,7 +223,7 @@ class Task(Generic[P, R]):
 RegisteredTask: TypeAlias = Task[..., Any]
 
 
-class Registry(JobHost, Protocol):
+class Registry(Host, Protocol):
     """The parts of an app that its worker and its monitoring need."""
 
     @property

@@ -37,14 +37,12 @@ PAGE_ROWS: Final = 500
 
 
 class Host(Protocol):
-    """The parts of an app that its queues, servers and locks need."""
+    """Runs operations for handles, queues and locks. It is an App, or a bare connection.
+
+    Code that needs the tasks of an App takes an `AppHost` instead.
+    """
 
     def gateway(self) -> Gateway: ...
-
-
-class JobHost(Host, Protocol):
-    """The parts of an app that its jobs need."""
-
     def read_result(self, task: str, value: Any) -> Any: ...
     def filters_for(self, task: str) -> FilterChain: ...
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from quorker.calls import Call, jobs_of
 from quorker.client.bulk_enqueue import require_whole_chain
+from quorker.jobs import Call, jobs_of
 from quorker.tasks import RegisteredTask, Task
 from quorker_core.errors import InvalidInput
 

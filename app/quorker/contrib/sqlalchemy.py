@@ -18,9 +18,9 @@ from weakref import WeakKeyDictionary
 from sqlalchemy import Connection, RootTransaction, event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from quorker.calls import Call
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import AfterCommits, capture
+from quorker.jobs import Call
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
 

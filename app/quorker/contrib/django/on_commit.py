@@ -9,11 +9,11 @@ from typing import Any, ParamSpec, cast, overload
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
-from quorker.calls import Call
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import AfterCommits, capture
 from quorker.contrib.django.backend import QuorkerBackend
 from quorker.contrib.django.tasks_api import AnyTask, Task
+from quorker.jobs import Call
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import InvalidInput

@@ -16,6 +16,10 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support.chromium import open_chromium
+
+__all__ = ["open_chromium"]
+
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts what it runs in the background so, and what tests start would not hear Ctrl-C
     # either.

@@ -48,7 +48,11 @@ class Nemesis:
 
     def start(self) -> None:
         for fault in self._world.case.plan:
-            self._world.kernel.after(fault.at_ns, self._strike, fault)
+            self.schedule(fault)
+
+    def schedule(self, fault: Fault) -> None:
+        kernel = self._world.kernel
+        kernel.after(fault.at_ns - kernel.now, self._strike, fault)
 
     def end_all(self) -> None:
         """Heals disks, resumes frozen processes and restarts dead ones."""

@@ -71,7 +71,11 @@ class JobsCluster(Phases[ReplicaNode]):
         for number in range(1, self.knobs.clients + 1):
             self._hire(number, self.nodes[number] if number <= self.knobs.colocated else None)
         for op in self.case.ops:
-            self.world.kernel.after(op.at_ns, self._perform, op)
+            self.schedule(op)
+
+    def schedule(self, op: Op) -> None:
+        kernel = self.world.kernel
+        kernel.after(op.at_ns - kernel.now, self._perform, op)
 
     def _on_lease_expired(self, session_id: int) -> None:
         """Note an expired lease. That is expected if its process is dead, and means a partition if

@@ -125,11 +125,15 @@ class Phases(ABC, Generic[HostT]):
 
     def suffer(self) -> None:
         """Runs only the first phase. Raises Violation."""
+        self.start()
+        self.phase("chaos", self.case.chaos_ns)
+
+    def start(self) -> None:
+        """Start the members, and schedule the operations and faults of the case."""
         for node in self.nodes.values():
             node.start()
         self.begin()
         self.nemesis.start()
-        self.phase("chaos", self.case.chaos_ns)
 
     def _formatted(self, node_id: NodeId) -> DurableLog:
         """Return a disk before the first start. Founders know each other, spare nodes know

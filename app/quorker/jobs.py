@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
+from quorker.admin.restoring import restore_job
 from quorker.client.bulk_enqueue import require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
 from quorker.client.operations import (
@@ -159,6 +160,19 @@ class JobHandle(Generic[R_co]):
     async def adelete(self, *, expected: Expected = ()) -> bool:
         """Like `delete`, for async code."""
         return await run_async(self.host, change_job(self._deletion(expected)))
+
+    def restore(self) -> bool:
+        """Undo the deletion of the job, and of the continuations that were deleted with it. They
+        return to their former states and due times.
+
+        Returns False if the job is not deleted. Raises `Rejected` if it cannot be restored, for
+        example because its parent is still deleted.
+        """
+        return bool(run_sync(self.host, "job.arestore()", restore_job(self.id)))
+
+    async def arestore(self) -> bool:
+        """Like `restore`, for async code."""
+        return bool(await run_async(self.host, restore_job(self.id)))
 
     def requeue(self, *, expected: Expected = ()) -> bool:
         """Put the job at the tail of its queue, and return whether it changed; a job that is

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 from quorker.admin.records import QueueInfo, WorkerInfo, queue_info, worker_info
 from quorker.client.operations import Host, Operation, run_async, run_sync
 from quorker.runtime.late_imports import LateModule
-from quorker.values.checks import author_or_default
+from quorker.values.checks import Duration, author_or_default
 from quorker_core.jobs.tables.lifecycle import ENQUEUED
 
 if TYPE_CHECKING:
@@ -73,6 +73,22 @@ class Queues:
     async def apurge(self, name: str, *, task: str = "", state: WaitingStates = ENQUEUED) -> int:
         """Like `purge`, for async code."""
         return await run_async(self._host, _purge(name, state, task))
+
+    def restore(self, name: str, *, within: Duration, task: str = "") -> int:
+        """Undo a purge or other deletions: restore the jobs of a queue that were deleted at most
+        `within` ago, and their continuations. Returns the number of restored jobs.
+
+        Jobs that `JobHandle.restore` would refuse stay deleted.
+        """
+        return run_sync(self._host, "app.queues.arestore(...)", self._restore(name, within, task))
+
+    async def arestore(self, name: str, *, within: Duration, task: str = "") -> int:
+        """Like `restore`, for async code."""
+        return await run_async(self._host, self._restore(name, within, task))
+
+    def _restore(self, name: str, within: Duration, task: str) -> Operation[int]:
+        search = bulk.deleted_search(name, task, within, self._host.gateway().now_wt())
+        return bulk.change_matches(author_or_default(None), changes.RESTORE, search)
 
 
 class Workers:

@@ -12,6 +12,7 @@ stops after a bounded time and returns a cursor, so an HTTP client can continue 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 from urllib.parse import urlencode
@@ -19,17 +20,19 @@ from urllib.parse import urlencode
 import trio
 
 from quorker.admin import audit, kinds
-from quorker.admin.changes import ChangeResult, JobVerb, States
+from quorker.admin.changes import DELETE, RESTORE, ChangeResult, JobVerb, States
 from quorker.admin.reads import run
+from quorker.admin.restoring import restore_jobs
 from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import Moment, search_of
 from quorker.admin.text import count_text
-from quorker.client.gateway import SubmitEach
+from quorker.client.gateway import Submit, SubmitEach
 from quorker.client.operations import PAGE_ROWS, Operation
 from quorker.errors import JobNotFound
-from quorker.values.checks import checked_states
+from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import DeleteJob, DeleteJobs
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, WAITING
 from quorker_transport.connection import Connection
 
@@ -72,6 +75,46 @@ def found_states(rows: Sequence[JobRow]) -> dict[str, States]:
     return {row.id: (row.state or "",) for row in reversed(rows)}
 
 
+async def _apply_all(
+    connection: Connection,
+    verb: JobVerb,
+    expected: Mapping[str, States],
+    on_result: Callable[[ChangeResult], None],
+) -> None:
+    """Apply a verb to each job.
+
+    The order matters when jobs are restored: a job is skipped while its parent is deleted, and also
+    if it has already been restored with its parent. So the outcome of a skipped job is held back,
+    and the job is tried again as long as other jobs make progress.
+    """
+    skipped: list[ChangeResult] = []
+    changed: set[str] = set()
+
+    def note(result: ChangeResult) -> None:
+        changed.update(_changed_ids([result]))
+        (skipped.append if verb is RESTORE and result.ending == "skipped" else on_result)(result)
+
+    pending = sorted(expected) if verb is RESTORE else list(expected)
+    while pending:
+        before = len(changed)
+        await change_all(connection, lambda job_id: verb.apply(job_id, expected[job_id]), pending, note)
+        pending = []
+        for result in skipped:
+            if result.id in changed:
+                on_result(ChangeResult(result.id, "changed"))
+            elif len(changed) > before:
+                pending.append(result.id)
+            else:
+                on_result(result)
+        skipped.clear()
+
+
+def _changed_ids(results: Sequence[ChangeResult]) -> set[str]:
+    return {
+        job_id for each in results if each.ending == "changed" for job_id in (each.id, *each.also_changed)
+    }
+
+
 def _record(actor: str, verb: JobVerb, count: int, scope: str, note: str = "") -> Operation[None]:
     """Record a change of the jobs that match the search `scope`."""
     what = f"{verb.title}: {count_text(count, 'job')}{note and f' ({note})'} matching {scope or 'anything'}"
@@ -97,9 +140,7 @@ async def change_jobs(
     if scope is not None and len(expected) > PAGE_ROWS:
         await run(connection, _record(actor, verb, len(expected), scope, "started"))
     try:
-        await change_all(
-            connection, lambda job_id: verb.apply(job_id, expected[job_id]), list(expected), note
-        )
+        await _apply_all(connection, verb, expected, note)
     finally:
         await _record_results(connection, actor, verb, results, scope)
     return results
@@ -110,7 +151,7 @@ async def _record_results(
 ) -> None:
     """Record what was changed, even if the caller is being cancelled."""
     unknown = [each.id for each in results if isinstance(each.error, Unknown)]
-    ids = [each.id for each in results if each.ending == "changed"] + unknown
+    ids = [*_changed_ids(results), *unknown]
     note = f"outcome unknown for {len(unknown)}" if unknown else ""
     if not ids:
         return
@@ -144,10 +185,10 @@ class Step:
     def of(cls, results: Sequence[ChangeResult], after: str = "") -> Step:
         """Return the summary of these outcomes."""
         failed = [each for each in results if _has_failed(each)]
-        changed = sum(each.ending == "changed" for each in results)
+        changed = _changed_ids(results)
         return cls(
-            changed=changed,
-            left_alone=len(results) - len(failed) - changed,
+            changed=len(changed),
+            left_alone=sum(each.id not in changed for each in results) - len(failed),
             after=after,
             failed=tuple([each.id for each in failed]),
             error=failed[0].why if failed else "",
@@ -184,18 +225,12 @@ async def change_step(
 ) -> Step:
     """Change matching jobs for about a second, starting at the cursor `after`."""
     is_over, results = time_limit(STEP_SECONDS), list[ChangeResult]()
-    expected: dict[str, States] = {}
-
-    def change(job_id: str) -> Operation[ChangeResult]:
-        return verb.apply(job_id, expected[job_id])
-
     try:
         while True:
             rows, following = await run(
                 connection, search_page(search, ROWS_AT_A_TIME, after, is_over=is_over)
             )
-            expected = found_states(rows)
-            await change_all(connection, change, list(expected), results.append)
+            await _apply_all(connection, verb, found_states(rows), results.append)
             if any(map(_has_failed, results)):
                 return Step.of(results, after)
             after = following
@@ -218,17 +253,26 @@ def waiting_search(queue: str, state: str | Sequence[str], task: str, what: str 
     return search_of([*terms, ("task", task)] if task else terms, now_wt=0)
 
 
+def deleted_search(queue: str, task: str, within: Duration, now_wt: int) -> JobSearch:
+    """Return the search for the jobs of a queue that were deleted at most `within` ago."""
+    kinds.QUEUE.checked([queue])
+    terms = [("queue", queue), ("state", "deleted"), ("changed", f"{milliseconds(within, 'within')}ms")]
+    return search_of([*terms, ("task", task)] if task else terms, now_wt)
+
+
 def change_matches(
     actor: str, verb: JobVerb, search: JobSearch, on_progress: Callable[[int], None] = lambda _: None
 ) -> Operation[int]:
-    """Change all matching jobs, and return how many changed. `on_progress` gets the running
-    total."""
+    """Delete or restore all matching jobs, and return how many changed. `on_progress` gets the
+    running total."""
+    change_page = {DELETE: _delete_page, RESTORE: _restore_page}[verb]
     changed, after, is_recorded = 0, "", False
     while True:
         rows, after = yield from search_page(search, PAGE_ROWS, after)
-        commands = tuple([verb.command(job_id, states) for job_id, states in found_states(rows).items()])
         try:
-            changed += sum(map(bool, (yield SubmitEach(commands)))) if commands else 0
+            changed += (yield from change_page(rows)) if rows else 0
+        except Rejected:
+            raise
         except QuorkerError:
             yield from _record(
                 actor, verb, changed + len(rows), search.text, f"outcome unknown for {len(rows)}"
@@ -240,3 +284,22 @@ def change_matches(
         if not after:
             return changed
         on_progress(changed)
+
+
+def _delete_page(rows: Sequence[JobRow]) -> Operation[int]:
+    deleted, expected = 0, found_states(rows)
+    for states in sorted(set(expected.values())):
+        ids = tuple([job_id for job_id in expected if expected[job_id] == states])
+        try:
+            deleted += yield Submit(DeleteJobs(ids, states))
+        except Rejected:  # the cluster is below level 5
+            deleted += sum(map(bool, (yield SubmitEach(tuple([DeleteJob(each, states) for each in ids])))))
+    return deleted
+
+
+def _restore_page(rows: Sequence[JobRow]) -> Operation[int]:
+    if restored := (yield from restore_jobs(row.id for row in rows)):
+        return len(restored)
+    with suppress(JobNotFound):  # a single command raises if the cluster cannot restore at all
+        return len(_changed_ids([(yield from RESTORE.apply(rows[0].id, RESTORE.states))]))
+    return 0

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
+from functools import partial
 from typing import Any, Final, Literal, TypeAlias
 from urllib.parse import urlencode
 
@@ -14,8 +15,9 @@ from quorker import batches, jobs
 from quorker.admin import kinds, reads
 from quorker.admin.audit import audited
 from quorker.admin.kinds import Kind
+from quorker.admin.restoring import restore_job
 from quorker.admin.rows import BatchRow
-from quorker.admin.text import shortened
+from quorker.admin.text import count_text, shortened
 from quorker.client.gateway import Submit
 from quorker.client.operations import Operation
 from quorker.errors import JobNotFound
@@ -33,7 +35,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.recurring import PauseRecurring, RemoveRecurring, TriggerRecurring
 from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
-from quorker_core.jobs.tables.lifecycle import AWAITING, SCHEDULED, UNFINISHED
+from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, SCHEDULED, UNFINISHED
 from quorker_core.jobs.tables.limits import Limits
 
 States: TypeAlias = tuple[str, ...]
@@ -50,6 +52,7 @@ class ChangeResult:
     why: str = ""
     error: QuorkerError | None = None
     more: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    also_changed: tuple[str, ...] = ()  # continuations that were restored with this job
 
     def document(self) -> Mapping[str, Any]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
@@ -60,33 +63,60 @@ class ChangeResult:
 
 @dataclass(frozen=True, slots=True)
 class JobVerb:
-    """A change that can be made to jobs. `states` are the states that allow it; () means all."""
+    """A change that can be made to jobs. `states` are the states that allow it; () means all.
+
+    `apply` changes one job if it is in an expected state. Its caller writes the audit entry.
+    """
 
     name: str
     done: str
-    command: Callable[[str, States], jobs.Change]
+    apply: Callable[[str, States], Operation[ChangeResult]]
     states: States = ()
 
     @property
     def title(self) -> str:
         return self.name.capitalize()
 
-    def apply(self, job_id: str, expected: States) -> Operation[ChangeResult]:
-        """Change a job if it is in an expected state. The caller writes the audit entry."""
-        if (yield from jobs.change_job(self.command(job_id, expected))):
-            return ChangeResult(job_id, "changed")
-        state = yield from reads.job_state(job_id)
-        if not state:
-            raise JobNotFound(f"job {job_id} has expired meanwhile")
-        if expected and state not in expected:
-            return ChangeResult(job_id, "skipped", f"it is {state}")
-        return ChangeResult(job_id, "unchanged", f"it is {state} already")
+
+def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States) -> Operation[ChangeResult]:
+    if (yield from jobs.change_job(command(job_id, expected))):
+        return ChangeResult(job_id, "changed")
+    return (yield from _why_unchanged(job_id, expected))
 
 
-REQUEUE: Final = JobVerb("requeue", "requeued", RequeueJob)
-RUN_NOW: Final = JobVerb("run now", "enqueued", RequeueJob, (SCHEDULED, AWAITING))
-DELETE: Final = JobVerb("delete", "deleted", DeleteJob)
-CANCEL: Final = JobVerb("cancel", "cancelled", DeleteJob, UNFINISHED)
+def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:
+    try:
+        restored = yield from restore_job(job_id)
+    except Rejected as refused:
+        if refused.reason not in NOT_RESTORABLE:
+            raise
+        return ChangeResult(job_id, "skipped", refused.detail)
+    if not restored:
+        return (yield from _why_unchanged(job_id, expected))
+    others = tuple(restored[1:])
+    return ChangeResult(
+        job_id,
+        "changed",
+        f"with {count_text(len(others), 'continuation')}" if others else "",
+        also_changed=others,
+    )
+
+
+def _why_unchanged(job_id: str, expected: States) -> Operation[ChangeResult]:
+    state = yield from reads.job_state(job_id)
+    if not state:
+        raise JobNotFound(f"job {job_id} has expired meanwhile")
+    if expected and state not in expected:
+        return ChangeResult(job_id, "skipped", f"it is {state}")
+    return ChangeResult(job_id, "unchanged", f"it is {state} already")
+
+
+REQUEUE: Final = JobVerb("requeue", "requeued", partial(_apply, RequeueJob))
+RUN_NOW: Final = JobVerb("run now", "enqueued", partial(_apply, RequeueJob), (SCHEDULED, AWAITING))
+DELETE: Final = JobVerb("delete", "deleted", partial(_apply, DeleteJob))
+CANCEL: Final = JobVerb("cancel", "cancelled", partial(_apply, DeleteJob), UNFINISHED)
+RESTORE: Final = JobVerb("restore", "restored", _restore, (DELETED,))
+NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable")
 
 
 def change_job(actor: str, verb: JobVerb, job_id: str, expected: States = ()) -> Operation[ChangeResult]:

@@ -13,7 +13,7 @@ from cyclopts import Parameter
 
 from quorker.admin import kinds, reads
 from quorker.admin.bulk import change_jobs, found_states
-from quorker.admin.changes import CANCEL, DELETE, REQUEUE, JobVerb, States
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States
 from quorker.admin.reads import run
 from quorker.admin.rows import JobDetailRow, JobRow, LogLineRow
 from quorker.admin.search import JobSearch, search_page
@@ -235,7 +235,8 @@ async def change(
     states = search.states
     ended = [state for state in states if verb.states and state not in verb.states]
     if ended:
-        raise InvalidInput(f"cannot {verb.name} {ended[0].lower()} jobs: use `quorker job delete`")
+        instead = "requeue" if verb is RESTORE else "delete"
+        raise InvalidInput(f"cannot {verb.name} {ended[0].lower()} jobs: use `quorker job {instead}`")
     states = states or verb.states
     if ids:
         if replace(which, state=()) != SearchFilters() or limit is not None:
@@ -279,7 +280,8 @@ def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit:
     """Raise `InvalidInput` unless the filters name a state, on which the meaning of a change
     depends."""
     if which == SearchFilters():
-        raise InvalidInput(f"give job ids, or filters as in `quorker job {verb.name} --state failed`")
+        example = verb.states[0].lower() if verb.states else "failed"
+        raise InvalidInput(f"give job ids, or filters as in `quorker job {verb.name} --state {example}`")
     if not states:
         named = ", ".join(state.lower() for state in STATES)
         raise InvalidInput(f"to {verb.name} all that match, give their --state: {named}")
@@ -290,6 +292,7 @@ def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit:
 for _verb, _help in (
     (REQUEUE, "Requeue jobs and reset their attempts."),
     (DELETE, "Delete jobs in any state. Running jobs are stopped."),
+    (RESTORE, "Return deleted jobs and their continuations to their former states and due times."),
     (CANCEL, "Delete jobs that have not finished. Running jobs are stopped."),
 ):
     job_program.command(

@@ -562,3 +562,14 @@ def test_help_groups_the_commands(quorker):
     assert re.search(
         r"(?s)Run your app.* dev .* worker .*Inspect.* job .*Operate.* backup ", ok(quorker("--help"))
     )
+
+
+def test_restore_undoes_a_delete(quorker):
+    first = enqueue(quorker, "send", "1", "--delay", "30d", "--tag", "undone")
+    enqueue(quorker, "send", "2", "--after", first, "--tag", "undone")
+    ok(quorker("job", "delete", first))
+    assert "restored: with 1 continuation" in ok(quorker("job", "restore", first))
+    assert "was not restored: it is Scheduled" in quorker("job", "restore", first).err
+    ok(quorker("job", "delete", first))
+    assert ok(quorker("job", "restore", "--tag", "undone", "--yes")) == "restored 2 jobs\n"
+    ok(quorker("job", "delete", first))

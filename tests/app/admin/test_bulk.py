@@ -1,0 +1,89 @@
+"""Deleted jobs are restored singly and in bulk, in whatever order they are found."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorker import JobNotFound, Rejected
+from quorker.admin import bulk, reads
+from quorker.admin.bulk import Step, change_jobs, change_matches, change_step, found_states, waiting_search
+from quorker.admin.changes import DELETE, RESTORE
+from quorker.admin.reads import run
+from quorker.admin.search import search_page
+from quorker.admin.search_language import read_search
+from quorker_core.jobs.commands.catalogue import DeleteJob, DeleteJobs, EnqueueJobs, NewJob, RestoreJob
+from tests.app.admin.test_audit import refuse, trail
+
+
+def work(): ...
+
+
+def test_job_and_its_continuation_come_back_as_they_were(app, quorker):
+    task = app.task(work)
+    first = task.using(delay="30d").enqueue()
+    second, due = first.then(task.call()), app.monitoring.job(first.id).summary.due
+    assert not first.restore()
+    first.delete()
+    with pytest.raises(Rejected, match="parent_deleted"):
+        second.restore()
+    assert first.restore()
+    assert [first.state(), second.state()] == ["Scheduled", "Awaiting"]
+    assert app.monitoring.job(first.id).summary.due == due
+    with pytest.raises(JobNotFound):
+        app.job("0" * 13).restore()
+
+
+def test_purge_is_undone_without_older_deletions(app, quorker):
+    task = app.task(work)
+    old = task.enqueue()
+    old.cancel()
+    quorker.advance(3600)
+    jobs = app.enqueue_many([task.call() for _ in range(3)])
+    assert app.queues.purge("default") == app.queues.restore("default", within="10m") == 3
+    assert [job.state() for job in (old, *jobs)] == ["Deleted"] + ["Enqueued"] * 3
+    assert [each.what.partition(" matching")[0] for each in app.monitoring.audit()] == [
+        "Restore: 3 jobs",
+        "Delete: 3 jobs",
+    ]
+    assert [job.id for job in app.monitoring.jobs(search="-state:enqueued", queue="default,mail")] == [old.id]
+
+
+async def by_id(connection, search):
+    rows, _ = await run(connection, search_page(search, 99))
+    return Step.of(await change_jobs(connection, "ann", RESTORE, found_states(rows), search.text))
+
+
+async def in_steps(connection, search):
+    return await change_step(connection, "ann", RESTORE, search)
+
+
+async def at_once(connection, search):
+    return Step(changed=await run(connection, change_matches("ann", RESTORE, search)))
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("page_rows", [2, 50])
+@pytest.mark.parametrize("order", [iter, reversed])
+@pytest.mark.parametrize("restore", [by_id, in_steps, at_once])
+async def test_chain_is_restored_whole(memory, monkeypatch, autojump_clock, restore, order, page_rows):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", page_rows)
+    monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", page_rows)
+    connection, ids = memory.connect(), []
+    for _ in range(7):
+        ids += await connection.submit(EnqueueJobs((NewJob("send", b"", parent_id=ids[-1] if ids else ""),)))
+    for job_id in order(ids):
+        await connection.submit(DeleteJob(job_id))
+    assert await restore(connection, read_search("state:deleted", 0)) == Step(changed=7)
+    assert [await run(connection, reads.job_state(each)) for each in ids] == ["Enqueued"] + ["Awaiting"] * 6
+    assert (await trail(connection))[-1] == "ann: Restore: 7 jobs matching state:deleted"
+
+
+@pytest.mark.trio
+async def test_older_level_purges_but_refuses_to_restore(memory, monkeypatch):
+    connection = memory.connect()
+    await connection.submit(EnqueueJobs((NewJob("send", b""),) * 3))
+    refuse(monkeypatch, connection, DeleteJobs | RestoreJob, Rejected("bad_command"))
+    assert await run(connection, change_matches("ann", DELETE, waiting_search("default", (), ""))) == 3
+    with pytest.raises(Rejected, match="bad_command"):
+        await at_once(connection, read_search("state:deleted", 0))
+    assert len(await trail(connection)) == 1

@@ -538,6 +538,7 @@ class App(WorkerHooks):
         workers: WorkerSlots | None = None,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
+        preload: bool = False,
         record: str | Path | None = None,
         shared: bool = True,
         http: str | None = None,
@@ -559,7 +560,8 @@ class App(WorkerHooks):
         `workers`: how many jobs to run at a time, default min(5 * CPUs, 20), 0 for none; or a
         number for each queue, `{"mail": 4, "default": 16}`. `queues`: the most urgent first,
         default all queues that the code names; or weights, `{"mail": 3, "default": 1}`.
-        `shutdown_timeout`: the time for running jobs to end.
+        `shutdown_timeout`: the time for running jobs to end. `preload`: fork worker processes from
+        a process that has imported the app, so that they start faster and share memory.
 
         `shared`: if another process of the app runs a member in this directory with the same
         settings, use that one, and take over when it exits. With False, opening raises
@@ -596,7 +598,7 @@ class App(WorkerHooks):
             rejoin=rejoin,
             shared=shared,
         )
-        operation = read_worker_settings(workers, queues, shutdown_timeout)
+        operation = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
         return ConnectionContext(lambda: open_member(self, config, operation, http))
 
     def connect(
@@ -608,6 +610,7 @@ class App(WorkerHooks):
         workers: WorkerSlots = 0,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
+        preload: bool = False,
         timeout: Duration = CONNECT_SECONDS,
         wait: bool = True,
         http: str | None = None,
@@ -621,10 +624,10 @@ class App(WorkerHooks):
         `workers`, `queues`, `shutdown_timeout`, `http`: as for `node`, but a client runs no jobs by
         default. `timeout`: how long to wait for the first connection, and for each call without its
         own timeout; then `NotApplied` is raised. `wait`: with False, it opens at once and connects
-        in the background, also if no member runs yet.
+        in the background, also if no member runs yet. `preload`: as for `node`.
         """
         import_the_rest()
-        operation = read_worker_settings(workers, queues, shutdown_timeout)
+        operation = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
         from quorker.runtime.environment import ClientSettings, client_settings
 
         if not addresses:

@@ -1,7 +1,7 @@
 """`current_job`: what a running task can read and report about its job.
 
 It is a context variable, set where the task runs: in async tasks, threads and worker processes.
-Progress and log lines form the journal of the job, which the worker sends to the store.
+Progress and log lines are collected for each job, and the worker sends them to the store.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.session_terms import Resolve
 
 
-class TellsStop(Protocol):
+class StopState(Protocol):
     """Tells a job whether it must stop. Safe to call from any thread."""
 
     @property
@@ -45,7 +45,8 @@ class TellsStop(Protocol):
     @property
     def is_shutting_down(self) -> bool: ...
     def on_time_up(self) -> None:
-        """The job knows that its time is up, and may return early."""
+        """Record that the job has seen its timeout, so that an early return does not count as
+        success."""
 
 
 class ReadsParent(Protocol):
@@ -59,7 +60,7 @@ class ReadsParent(Protocol):
 class JobContext:
     """The running job.
 
-    `fence`: greater than that of every earlier attempt, and of every job that started earlier. Pass
+    `fence`: greater than that of every earlier attempt, and of every job granted before it. Pass
     it to the systems that the task writes to, and let them refuse smaller ones. `attempt` counts
     from 1. `deadline`: when the timeout ends the attempt, in seconds of `time.monotonic()`; None
     without one. `headers`: those that the job was enqueued with.
@@ -82,9 +83,9 @@ class JobContext:
     batch_id: str | None
     parent_id: str | None
     parent_batch_id: str | None
-    journal: JournalWriter = field(repr=False, compare=False)
+    journal: JobLogWriter = field(repr=False, compare=False)
     parent: ReadsParent = field(repr=False, compare=False)
-    stopping: TellsStop = field(repr=False, compare=False)
+    stopping: StopState = field(repr=False, compare=False)
 
 
 def timeout_seconds(grant: JobGrant) -> float | None:
@@ -92,12 +93,9 @@ def timeout_seconds(grant: JobGrant) -> float | None:
 
 
 def job_context(
-    grant: JobGrant, journal: JournalWriter, parent: ReadsParent, stopping: TellsStop
+    grant: JobGrant, journal: JobLogWriter, parent: ReadsParent, stopping: StopState, began: float
 ) -> JobContext:
-    """The context of a job that starts now."""
-    if not (grant.timeout_ms or grant.headers or grant.parent_id or grant.batch_id):  # in half the time
-        names = grant.job_id, grant.token, grant.attempt, grant.queue, grant.task
-        return JobContext(*names, None, {}, None, None, None, None, None, journal, parent, stopping)
+    """Return the context of a job that started at `began`, a time of `time.monotonic()`."""
     timeout = timeout_seconds(grant)
     parent_id = "" if grant.parent_id.startswith(GATE_PREFIX) else grant.parent_id
     headers = dict(grant.headers)
@@ -109,7 +107,7 @@ def job_context(
         attempt=grant.attempt,
         queue=grant.queue,
         task=grant.task,
-        deadline=None if timeout is None else time.monotonic() + timeout,
+        deadline=None if timeout is None else began + timeout,
         headers=own_headers(grant.headers),
         recurring_id=headers.get(RECURRING_HEADER),
         slot=datetime.fromtimestamp(int(slot) / 1000, UTC) if slot.isdecimal() else None,
@@ -157,13 +155,13 @@ class CurrentJob:
             return getattr(self._running, name)
 
     def get(self) -> JobContext | None:
-        """The running job, or None outside of a job."""
+        """Return the running job, or None outside of a job."""
         job = _running.get(None)
         return job() if callable(job) else job
 
     def parent_result(self) -> Any:
-        """The result of the job that this one has waited for (`then`, `using(after=...)`). Never
-        waits.
+        """Return the result of the job that this one has waited for (`then`, `using(after=...)`).
+        Never waits.
 
         Raises what `JobHandle.result` raises, and `InvalidInput` if this job has waited for none.
         `JobNotFound`: the result has expired. `JobPending`: the other job was requeued.
@@ -204,7 +202,7 @@ class CurrentJob:
         self._running.journal.log(text)
 
     def seconds_left(self) -> float | None:
-        """Seconds until the timeout stops this attempt; None without a timeout."""
+        """Return seconds until the timeout stops this attempt; None without a timeout."""
         deadline = self._running.deadline
         return None if deadline is None else max(0.0, deadline - time.monotonic())
 
@@ -267,15 +265,15 @@ PAUSE_SECONDS: Final = 1.0
 
 
 class Notes(NamedTuple):
-    """`progress`: None if it is unchanged. `dropped`: how many lines before `lines` were not
-    kept."""
+    """New progress and log lines of a job. `progress` is None if it is unchanged. `dropped` counts
+    the lines before `lines` that were not kept."""
 
     progress: Told | None
     lines: tuple[str, ...]
     dropped: int
 
 
-class JournalWriter:
+class JobLogWriter:
     """Collects the notes of one job from all its threads, within the limits of the store.
 
     `wake` is called on the thread that writes the first note after `take`.
@@ -290,7 +288,7 @@ class JournalWriter:
         self._dropped = 0
 
     def progress(self, done: Amount, total: Amount | None, message: str) -> None:
-        """Raises `InvalidInput` unless the numbers are finite."""
+        """Replace the progress. Raises `InvalidInput` unless the numbers are finite."""
         checked_option("progress(done)", done, amount)
         if total is not None:
             checked_option("progress(total)", total, amount)
@@ -324,7 +322,7 @@ class JournalWriter:
         return self._progress is not None or bool(self._lines or self._dropped)
 
     def take(self) -> Notes | None:
-        """The notes since the last `take`; None for none."""
+        """Return the notes since the last `take`; None for none."""
         with self._lock:
             if not self.has_notes:
                 return None
@@ -335,7 +333,7 @@ class JournalWriter:
 
 
 def _clean(text: str) -> str:
-    """The store takes no lone surrogates."""
+    """Return the text with lone surrogates escaped, because the store refuses them."""
     return str(text).encode(errors="backslashreplace").decode()
 
 
@@ -347,30 +345,30 @@ def _cut(line: str) -> str:
 
 
 @dataclass(slots=True)
-class OpenJournal:
-    """`is_sending`: the store has not replied yet; until then, notes are collected."""
+class OpenJobLog:
+    """The log of a running job. While `is_sending`, new notes wait for the reply of the store."""
 
     grant: JobGrant
-    writer: JournalWriter
+    writer: JobLogWriter
     is_sending: bool = False
 
 
-class Journals:
-    """Sends the journals of all jobs of a worker together, at most once a second. Create it in the
+class JobLogs:
+    """Sends the logs of all jobs of a worker together, at most once a second. Create it in the
     worker's event loop."""
 
     def __init__(self, submit: Submit) -> None:
         self._submit = submit
         self._loop = trio.lowlevel.current_trio_token()
-        self._news = trio.Event()
-        self._open: dict[int, OpenJournal] = {}
+        self._has_notes = trio.Event()
+        self._open: dict[int, OpenJobLog] = {}
 
-    def open(self, grant: JobGrant) -> JournalWriter:
-        """The journal of a job that runs. Safe to call from its threads."""
-        return self._open.setdefault(grant.token, OpenJournal(grant, JournalWriter(self._wake))).writer
+    def open(self, grant: JobGrant) -> JobLogWriter:
+        """Return the log of a running job. Safe to call from its threads."""
+        return self._open.setdefault(grant.token, OpenJobLog(grant, JobLogWriter(self._wake))).writer
 
     def forget(self, grant: JobGrant) -> None:
-        """For a thread that has opened it after the end of its job."""
+        """Drop a log that was opened after the end of its job."""
         self._open.pop(grant.token, None)
 
     def close(self, grant: JobGrant) -> None:
@@ -380,17 +378,17 @@ class Journals:
             self._send(journal)
 
     async def send_all(self) -> None:
-        """Runs as long as the worker."""
+        """Send new notes at intervals, until the worker ends."""
         while True:
-            await self._news.wait()
+            await self._has_notes.wait()
             for journal in [*self._open.values()]:
                 if not journal.is_sending:
                     self._send(journal)
             await trio.sleep(PAUSE_SECONDS)
             if not any(journal.writer.has_notes for journal in [*self._open.values()]):
-                self._news = trio.Event()
+                self._has_notes = trio.Event()
 
-    def _send(self, journal: OpenJournal) -> None:
+    def _send(self, journal: OpenJobLog) -> None:
         notes = journal.writer.take()
         if notes is None:
             return
@@ -404,6 +402,6 @@ class Journals:
         self._submit(WriteJournal(journal.grant.job_id, journal.grant.token, *notes), on_answer)
 
     def _wake(self) -> None:
-        """Called from the threads of jobs."""
+        """Wake `send_all`. Any thread may call this."""
         with suppress(trio.RunFinishedError):
-            self._loop.run_sync_soon(lambda: self._news.set())
+            self._loop.run_sync_soon(lambda: self._has_notes.set())

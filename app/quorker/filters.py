@@ -46,22 +46,23 @@ class Filter:
     order: int = 0
 
     def enqueuing(self, call: Enqueuing) -> Awaitable[None] | None:
-        """Before a job is enqueued, in the process that enqueues it."""
+        """This hook runs before a job is enqueued, in the process that enqueues it."""
 
     def enqueued(self, call: Enqueued) -> Awaitable[None] | None:
-        """After a job was enqueued, or could not be."""
+        """This hook runs after a job was enqueued, or could not be."""
 
     def performing(self, attempt: Performing) -> Awaitable[None] | None:
-        """Before an attempt runs, on the worker."""
+        """This hook runs in the worker before an attempt."""
 
     def performed(self, attempt: Performed) -> Awaitable[None] | None:
-        """After an attempt ended in any way, if `performing` of this filter has returned."""
+        """This hook runs after an attempt has ended in any way, if this filter's `performing` has
+        returned."""
 
     def electing(self, election: Election) -> Awaitable[None] | None:
-        """When the worker decides what the store does with the job."""
+        """This hook runs when the worker decides what the store does with the job."""
 
     def applied(self, change: Applied) -> Awaitable[None] | None:
-        """When the store has answered."""
+        """This hook runs when the store has replied to the outcome."""
 
 
 _FIXED: Final = ("concurrency", "mutex", "rate", "expires", "enqueue_timeout", "hide")
@@ -93,7 +94,7 @@ class Enqueuing:
         return self.job.tags
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
-        """Positional and keyword arguments. They are a copy."""
+        """Return a copy of the positional and keyword arguments."""
         return decode_call(self.job.args)
 
     def change(self, **options: Any) -> None:
@@ -140,7 +141,7 @@ class Performing:
         self.cancelled: str | None = None
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
-        """Positional and keyword arguments. They are a copy."""
+        """Return a copy of the positional and keyword arguments."""
         return decode_call(self._args)
 
     def cancel(self, reason: str) -> None:
@@ -274,7 +275,8 @@ HOOK_ERRORS: Final = (Exception, SystemExit)
 
 
 class RetryRules(Filter):
-    """`Retry(on=, not_on=)`: needs the types of exceptions, which the store does not know."""
+    """Applies `Retry(on=, not_on=)` in the worker, because the store does not know exception
+    types."""
 
     order = 20
 
@@ -285,7 +287,7 @@ class RetryRules(Filter):
 
 
 class RetryDelays(Filter):
-    """`Retry(delays=function)`: asked last, if no other filter has chosen the delay of a retry."""
+    """Applies `Retry(delays=function)`, unless another filter has chosen the delay of the retry."""
 
     order = sys.maxsize
 
@@ -315,7 +317,7 @@ class RetryDelays(Filter):
 
 
 def delays_of(retry: Retry | None) -> tuple[Filter, ...]:
-    """The filter of a task whose `retry` has a function."""
+    """Return the filter of a task whose `retry` has a function."""
     return () if retry is None or retry.function is None else (RetryDelays(retry.function),)
 
 
@@ -359,8 +361,8 @@ NO_FILTERS: Final = FilterChain(BUILT_IN)
 
 @record
 class CallHooks:
-    """Yielded by a plan to call hooks with an argument. `is_after`: their errors are logged, not
-    raised."""
+    """An operation yields this to have hooks called with an argument. If `is_after` is true, their
+    errors are logged, not raised."""
 
     hooks: tuple[Hook, ...]
     argument: Any
@@ -368,7 +370,7 @@ class CallHooks:
 
 
 async def call_hooks(call: CallHooks) -> None:
-    """In async code, on trio or asyncio."""
+    """Call the hooks from async code, on trio or asyncio."""
     for hook in call.hooks:
         try:
             await call_hook(hook, call.argument)
@@ -385,12 +387,12 @@ async def call_hook(hook: Hook, argument: Any) -> None:
 
 
 def call_hooks_blocking(call: CallHooks) -> None:
-    """In plain code. Raises `ConfigurationError` for an async hook."""
+    """Call the hooks from sync code. Raises `ConfigurationError` for an async hook."""
     for hook in call.hooks:
         try:
             if inspect.iscoroutinefunction(hook):
                 raise ConfigurationError(
-                    f"{_name(hook)} is async and cannot be awaited in plain code: write it with `def`, or enqueue with "
+                    f"{_name(hook)} is async and cannot be awaited in sync code: write it with `def`, or enqueue with "
                     f"`await ...aenqueue(...)`"
                 )
             hook(call.argument)
@@ -401,7 +403,7 @@ def call_hooks_blocking(call: CallHooks) -> None:
 
 
 def log_error(hook: Hook) -> None:
-    """Logs the error that is being handled."""
+    """Log the exception that is being handled as an error of this hook."""
     logger.exception("%s raised; it is ignored", _name(hook))
 
 

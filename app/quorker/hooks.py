@@ -167,8 +167,8 @@ def with_job_hooks(
 
 @contextmanager
 def _inside_hooks(hooks: Sequence[Callable[[], Any]]) -> Generator[None]:
-    """A hook cannot suppress an exception. Otherwise a hook that reports errors and forgets to
-    raise them again would turn each failed job into a successful one."""
+    """Run the block inside the hooks. A hook cannot suppress an exception: otherwise a hook that
+    forgets to raise an error again would turn each failed job into a successful one."""
     with ExitStack() as stack:
         for hook in hooks:
             manager = _context_manager_of(hook)
@@ -195,14 +195,15 @@ def _context_manager_of(hook: Callable[[], Any]) -> AbstractContextManager[objec
 
 
 def start_process() -> None:
-    """In a worker process: calls each function once. Raises what it raises."""
+    """Call the `on_process_start` hooks that have not run in this process yet, and raise their
+    errors."""
     while _at_process_start:
         _at_process_start[0]()
         del _at_process_start[0]
 
 
 def stop_process() -> None:
-    """In a worker process that exits."""
+    """Call the `on_process_stop` hooks, and log their errors."""
     functions: Sequence[Callable[[], Any]] = _at_process_stop
     for function in functions:
         try:

@@ -330,6 +330,7 @@ class WorkerSettings:
     allocation: SlotAllocation = STRICT_ORDER
     is_alone: bool = False
     process_limits: ProcessLimits = ProcessLimits()
+    preload: bool = False
 
     @staticmethod
     def default_slots() -> int:
@@ -337,10 +338,15 @@ class WorkerSettings:
 
 
 def read_worker_settings(
-    workers: WorkerSlots | None, queues: QueueChoice | None, shutdown_timeout: Duration
+    workers: WorkerSlots | None,
+    queues: QueueChoice | None,
+    shutdown_timeout: Duration,
+    *,
+    preload: bool = False,
 ) -> WorkerSettings:
     """Raises `InvalidInput`."""
     shutdown_timeout = in_seconds(shutdown_timeout, "shutdown_timeout")
+    preload = checked_option("preload", preload, bounds.flag("preload"))
     if isinstance(workers, Mapping):
         if queues is not None:
             raise InvalidInput(
@@ -348,12 +354,16 @@ def read_worker_settings(
             )
         names, slots = _by_queue("workers", workers, bounds.SLOTS)
         total = checked_option("workers, all together,", sum(slots), _SLOTS)
-        return WorkerSettings(total, names, shutdown_timeout, SlotAllocation(slots_by_queue=slots))
+        return WorkerSettings(
+            total, names, shutdown_timeout, SlotAllocation(slots_by_queue=slots), preload=preload
+        )
     total = checked_option("workers", WorkerSettings.default_slots() if workers is None else workers, _SLOTS)
     if isinstance(queues, Mapping):
         names, weights = _by_queue("queues", queues, bounds.WEIGHT)
-        return WorkerSettings(total, names, shutdown_timeout, SlotAllocation(weights=weights))
-    return WorkerSettings(total, queues_or_none(queues), shutdown_timeout)
+        return WorkerSettings(
+            total, names, shutdown_timeout, SlotAllocation(weights=weights), preload=preload
+        )
+    return WorkerSettings(total, queues_or_none(queues), shutdown_timeout, preload=preload)
 
 
 def queues_or_none(queues: Sequence[str] | None) -> tuple[str, ...] | None:

@@ -13,7 +13,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import NO_RETRY, App, JobLogHandler, JobNotFound, NotInJob, OpenConnection, current_job
-from quorker.context import JournalWriter, Notes
+from quorker.context import JobLogWriter, Notes
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.catalogue import WriteJournal
 from quorker_core.jobs.commands.journal import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
@@ -23,8 +23,8 @@ Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 
 @pytest.fixture
-def writer() -> JournalWriter:
-    return JournalWriter(lambda: None)
+def writer() -> JobLogWriter:
+    return JobLogWriter(lambda: None)
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def test_log_records_of_a_job_reach_its_log() -> None:
 # --- the writer ---
 
 
-def test_take_returns_each_note_once(writer: JournalWriter) -> None:
+def test_take_returns_each_note_once(writer: JobLogWriter) -> None:
     assert writer.take() is None
     writer.progress(1, 3, "")
     writer.progress(2, None, "x")
@@ -74,7 +74,7 @@ def test_take_returns_each_note_once(writer: JournalWriter) -> None:
     assert writer.take() is None
 
 
-def test_long_and_excess_lines_are_cut_and_counted(writer: JournalWriter) -> None:
+def test_long_and_excess_lines_are_cut_and_counted(writer: JobLogWriter) -> None:
     for number in range(LINES_MAX + 3):
         writer.log(str(number))
     notes = writer.take()
@@ -90,7 +90,7 @@ def test_long_and_excess_lines_are_cut_and_counted(writer: JournalWriter) -> Non
     assert notes.dropped == 100 - len(notes.lines)
 
 
-def test_dropped_lines_leave_no_gap(writer: JournalWriter) -> None:
+def test_dropped_lines_leave_no_gap(writer: JobLogWriter) -> None:
     writer.add(Notes(None, ("a", "b"), 0))
     writer.add(Notes(None, ("z",), 10))
     assert writer.take() == Notes(None, ("z",), 12)
@@ -99,12 +99,12 @@ def test_dropped_lines_leave_no_gap(writer: JournalWriter) -> None:
 @pytest.mark.parametrize(
     ("done", "total"), [(float("nan"), None), (1, float("inf")), ("1", None), (True, None)]
 )
-def test_progress_must_be_a_finite_number(writer: JournalWriter, done: Any, total: Any) -> None:
+def test_progress_must_be_a_finite_number(writer: JobLogWriter, done: Any, total: Any) -> None:
     with pytest.raises(InvalidInput, match=r"progress\((done|total)\)=.*: must be a finite number"):
         writer.progress(done, total, "")
 
 
-def test_lone_surrogates_can_be_logged(writer: JournalWriter) -> None:
+def test_lone_surrogates_can_be_logged(writer: JobLogWriter) -> None:
     writer.log("a\udc80")
     assert writer.take() == Notes(None, ("a\\udc80",), 0)
 

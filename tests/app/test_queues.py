@@ -18,7 +18,7 @@ from quorker.client.gateway import SubmitEach
 from quorker.client.operations import PAGE_ROWS
 from quorker.connection_context import attach
 from quorker.options import QueueChoice, Workers, WorkerSettings, read_worker_settings
-from quorker.worker.child_protocol import answer_ask, request_to_wire
+from quorker.worker.child_protocol import answer_request, request_to_wire
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.catalogue import DeleteJob, SlotAllocation
 from quorker_transport.member.memory import MemoryStore
@@ -221,7 +221,7 @@ async def test_queue_is_purged_from_async_code_and_worker_processes(app: App, me
         jobs = [await send.aenqueue() for _ in range(3)]
         assert await app.queues.apurge("mail") == 3
         commands = tuple([DeleteJob(job.id) for job in jobs] + [DeleteJob("0" * 13)])
-        answer = await answer_ask(app.gateway(), request_to_wire(SubmitEach(commands)))
+        answer = await answer_request(app.gateway(), request_to_wire(SubmitEach(commands)))
     assert answer == ["value", [False, False, False, None]]
 
 

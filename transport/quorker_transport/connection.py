@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from quorker_core.errors import QuorkerError
-from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, SlotAllocation
+from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, PrefetchJobs, SlotAllocation
 from quorker_core.session_terms import Resolve
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
@@ -92,6 +92,11 @@ class WorkerHandle(Protocol):
 
     def release_nowait(self, grant: JobGrant) -> None:
         """Return the job to the head of its queue, without using up an attempt."""
+        ...
+
+    def prefetch_soon(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
+        """Send the request after the reports of this turn of the loop, if all slots are in use and
+        the cluster's level allows it. Further calls do nothing until the store has replied."""
         ...
 
     async def stop(self) -> None:

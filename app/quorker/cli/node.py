@@ -24,6 +24,7 @@ from quorker.cli.options import (
     ClusterNameOption,
     ConfigFile,
     HttpOption,
+    PreloadOption,
     QueuesOption,
     SecretFile,
     ShutdownOption,
@@ -104,6 +105,7 @@ class NodeOptions:
     ] = None
     queues: QueuesOption = ()
     shutdown_timeout: ShutdownOption = 15.0
+    preload: PreloadOption = False
     http: HttpOption = None
     dashboard: Annotated[
         str | None,
@@ -175,6 +177,7 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
         workers=workers,
         queues=queues,
         shutdown_timeout=options.shutdown_timeout,
+        preload=options.preload,
         record=options.record,
         shared=False,
         http=options.http,

@@ -67,6 +67,9 @@ QueuesOption: TypeAlias = Annotated[
         "Default: those of the app's tasks."
     ),
 ]
+PreloadOption: TypeAlias = Annotated[
+    bool, option("Fork worker processes from a process that has imported the app.")
+]
 ShutdownOption: TypeAlias = Annotated[
     float, option("Time for running jobs to finish on shutdown: 15, 90s, 2m."), AS_DURATION
 ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -24,6 +25,7 @@ from quorker.cli.options import (
     ClusterNameOption,
     ConfigFile,
     HttpOption,
+    PreloadOption,
     QueuesOption,
     SecretFile,
     ShutdownOption,
@@ -53,6 +55,8 @@ if TYPE_CHECKING:
     from quorker_transport.client.client import Client
 
 CALL_SECONDS: Final = 30.0
+MANY_SLOTS: Final = 100
+OBJECTS_PER_JOB: Final = 100
 
 
 @Parameter(name="*")
@@ -77,6 +81,7 @@ class WorkerOptions:
     ] = None
     queues: QueuesOption = ()
     shutdown_timeout: ShutdownOption = 15.0
+    preload: PreloadOption = False
     max_jobs_per_process: Annotated[
         int | None, option("Replace a worker process after about so many jobs.")
     ] = None
@@ -114,12 +119,23 @@ def worker(app: str, *, options: WorkerOptions = WorkerOptions()) -> None:
     trio.run(serve, partial(_run_worker, load_working_app(app, options.workers), options))
 
 
+def _collect_less_often(slots: int) -> None:
+    """Keep Python's garbage collector from visiting hundreds of running jobs again and again, which
+    takes a third of the worker's time. Older generations follow sooner, to bound the garbage."""
+    if slots >= MANY_SLOTS and 0 < gc.get_threshold()[0] < slots * OBJECTS_PER_JOB:
+        gc.set_threshold(slots * OBJECTS_PER_JOB, 2, 2)
+
+
 async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnection]) -> None:
     workers, queues = read_workers(options.workers), read_queues(options.queues)
     limits = ProcessLimits(options.max_jobs_per_process, options.max_memory_per_process)
-    plan = replace(read_worker_settings(workers, queues, options.shutdown_timeout), process_limits=limits)
+    plan = replace(
+        read_worker_settings(workers, queues, options.shutdown_timeout, preload=options.preload),
+        process_limits=limits,
+    )
     if options.exit_when_empty and not plan.slots:
         raise InvalidInput("--exit-when-empty would wait forever with --workers 0: give at least 1")
+    _collect_less_often(plan.slots)
     addresses = ",".join(options.address).split(",")
     cluster = options.cluster or app.name
     opening = open_client_connection(

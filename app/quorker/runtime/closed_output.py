@@ -1,4 +1,5 @@
-"""Output that nobody reads any more, as after a restart of the log collector, fails no job."""
+"""Keeps jobs from failing when nobody reads their output, as after a restart of the log
+collector."""
 
 from __future__ import annotations
 
@@ -26,7 +27,8 @@ def ignore_closed_output() -> None:
 
 
 def _open_ended(stream: Any) -> Any:
-    """Streams that a program has replaced stay."""
+    """Return a stream that ignores a closed reader. A stream that the program has replaced
+    stays."""
     if type(stream) is not io.TextIOWrapper or not isinstance(stream.buffer, io.BufferedWriter | io.FileIO):  # pyright: ignore[reportUnknownMemberType]  # of bytes
         return stream
     text: Any = stream

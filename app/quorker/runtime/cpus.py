@@ -45,6 +45,6 @@ def _quota(folder: str) -> float:
 
 
 def _read(path: str) -> str:
-    """This module is part of `import quorker`, which is kept free of `pathlib` to be quick."""
+    """Return the text of a file, without `pathlib`, which would slow down `import quorker`."""
     with open(path, errors="surrogateescape") as file:
         return file.read()

@@ -1,4 +1,4 @@
-"""The connection that the environment describes, in the variables of the commands."""
+"""Reads the settings of a client from the environment variables that the commands use."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ class ClientSettings(NamedTuple):
 
 
 def client_settings() -> ClientSettings:
-    """Raises `ConfigurationError` without QUORKER_ADDRESS, and for files that cannot be read."""
+    """Return the settings from the environment. Raises `ConfigurationError` without
+    QUORKER_ADDRESS, and for files that cannot be read."""
 
     def path(name: str) -> Path | None:
         value = os.environ.get(f"QUORKER_{name}")
@@ -44,7 +45,8 @@ def client_settings() -> ClientSettings:
 
 
 def tls_paths(certificate: Path | None, key: Path | None, authority: Path | None) -> TlsPaths | None:
-    """All three files or none. Raises `ConfigurationError`."""
+    """Return the TLS files, or None if none is given. Raises `ConfigurationError` if only some
+    are."""
     if certificate is None and key is None and authority is None:
         return None
     if certificate is None or key is None or authority is None:

@@ -89,18 +89,18 @@ class FormerNames:
         return import_module(spec.loader_state.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        """The module ran under its own name; only the spec of its former name has to go."""
+        """Give the module its own spec back. It has already run under its present name."""
         module.__spec__ = module.__spec__ and module.__spec__.loader_state
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """`python -m` with a former name asks for it."""
+        """Return the code of the module, which `python -m` needs to run it by a former name."""
         found: Any = find_spec(current_name(fullname) or fullname)
         code: CodeType | None = found.loader.get_code(found.name)
         return code
 
 
 def _is_small_module(fullname: str, path: Sequence[str] | None) -> bool:
-    """Whether a file has this name. Files in the folder of a renamed parent package do not
+    """Return whether a file has this name. Files in the folder of a renamed parent package do not
     count."""
     parent = fullname.rpartition(".")[0]
     return sys.modules[parent].__name__ == parent and PathFinder.find_spec(fullname, path) is not None

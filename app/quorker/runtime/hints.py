@@ -17,11 +17,11 @@ _INSTEAD: Final = {
 
 
 def no_attribute(of: object, name: str, instead: str) -> AttributeError:
-    """`instead`: what to write, or ""."""
+    """Return the error for a missing attribute. `instead` says what to write, or is ""."""
     advice = f": write {instead}" if instead else ""
     return AttributeError(f"{type(of).__name__!r} object has no attribute {name!r}{advice}", name=name)
 
 
 def refuse_attribute(app: object, name: str) -> NoReturn:
-    """The `__getattr__` of an app."""
+    """Raise the `AttributeError` of an App, with a hint if another library has this attribute."""
     raise no_attribute(app, name, _INSTEAD.get(name, ""))

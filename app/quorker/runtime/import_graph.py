@@ -145,7 +145,8 @@ def _imports_in_file(path: str | None, package: str | None) -> set[str] | None:
 
 
 def _imports_in_code(code: CodeType, package: str) -> Iterator[str]:
-    """`from shop import mail` counts as `shop.mail`, because `mail` may be a module."""
+    """Yield the modules that the code imports. `from shop import mail` counts as `shop.mail`,
+    because `mail` may be a module."""
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
             yield from _imports_in_code(inner, package)

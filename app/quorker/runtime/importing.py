@@ -39,7 +39,7 @@ class ModuleLocation:
 
 
 def locate_module(name: str) -> ModuleLocation:
-    """How another process can import the module that is called `name` here. Raises
+    """Return how another process can import the module that is called `name` here. Raises
     `ConfigurationError`."""
     if name.startswith(_WSGI_FILES) and name in sys.modules:
         return ModuleLocation(name, os.path.realpath(sys.modules[name].__file__ or ""))
@@ -52,14 +52,14 @@ def locate_module(name: str) -> ModuleLocation:
     file = getattr(main, "__file__", None)
     if not file or file == "<stdin>":
         raise ConfigurationError(
-            "plain tasks run in worker processes, which import their module; tasks from a prompt or from standard input "
+            "sync tasks run in worker processes, which import their module; tasks from a prompt or from standard input "
             'have none: put them in a file, or use @app.task(runs_in="thread")'
         )
     return ModuleLocation(MAIN_IN_CHILD, os.path.realpath(file))
 
 
 def locate_function(function: Callable[..., Any], task_name: str) -> ModuleLocation:
-    """The module where a worker process finds this function. Raises `ConfigurationError`."""
+    """Return the module where a worker process finds this function. Raises `ConfigurationError`."""
     if "<locals>" in function.__qualname__ or "<lambda>" in function.__qualname__:
         raise ConfigurationError(
             f"task {task_name} is defined inside {function.__qualname__.partition('.<')[0]!r}: worker processes find tasks "
@@ -94,8 +94,8 @@ def import_located(where: ModuleLocation) -> ModuleType:
 
 
 def import_attribute(target: str) -> object:
-    """The object at `pkg.mod:attribute`. Raises `ConfigurationError`, which says which half is
-    wrong."""
+    """Return the object at `pkg.mod:attribute`. Raises `ConfigurationError`, which says which half
+    is wrong."""
     module_name, attribute = _read_target(target)
     _look_in_working_directory()
     module = import_or_explain(module_name)
@@ -106,7 +106,7 @@ def import_attribute(target: str) -> object:
 
 
 def _read_target(target: str) -> tuple[str, str]:
-    """The names of the module and of the attribute."""
+    """Return the names of the module and of the attribute."""
     module_name, _, attribute = target.partition(":")
     if not module_name or not attribute:
         module = target.strip(":").removesuffix(".py").replace("/", ".") or "tasks"
@@ -117,7 +117,7 @@ def _read_target(target: str) -> tuple[str, str]:
 
 
 def _look_in_working_directory() -> None:
-    """The module of an app may be there, but Python does not search it for every command."""
+    """Add the working directory to `sys.path`, because the module of the app may be there."""
     if "" not in sys.path and os.getcwd() not in sys.path:
         import_the_rest()
         sys.path.insert(0, os.getcwd())
@@ -184,7 +184,7 @@ def _no_module(name: str) -> ConfigurationError:
 
 
 def is_same_function(one: Callable[..., Any], other: Callable[..., Any]) -> bool:
-    """A reloaded module has new function objects for the same functions."""
+    """Return whether two functions have the same module and name, as they do after a reload."""
     return (one.__module__, one.__qualname__) == (other.__module__, other.__qualname__)
 
 
@@ -204,7 +204,7 @@ def require_same_function(task_name: str, known: Callable[..., Any], other: Call
 
 
 def _is_imported_twice(one: Callable[..., Any], other: Callable[..., Any]) -> bool:
-    """Whether these are one function, whose module has two names."""
+    """Return whether these are one function, whose module has two names."""
     places = [
         (each.__code__.co_filename, each.__code__.co_firstlineno)
         for each in map(inspect.unwrap, (one, other))
@@ -225,18 +225,18 @@ IMPORT_TRIES_MAX: Final = 120  # an hour, at half a minute each
 _BEGAN: Final = time.time()
 
 
-class PutOff(Exception):
+class Postponed(Exception):
     """The job could not start and waits, which spends no attempt."""
 
 
-class CodeChanged(PutOff):
+class CodeChanged(Postponed):
     """The module of a task cannot be imported, and its code has changed: the task has not run, and
     may run later."""
 
 
 def is_unfinished_change(grant: JobGrant, script: str) -> bool:
-    """Whether to retry the import later, because code has changed since this process started. After
-    `IMPORT_TRIES_MAX` tries the job fails with the import error.
+    """Return whether to retry the import later, because code has changed since this process
+    started. After `IMPORT_TRIES_MAX` tries the job fails with the import error.
 
     `script`: the file of the task's module if it has no name, else "".
     """
@@ -246,7 +246,7 @@ def is_unfinished_change(grant: JobGrant, script: str) -> bool:
 
 
 def _loaded_files() -> Iterator[str]:
-    """The files of imported modules. Modules without a file may have any text as `__file__`."""
+    """Yield the files of imported modules. `__file__` is not used, because it can be any text."""
     for module in list(sys.modules.values()):
         spec: Any = getattr(module, "__dict__", {}).get("__spec__")
         if getattr(spec, "has_location", False) and isinstance(spec.origin, str):

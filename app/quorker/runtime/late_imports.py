@@ -45,7 +45,8 @@ else:
 
 
 def import_the_rest() -> None:
-    """Call it before threads start, and before the modules of an app can hide those of Python.
+    """Import the modules that were left out. Call this before threads start, and before the modules
+    of an app can hide those of Python.
 
     Raises `ConfigurationError` if eventlet has removed what trio needs.
     """
@@ -58,7 +59,7 @@ def import_the_rest() -> None:
 
 
 def in_trio_run() -> bool:
-    """Whether a trio loop runs in this thread. Does not import trio."""
+    """Return whether a trio loop runs in this thread. Does not import trio."""
     # Another thread may be importing trio at this moment. Then no loop runs here.
     is_running = getattr(sys.modules.get("trio.lowlevel"), "in_trio_run", None)
     return is_running is not None and is_running()

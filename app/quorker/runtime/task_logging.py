@@ -96,12 +96,13 @@ def log_failure(grant: JobGrant, failure: Failure, level: int, what: str) -> Non
 
 
 def about(grant: JobGrant) -> dict[str, Any]:
-    """`extra` of a log line about a job that is logged outside of it."""
+    """Return the `extra` argument for a log record about a job that is logged outside of the
+    job."""
     return {ABOUT: _about(grant.job_id, grant.task, dict(grant.headers))}
 
 
 def about_current_job() -> dict[str, Any]:
-    """Like `about`, for the running job. It is empty outside of a job."""
+    """Return `about` for the running job, or an empty dict outside of a job."""
     job = current_job.get()
     return {} if job is None else {ABOUT: _about(job.id, job.task, job.headers)}
 
@@ -131,7 +132,8 @@ def _is_console(handler: logging.Handler) -> bool:
 
 
 def _is_default(handler: logging.Handler) -> bool:
-    """Whether quorker or a bare `basicConfig()` made it. `logging.info(...)` calls that too."""
+    """Return whether quorker or a bare `basicConfig()` made the handler. `logging.info(...)` calls
+    `basicConfig()` too."""
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
     is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
     has_default_format = getattr(handler.formatter, "_fmt", None) in (FORMAT, logging.BASIC_FORMAT)
@@ -139,7 +141,8 @@ def _is_default(handler: logging.Handler) -> bool:
 
 
 def only_collects(handler: logging.Handler) -> bool:
-    """Whether it is a handler that programs add to their log, and that is not the log itself."""
+    """Return whether the handler only copies records, as Sentry's does, and so does not replace a
+    log."""
     package = type(handler).__module__.partition(".")[0]
     return isinstance(handler, logging.NullHandler | JobLogHandler) or package in (
         "sentry_sdk",
@@ -202,13 +205,14 @@ def app_may_configure_logging() -> Generator[None]:
 
 
 def enable_own_loggers() -> None:
-    """By default, `dictConfig` and `fileConfig` disable all loggers that exist, which would hide
-    failed jobs and lost members. An app that wants less from quorker sets a level instead."""
+    """Enable quorker's loggers again. By default, `dictConfig` and `fileConfig` disable all
+    existing loggers, which would hide failed jobs and lost members."""
     for logger in all_loggers():
         if logger.name.partition(".")[0] == "quorker":
             logger.disabled = False
 
 
 def task_log_options() -> tuple[int, LogFormat]:
-    """What worker processes pass to `log_tasks`; level 0 for nothing."""
+    """Return the arguments for `log_tasks` in worker processes. Level 0 means that they do not call
+    it."""
     return _level, _format

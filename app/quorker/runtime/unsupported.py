@@ -19,7 +19,7 @@ _NEEDED: Final = ("socket", "select", "thread")
 
 
 def is_patcher_imported() -> bool:
-    """Whether gevent or eventlet may have patched the modules of Python."""
+    """Return whether gevent or eventlet may have patched the modules of Python."""
     return any(module in sys.modules for module, _ in _PATCHERS.values())
 
 

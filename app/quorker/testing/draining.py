@@ -19,7 +19,7 @@ import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
 from quorker.connection_context import Attachable
-from quorker.context import JobContext, enter_job
+from quorker.context import enter_job
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import RegisteredTask
@@ -32,6 +32,7 @@ from quorker.testing.stepped_loop import (
 )
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.worker.backlog import GrantedJob, Run
 from quorker.worker.children import Done
 from quorker.worker.worker import Worker, serve_jobs
 from quorker_core.errors import QuorkerError
@@ -210,11 +211,11 @@ class InlineExecutor:
         """The clock has moved, so the attempts are no endless loop."""
         self._attempts.clear()
 
-    async def run(self, task: RegisteredTask, grant: JobGrant, job: JobContext) -> Done:
+    async def run(self, task: RegisteredTask, job: GrantedJob, _run: Run | None) -> Done:
         """Run one attempt. Raises what the function raises."""
         await self._count(task.name)
-        enter_job(job)
-        args, kwargs = typed_arguments(task.function, *decode_call(grant.args))
+        enter_job(job.context)
+        args, kwargs = typed_arguments(task.function, *decode_call(job.grant.args))
         if task.runs_in == "trio":
             result = await task.job_function()(*args, **kwargs)
         else:

@@ -108,7 +108,7 @@ def _is_django_ready() -> bool:
 
 
 def _set_up_django() -> None:
-    """If the main script has configured the settings by hand, this process has none to set up."""
+    """Call `django.setup()`, unless only the main script configures the settings."""
     has_settings = "DJANGO_SETTINGS_MODULE" in os.environ or import_module("django.conf").settings.configured
     if has_settings and not _is_django_ready():
         import_module("django").setup()

@@ -1,12 +1,13 @@
-"""The worker process: runs plain tasks, one at a time, for the node at the other end of its pipe.
+"""The program of a worker process, which runs sync tasks one at a time.
 
-It loads the app and finds a task by module and name, so only data crosses the pipe.
-When its node dies, the pipe closes and the task is killed at once, because another worker will get
-its job (guarantee T3).
+It loads the app and finds a task by module and name, so only data crosses the pipe. When its worker
+dies, the pipe closes and the task is killed at once, because another worker will get its job
+(guarantee T3).
 """
 
 from __future__ import annotations
 
+import atexit
 import faulthandler
 import itertools
 import os
@@ -17,16 +18,17 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from quorker.client.gateway import Request, disinherit_gateway, inherit_gateway
 from quorker.client.lock_requests import Held, why_over
-from quorker.context import JournalWriter, enter_job, job_context
+from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.errors import NotConnected
-from quorker.hooks import start_process, with_job_hooks
+from quorker.hooks import start_process, stop_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.closed_output import ignore_closed_output
+from quorker.runtime.django_support import close_django_connections
 from quorker.runtime.importing import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
 from quorker.runtime.late_imports import import_the_rest
 from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, log_tasks
@@ -37,6 +39,7 @@ from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.app_loading import AppSetup, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
+    DISMISS_SECONDS,
     FIND_CLUSTER,
     IS_SHUTTING_DOWN,
     OF_APP,
@@ -44,30 +47,34 @@ from quorker.worker.child_protocol import (
     FrameReader,
     pack_frame,
     request_to_wire,
-    settle_answer,
+    unwrap_answer,
 )
+from quorker.worker.fork_server import Descriptors, serve_forks
 from quorker.worker.log_forwarding import follow_loggers
-from quorker.worker.process_exit import die_with_descendants, prepare_exit
-from quorker.worker.surroundings import call_unchanged
+from quorker.worker.reset import Reset
+from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.commands.new_job import JobGrant, grant_from_wire
+from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.clock import wall_ms
 
 _READ_BYTES: Final = 65536
 _NOTES_PAUSE_SECONDS: Final = 0.1
-_ASK_SECONDS: Final = 0.1
+_POLL_SECONDS: Final = 0.1
+THREADS_SECONDS: Final = 1.0
 _LEFT: Final = -1
+_LOADED: Final = ("done", b"")
 
 import_the_rest()  # now the folders of the app come last in sys.path
 
 
 class Pipe:
-    """The worker process's end of the pipe. A thread reads it, so a dead node is noticed while a
-    task runs."""
+    """The worker process's end of the pipe. A thread reads it, so the death of the worker is
+    noticed while a task runs."""
 
     def __init__(self, read_fd: int, write_fd: int) -> None:
         self._read_fd = read_fd
         self._write_fd = write_fd
+        self._descriptors = [read_fd, write_fd]
         self._arrived: queue.SimpleQueue[Sequence[Any] | None] = queue.SimpleQueue()
         self._write_lock = threading.Lock()
         self._answers: dict[int, queue.SimpleQueue[Any]] = {}
@@ -76,15 +83,31 @@ class Pipe:
         self.is_busy = False
 
     def start(self) -> None:
-        threading.Thread(target=self._read_until_closed, name="quorker-pipe", daemon=True).start()
+        self.reader = threading.Thread(target=self._read_until_closed, name="quorker-pipe", daemon=True)
+        self.reader.start()
+        self.send("ready")
+
+    def switch_to(self, pipes: Descriptors) -> None:
+        """In a new fork of the fork server: use these pipes in place of the inherited ones."""
+        for new, old in ((pipes.orders, self._read_fd), (pipes.replies, self._write_fd)):
+            os.dup2(new, old, inheritable=False)
+            os.close(new)
+        self._descriptors.append(pipes.status)
+        self._write_lock = threading.Lock()
+        self.start()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the worker is there, and this is not a process that a task has forked."""
+        return not self._is_closed and self._write_fd != _LEFT
 
     def receive(self) -> Sequence[Any] | None:
-        """The next frame, or None if the node closed the pipe."""
+        """Return the next frame, or None if the worker closed the pipe."""
         return self._arrived.get()
 
-    def ask(self, ask: Sequence[Any]) -> Any:
-        """The node's reply. Leftover threads of earlier tasks send requests too, so each reply goes
-        to the thread that sent the request."""
+    def request(self, request: Sequence[Any]) -> Any:
+        """Return the worker's reply. Leftover threads of earlier tasks send requests too, so each
+        reply goes to the thread that sent the request."""
         if self._write_fd == _LEFT:
             raise NotConnected(
                 "a process that a task has forked cannot reach the store: call it in the task itself"
@@ -96,22 +119,22 @@ class Pipe:
             )
         number, answer = next(self._numbers), queue.SimpleQueue[Any]()
         self._answers[number] = answer
-        self.send("ask", number, ask)
+        self.send("request", number, request)
         return answer.get()
 
     def leave(self) -> None:
-        """For a process forked by a task: if it kept the pipe open, the node would not notice the
-        end of the worker process."""
+        """Close the pipe in a process that a task has forked. Otherwise the worker would not notice
+        the end of the worker process."""
         if self._write_fd == _LEFT:  # in a nested fork, the numbers may belong to files of the task
             return
-        os.close(self._read_fd)
-        os.close(self._write_fd)
+        for descriptor in self._descriptors:
+            os.close(descriptor)
         self._write_fd = _LEFT
         self._write_lock = threading.Lock()
         self._arrived.put(None)  # ends this process if it returns from the task
 
     def send(self, kind: str, *fields: object) -> None:
-        """Send a frame. Does not return if the node is gone."""
+        """Send a frame. Does not return if the worker is gone."""
         if self._write_fd == _LEFT:
             return
         frame = memoryview(pack_frame(kind, *fields))
@@ -137,9 +160,11 @@ class Pipe:
                     self._answers.pop(frame[1]).put(frame[2])
                 else:
                     self._arrived.put(frame)
+                if frame[0] == "fork":
+                    return  # A process should have no threads when it forks.
+        self._is_closed = True
         if self.is_busy:
             die_with_descendants()
-        self._is_closed = True
         self._arrived.put(None)
 
 
@@ -154,18 +179,18 @@ class PipeGateway:
         self._pipe = pipe
         self._identity = identity
 
-    async def request(self, ask: Request) -> Any:
-        return self.request_blocking(ask)
+    async def request(self, request: Request) -> Any:
+        return self.request_blocking(request)
 
-    def request_blocking(self, ask: Request) -> Any:
-        wire = request_to_wire(ask)
-        return settle_answer(
-            self._pipe.ask(wire if self._identity is None else [OF_APP, self._identity, wire])
+    def request_blocking(self, request: Request) -> Any:
+        wire = request_to_wire(request)
+        return unwrap_answer(
+            self._pipe.request(wire if self._identity is None else [OF_APP, self._identity, wire])
         )
 
     def is_shutting_down(self) -> bool:
-        """Whether the node is shutting down."""
-        return bool(settle_answer(self._pipe.ask(IS_SHUTTING_DOWN)))
+        """Return whether the worker is shutting down."""
+        return bool(unwrap_answer(self._pipe.request(IS_SHUTTING_DOWN)))
 
     def now_wt(self) -> int:
         return wall_ms()
@@ -174,10 +199,10 @@ class PipeGateway:
         return why_over(held)
 
 
-class NodeShutdown:
-    """Asks the node at most ten times a second whether it is shutting down.
+class WorkerShutdown:
+    """Asks the worker at most ten times a second whether it is shutting down.
 
-    It never reports a cancelled job: the node kills this process then.
+    It never reports a cancelled job: the worker kills this process then.
     """
 
     is_cancelled = False
@@ -196,22 +221,22 @@ class NodeShutdown:
         now = time.monotonic()
         if not self._is_shutting_down and now >= self._again:
             self._is_shutting_down = self._gateway.is_shutting_down()
-            self._again = now + _ASK_SECONDS
+            self._again = now + _POLL_SECONDS
         return self._is_shutting_down
 
 
-class PipeJournal:
-    """Sends the journal of a task: the first notes at once, so that they survive a crash, later
-    ones with pauses."""
+class PipeJobLog:
+    """Sends the progress and log lines of a job. The first ones are sent at once, so that they
+    survive a crash, and later ones at intervals."""
 
     def __init__(self, pipe: Pipe) -> None:
-        self.writer = JournalWriter(self._on_news)
+        self.writer = JobLogWriter(self._on_notes)
         self._pipe = pipe
         self._sending = threading.Lock()
         self._is_open = True
         self._sent = -_NOTES_PAUSE_SECONDS
 
-    def _on_news(self) -> None:
+    def _on_notes(self) -> None:
         wait = self._sent + _NOTES_PAUSE_SECONDS - time.monotonic()
         if wait <= 0:
             self._send()
@@ -244,6 +269,8 @@ class WorkerProcess:
         self._gateways: dict[AppIdentity, PipeGateway] = {}
         self._setup: AppSetup | None = None
         self._app: object = None
+        self._follows_loggers = False
+        self.reset = Reset()
 
     def gateway_of(self, identity: AppIdentity, tasks: Mapping[str, RegisteredTask]) -> PipeGateway | None:
         """Return the gateway to the cluster of an App, or None if the worker does not know that
@@ -254,30 +281,36 @@ class WorkerProcess:
             functions = {
                 name: whereabouts(task.function).replace(MAIN_IN_CHILD, MAIN) for name, task in tasks.items()
             }
-            cluster = settle_answer(self._pipe.ask([FIND_CLUSTER, identity, functions]))
+            cluster = unwrap_answer(self._pipe.request([FIND_CLUSTER, identity, functions]))
             if cluster:
                 self._gateways[identity] = PipeGateway(self._pipe, identity, cluster)
         return self._gateways.get(identity)
 
-    def load(self, where: ModuleLocation, setup: AppSetup | None) -> tuple[Any, ...]:
-        """Load the app and import the module of a task. The job's timeout does not include this
-        time."""
-        is_first = self._setup is None
+    def preload(self, modules: Sequence[ModuleLocation], setup: AppSetup | None) -> tuple[Any, ...]:
+        """Load the app and import these modules."""
         self.is_importing = True
         try:
-            self._import(where, setup)
+            for where in modules:
+                self._import(where, setup)
         except BaseException as error:  # noqa: BLE001  # the job fails with it
             return "failed", *failure_to_wire(raised_failure(error), is_reported=False)
         finally:
             self.is_importing = False
+        return _LOADED
+
+    def load(self, where: ModuleLocation, setup: AppSetup | None) -> tuple[Any, ...]:
+        """Load the app, import the module of a task and call the `on_process_start` hooks."""
+        if (outcome := self.preload([where], setup)) != _LOADED:
+            return outcome
         try:
             start_process()
         except BaseException as error:  # noqa: BLE001  # the job waits for another process
             failure = describe(error)
             return "unready", error_line(failure.kind, failure.message)
-        if is_first and setup is not None:
+        if not self._follows_loggers and setup is not None:
+            self._follows_loggers = True
             follow_loggers(setup.loggers, self._pipe.send_log)
-        return "done", b""
+        return _LOADED
 
     def _import(self, where: ModuleLocation, setup: AppSetup | None) -> None:
         if setup is None or self._setup is not None:
@@ -292,28 +325,27 @@ class WorkerProcess:
             self._pipe.send("spent")  # Django, for one, cannot be set up again after a failure
             raise
 
-    def run(self, call: ChildCall) -> tuple[Any, ...]:
-        """Run one attempt."""
-        grant = grant_from_wire(call.grant)
+    def run(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
+        """Run one attempt of the task that `call` names."""
         with sentry.job_scope(grant):
             return self._attempt(call, grant)
 
     def _attempt(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
-        journal = PipeJournal(self._pipe)
+        job_log = PipeJobLog(self._pipe)
         try:
             task, read_result = find_task(call, self._app)
             args, kwargs = typed_arguments(task, *decode_call(grant.args))
             parent = Parent(grant, self._gateway, read_result)
-            stopping = NodeShutdown(self._gateway)
-            enter_job(job_context(grant, journal.writer, parent, stopping))
+            stopping = WorkerShutdown(self._gateway)
+            enter_job(job_context(grant, job_log.writer, parent, stopping, time.monotonic()))
             value = with_job_hooks(self._app, task)(*args, **kwargs)
             result = packed_result(task, value, call.result_bytes_max)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
-            journal.close()
+            job_log.close()
             failure = raised_failure(error)
             return "failed", *failure_to_wire(failure, is_reported=sentry.report(failure))
-        journal.close()
-        if stopping.knows_time_is_up:  # it may have returned early, and the node has not killed it yet
+        job_log.close()
+        if stopping.knows_time_is_up:  # it may have returned early, and the worker has not killed it yet
             return "failed", *timed_out(grant.task, call.timeout)
         return "done", result
 
@@ -326,7 +358,7 @@ def find_task(call: ChildCall, app: Any) -> tuple[Callable[..., Any], ReadResult
         if not hasattr(found, part):
             raise ConfigurationError(
                 f"the worker process finds no {call.qualname!r} in {call.module_file or call.module_name!r}: "
-                f"was the file changed after the node started?"
+                f"was the file changed after the worker started?"
             )
         found = getattr(found, part)
     if hasattr(found, "host"):
@@ -335,7 +367,8 @@ def find_task(call: ChildCall, app: Any) -> tuple[Callable[..., Any], ReadResult
 
 
 def _take_over_stdio() -> tuple[int, int]:
-    """Keeps the pipe from the task: its output goes to stderr, and its stdin is empty."""
+    """Return the descriptors of the pipe, and hide it from tasks: their output goes to stderr, and
+    their stdin is empty."""
     read_fd, write_fd = os.dup(0), os.dup(1)
     empty = os.open(os.devnull, os.O_RDONLY)
     os.dup2(empty, 0)
@@ -347,32 +380,70 @@ def _take_over_stdio() -> tuple[int, int]:
 
 
 def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
-    """Serve calls until the node closes the pipe. For the log, see `task_log_options`."""
+    """Serve calls until the worker closes the pipe. For the log, see `task_log_options`."""
     pipe = Pipe(*_take_over_stdio())
     if log_level:
         log_tasks(log_level, log_format)
     process = WorkerProcess(pipe)
     inherit_gateway(process)
     stop_signals = StopSignals()
-    Forks(pipe, stop_signals)
+    forks = Forks(pipe, stop_signals)
     faulthandler.enable(2)  # a crash in C code prints the traceback of the task
     pipe.start()
-    pipe.send("ready")
     while (frame := pipe.receive()) is not None:
-        pipe.is_busy = True
+        pipe.is_busy = frame[0] != "fork"
         stop_signals.has_arrived = False
-        if frame[0] == "load":
-            with app_may_configure_logging():
-                outcome = process.load(ModuleLocation(*frame[1:3]), frame[3] and AppSetup(*frame[3]))
-        else:
-            outcome, is_as_before = call_unchanged(partial(process.run, ChildCall(*frame[1:])))
-            if not is_as_before:
-                pipe.send("spent")
-        if stop_signals.has_arrived:
-            pipe.send("signalled")
-        pipe.is_busy = False  # the node may close the pipe as soon as it knows the outcome
-        pipe.send(*outcome)
+        match frame:
+            case ["run", call, following, start_by]:
+                _serve_run(process, pipe, stop_signals, ChildCall(*call), following, start_by)
+            case ["fork", descriptor]:
+                pipe.reader.join()
+                close_django_connections()
+                pipe.switch_to(serve_forks(descriptor, forks.fork_worker_process))
+            case _:
+                _send_outcome(pipe, stop_signals, _load(process, frame))
     prepare_exit()
+
+
+def _load(process: WorkerProcess, frame: Sequence[Any]) -> tuple[Any, ...]:
+    kind, modules, described = frame
+    setup = described and AppSetup(*described)
+    with app_may_configure_logging():
+        if kind == "preload":
+            return process.preload([ModuleLocation(*each) for each in modules], setup)
+        return process.load(ModuleLocation(*modules), setup)
+
+
+def _serve_run(
+    process: WorkerProcess,
+    pipe: Pipe,
+    stop_signals: StopSignals,
+    call: ChildCall,
+    following: Sequence[Sequence[Any]],
+    start_by: float,
+) -> None:
+    """Run the jobs of one order. The clock is read only after the previous outcome was written,
+    which the worker relies on when it takes back the remaining jobs (see `pool.py`)."""
+    process.reset.note_state()
+    for number, grant in enumerate([call.grant, *following]):
+        pipe.is_busy = not number or now() <= start_by
+        if not pipe.is_busy or not pipe.is_open:
+            pipe.send("skipped", start_by)
+            return
+        outcome, is_restored = process.reset.call(partial(process.run, call, JobGrant(*grant)))
+        if not is_restored:
+            pipe.send("spent")
+        _send_outcome(pipe, stop_signals, outcome)
+        if not is_restored:
+            return
+
+
+def _send_outcome(pipe: Pipe, stop_signals: StopSignals, outcome: tuple[Any, ...]) -> None:
+    if stop_signals.has_arrived:
+        stop_signals.has_arrived = False
+        pipe.send("signalled")
+    pipe.is_busy = False  # The worker may close the pipe as soon as it knows the outcome.
+    pipe.send(*outcome)
 
 
 class StopSignals:
@@ -394,33 +465,80 @@ class StopSignals:
         self.has_arrived = True
 
     def restore_defaults(self) -> None:
-        """Handlers that a task has installed stay."""
+        """Let the stop signals end this process again. Handlers that a task has installed stay."""
         for number in self.numbers:
             if signal.getsignal(number) == self._note:
                 signal.signal(number, signal.SIG_DFL)
 
 
 class Forks:
-    """A process forked by a task is no worker process: it cannot reach the node, and SIGTERM ends
+    """A process forked by a task is no worker process: it cannot reach the worker, and SIGTERM ends
     it."""
 
     def __init__(self, pipe: Pipe, stop_signals: StopSignals) -> None:
         self._pipe = pipe
         self._stop_signals = stop_signals
         self._blocked_before = threading.local()
+        self._is_for_worker = False
         os.register_at_fork(
-            before=self._hold_sigterm, after_in_parent=self._let_sigterm, after_in_child=self._leave_node
+            before=self._hold_sigterm, after_in_parent=self._let_sigterm, after_in_child=self._leave_worker
         )
 
+    def fork_worker_process(self) -> int:
+        """Call `os.fork` for the fork server, whose forks do remain worker processes."""
+        self._is_for_worker = True
+        try:
+            return os.fork()
+        finally:
+            self._is_for_worker = False
+
     def _hold_sigterm(self) -> None:
-        """Python loses signals that arrive during a fork, and their sender would wait forever."""
+        """Block the stop signals during a fork, because Python would lose them."""
         self._blocked_before.signals = signal.pthread_sigmask(signal.SIG_BLOCK, self._stop_signals.numbers)
 
     def _let_sigterm(self) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, self._blocked_before.signals)
 
-    def _leave_node(self) -> None:
-        self._pipe.leave()
-        disinherit_gateway()
-        self._stop_signals.restore_defaults()
+    def _leave_worker(self) -> None:
+        if not self._is_for_worker:
+            self._pipe.leave()
+            disinherit_gateway()
+            self._stop_signals.restore_defaults()
         self._let_sigterm()
+
+
+# ---------------------------------------- the end of the process
+
+
+def die_with_descendants() -> NoReturn:
+    """End this process and the programs that its tasks have started."""
+    if os.getsid(0) == os.getpid():
+        kill_with_descendants(os.getpid())
+    os._exit(1)
+
+
+def prepare_exit() -> None:
+    """Run the stop hooks, and make sure that the `atexit` handlers run and that the process ends.
+
+    Python runs `atexit` handlers only after all threads that are not daemons have ended, and a task
+    may have left a thread that never ends. If the handlers have not begun after a second, a timer
+    runs them.
+    """
+    _after(DISMISS_SECONDS + 1, die_with_descendants)  # in case the worker is gone and cannot do it
+    stop_process()
+    running_handlers = threading.RLock()
+
+    def exit_despite_threads() -> None:
+        if running_handlers.acquire(blocking=False):
+            handlers: Any = atexit  # the module has no public way to run them
+            handlers._run_exitfuncs()
+            die_with_descendants()
+
+    atexit.register(running_handlers.acquire)  # the handler that is registered last runs first
+    _after(THREADS_SECONDS, exit_despite_threads)
+
+
+def _after(seconds: float, function: Callable[[], object]) -> None:
+    timer = threading.Timer(seconds, function)
+    timer.daemon = True
+    timer.start()

@@ -1,19 +1,28 @@
-"""The frames between a node and its worker processes: 4 bytes of length, then msgpack. Only data,
-never code.
+"""The frames between a worker and its worker processes: 4 bytes of length, then msgpack.
 
-parent -> child   ["load", name, file, setup]
-                                       load the app (`AppSetup`) if that is not done yet, and import
-                                       a module; answered like a task that returns None
-                  ["run", call...]     run one task (`ChildCall`)
-                  ["answer", ...]      to an "ask" of the child
-child -> parent   ["ready"]            once, when it can run tasks
-                  ["ask", ...]         a request of the task to the store, such as enqueue()
-                  ["notes", ...]       progress and log lines of the task (`context.Notes`)
-                  ["log", ...]         a log record for handlers that only the worker has
-                  ["spent"]            the outcome follows, and no other task may run here
-                  ["signalled"]        the outcome follows; SIGTERM or SIGHUP came during the job
-                  ["done", bytes]      the encoded result
-                  ["failed", ...]      an exception (`failure.failure_to_wire`)
+Frames carry only data, never code. The worker sends:
+
+    ["load", module, setup]       Load the app (`AppSetup`) if necessary, and import a module. This
+                                  is answered like a job that returns None.
+    ["preload", modules, setup]   Do the same for several modules, but run no hooks.
+    ["fork", descriptor]          Become the fork server, and take requests from this socket.
+    ["run", call, following, start_by]
+                                  Run a job (`ChildCall`), then the jobs of the following grants.
+                                  Start none of those after the time `start_by`.
+    ["answer", number, reply]     This is the reply to a request.
+
+A worker process sends:
+
+    ["ready"]                     It has started and reads orders.
+    ["request", number, request]  The task makes a request to the store, such as enqueue().
+    ["notes", ...]                The task has new progress or log lines (`context.Notes`).
+    ["log", ...]                  This log record is for handlers that only the worker has.
+    ["unready", why]              An `on_process_start` hook has failed.
+    ["spent"]                     The outcome follows, and no other job may run in this process.
+    ["signalled"]                 The outcome follows, and SIGTERM or SIGHUP came during the job.
+    ["done", bytes]               The job has returned this encoded result.
+    ["failed", ...]               The job has raised an exception (`failure.failure_to_wire`).
+    ["skipped", start_by]         The remaining jobs of that run will not start.
 """
 
 from __future__ import annotations
@@ -44,6 +53,8 @@ from quorker_core.wire.records import list_of
 _codec: Any = msgpack
 _LENGTH: Final = struct.Struct(">I")
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
+DISMISS_SECONDS: Final = 10.0
+"""The time for `on_process_stop` hooks and `atexit` handlers together."""
 
 
 class ChildCall(NamedTuple):
@@ -55,7 +66,7 @@ class ChildCall(NamedTuple):
     qualname: str
     result_bytes_max: int
     timeout: float | None  # seconds, counted after the import of its module
-    grant: Sequence[Any]  # in the form of `grant_to_wire`
+    grant: Sequence[Any]  # the fields of a `JobGrant`
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:
@@ -70,13 +81,13 @@ class FrameReader:
         self._buffer = bytearray()
 
     def feed(self, data: bytes | bytearray) -> list[Sequence[Any]]:
-        """The complete frames, in order. Raises `ProtocolError`."""
+        """Return the complete frames, in order. Raises `ProtocolError`."""
         self._buffer += data
         frames: list[Sequence[Any]] = []
         while len(self._buffer) >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(self._buffer)
             if size > FRAME_BYTES_MAX:
-                raise ProtocolError(f"a frame of {size} bytes between a node and its worker process")
+                raise ProtocolError(f"a frame of {size} bytes between a worker and its worker process")
             end = _LENGTH.size + size
             if len(self._buffer) < end:
                 break
@@ -89,9 +100,9 @@ def _unpack(body: bytes) -> Sequence[Any]:
     try:
         frame: Any = _codec.unpackb(body, strict_map_key=False)
     except (ValueError, _codec.exceptions.UnpackException) as error:
-        raise ProtocolError(f"a broken frame between a node and its worker process: {error}") from error
+        raise ProtocolError(f"a broken frame between a worker and its worker process: {error}") from error
     if not list_of(frame):
-        raise ProtocolError("an empty frame between a node and its worker process")
+        raise ProtocolError("an empty frame between a worker and its worker process")
     return list_of(frame)
 
 
@@ -100,15 +111,15 @@ _ERRORS: Final[dict[str, type[QuorkerError]]] = {
     for kind in (Busy, NotApplied, Unknown, Rejected, JobPending, LockTimeout, NotConnected)
 }
 IS_SHUTTING_DOWN: Final = ["is_shutting_down"]
-"""A request that the node answers itself, with a bool."""
+"""A request that the worker answers itself, with a bool."""
 FIND_CLUSTER: Final = "find_cluster"
 """`[FIND_CLUSTER, identity, tasks]` asks for the name of the cluster of an App."""
 OF_APP: Final = "of_app"
 """`[OF_APP, identity, request]` is a request for the cluster of an App."""
 
 
-def request_to_wire(ask: Request) -> list[Any]:
-    match ask:
+def request_to_wire(request: Request) -> list[Any]:
+    match request:
         case Submit(command, timeout):
             return ["submit", encode(command), timeout]
         case SubmitEach(commands):
@@ -117,23 +128,26 @@ def request_to_wire(ask: Request) -> list[Any]:
             return ["query", name, args, consistency]
         case WaitFinished(job_id, timeout, slot_of):
             return ["wait", job_id, timeout, slot_of]
-        case TakeLock(wish):
-            return _lock_to_wire(wish)
+        case TakeLock(lock):
+            return _lock_to_wire(lock)
         case StatusRequest() | HoldLock():
-            raise ProtocolError(f"a worker process cannot ask for {type(ask).__name__}: ask on the node")
+            raise ProtocolError(
+                f"a worker process cannot send {type(request).__name__}: make the call in the worker"
+            )
 
 
-def _lock_to_wire(wish: LockRequest) -> list[Any]:
-    if not wish.ttl_ms:
+def _lock_to_wire(lock: LockRequest) -> list[Any]:
+    if not lock.ttl_ms:
         raise InvalidInput(
-            f"a worker process may be killed while it holds {wish.resource}: give a ttl, after which the "
-            f"lock is free whatever happens: app.lock({wish.resource!r}, ttl=60)"
+            f"a worker process may be killed while it holds {lock.resource}: give a ttl, after which the "
+            f"lock is free whatever happens: app.lock({lock.resource!r}, ttl=60)"
         )
-    return ["lock", *wish]
+    return ["lock", *lock]
 
 
 def request_from_wire(wire: Any) -> Request:
-    """Raises `ProtocolError` or `BadCommand` for anything that `request_to_wire` does not make."""
+    """Return the request that `request_to_wire` has encoded. Raises `ProtocolError` or
+    `BadCommand`."""
     match wire:
         case ["submit", command, timeout]:
             return Submit(decode(command), timeout)
@@ -149,13 +163,13 @@ def request_from_wire(wire: Any) -> Request:
             raise ProtocolError("a worker process asked for something unknown")
 
 
-async def answer_ask(gateway: Gateway, wire: Any) -> list[Any]:
-    """Carry out a request: `["value", value]` or `["error", kind, arguments]`."""
+async def answer_request(gateway: Gateway, wire: Any) -> list[Any]:
+    """Run a request, and return `["value", value]` or `["error", kind, arguments]`."""
 
-    async def request() -> Any:
+    async def send() -> Any:
         return await gateway.request(request_from_wire(wire))
 
-    return await answer_of(request())
+    return await answer_of(send())
 
 
 async def answer_of(request: Awaitable[Any]) -> list[Any]:
@@ -167,12 +181,12 @@ async def answer_of(request: Awaitable[Any]) -> list[Any]:
         return ["error", *((type(error).__name__, list(error.args)) if known else ("", [str(error)]))]
 
 
-def settle_answer(answer: Any) -> Any:
-    """The value of a reply. Raises its error."""
+def unwrap_answer(answer: Any) -> Any:
+    """Return the value of a reply. Raises its error."""
     match answer:
         case ["value", value]:
             return value
         case ["error", str(kind), arguments]:
             raise _ERRORS.get(kind, QuorkerError)(*list_of(arguments))
         case _:
-            raise ProtocolError("the node gave a worker process no proper answer")
+            raise ProtocolError("the worker gave a worker process no proper answer")

@@ -7,21 +7,23 @@ opened the connection, such as that of a web server, or else in a loop with a th
 from __future__ import annotations
 
 import logging
+import math
+import operator
 import threading
 import time
 import types
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import asynccontextmanager, suppress
 from contextvars import copy_context
 from functools import partial
-from operator import call
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar
 
 import sniffio
 import trio
 
 from quorker.client.gateway import async_library
-from quorker.runtime.importing import PutOff
+from quorker.runtime.importing import Postponed
 from quorker.runtime.loop_choice import host_loop
 from quorker_core.errors import abridged
 from quorker_transport.threads import in_thread
@@ -45,6 +47,7 @@ class AsyncioLoop:
         self._borrowed = borrowed
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self._crossing: _Crossing | None = None
 
     @property
     def is_borrowed(self) -> bool:
@@ -52,8 +55,8 @@ class AsyncioLoop:
         return self._borrowed is not None and self._borrowed.is_running()
 
     async def run(self, start: Start) -> Any:
-        """Run a coroutine function there. Raises its errors. It gets a copy of the caller's context
-        variables, which filters may have set.
+        """Run a coroutine function on the asyncio loop, and return its result or raise its error.
+        It gets a copy of the caller's context variables, which filters may have set.
 
         Cancelling this cancels the coroutine, which gets 5 seconds for its cleanup; then it is left
         running.
@@ -61,37 +64,25 @@ class AsyncioLoop:
         try:
             loop = self._started()
         except OSError as error:
-            raise PutOff(f"no asyncio loop can be started: {error}") from None
-        here, ended = trio.lowlevel.current_trio_token(), trio.Event()
-        tasks: list[asyncio.Task[Callable[[], Any]]] = []
-
-        def tell_end(_: object) -> None:
-            with suppress(trio.RunFinishedError):
-                here.run_sync_soon(ended.set)
-
-        def begin() -> None:
-            tasks.append(loop.create_task(outcome_of(start)))
-            tasks[0].add_done_callback(tell_end)
-
-        context = copy_context()
-        context.run(sniffio.current_async_library_cvar.set, None)  # anyio.run may have set it to "trio".
+            raise Postponed(f"no asyncio loop can be started: {error}") from None
+        if self._crossing is None or self._crossing.loop is not loop:
+            self._crossing = _Crossing(loop)
+        crossing, call = self._crossing, _AsyncioCall(start)
+        crossing.start(call)
         try:
-            loop.call_soon_threadsafe(begin, context=context)
-        except RuntimeError:
-            raise PutOff("the asyncio loop that opened this worker was closed") from None
-        try:
-            await ended.wait()
+            await call.ended.wait()
         except trio.Cancelled:
-            with suppress(RuntimeError):  # A borrowed loop may be closed.
-                loop.call_soon_threadsafe(lambda: tasks[0].cancel())
+            crossing.cancel(call)
             with trio.move_on_after(CLEAN_UP_SECONDS, shield=True):
-                await ended.wait()
-            if not ended.is_set():
+                await call.ended.wait()
+            if not call.ended.is_set():
                 logger.warning("an asyncio task ignored cancellation: it is still running")
                 raise
-            if tasks[0].cancelled():
+            if call.task is None or call.task.cancelled():
                 raise
-        return tasks[0].result()()
+        if call.task is None:
+            raise Postponed("the asyncio loop that opened this worker was closed")
+        return call.task.result()()
 
     def _started(self) -> asyncio.AbstractEventLoop:
         if self._borrowed is not None and self.is_borrowed:
@@ -115,8 +106,79 @@ class AsyncioLoop:
         await in_thread(self._thread.join, CLEAN_UP_SECONDS)
 
 
+class _AsyncioCall:
+    """A coroutine that a trio task awaits. `task` stays None if the asyncio loop is closed."""
+
+    __slots__ = ("context", "ended", "start", "task")
+
+    def __init__(self, start: Start) -> None:
+        self.start = start
+        self.ended = trio.Event()
+        self.task: asyncio.Task[Callable[[], Any]] | None = None
+        self.context = copy_context()
+        if sniffio.current_async_library_cvar.get():  # anyio.run sets it to "trio".
+            self.context.run(sniffio.current_async_library_cvar.set, None)
+
+
+class _Crossing:
+    """Passes calls from trio to an asyncio loop and back.
+
+    Waking the other thread costs more than a short job. So each side collects the calls of one turn
+    of its loop in a list that only it uses, and wakes the other side once.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self._trio = trio.lowlevel.current_trio_token()
+        self._to_start: list[_AsyncioCall] = []
+        self._ended: list[_AsyncioCall] = []
+
+    # These methods run on trio.
+
+    def start(self, call: _AsyncioCall) -> None:
+        if not self._to_start:
+            trio.lowlevel.spawn_system_task(self._send_in_next_turn)
+        self._to_start.append(call)
+
+    def cancel(self, call: _AsyncioCall) -> None:
+        self._send_starts()
+        with suppress(RuntimeError):  # A borrowed loop may be closed.
+            self.loop.call_soon_threadsafe(lambda: call.task and call.task.cancel())
+
+    async def _send_in_next_turn(self) -> None:
+        self._send_starts()
+
+    def _send_starts(self) -> None:
+        calls, self._to_start = self._to_start, []
+        try:
+            self.loop.call_soon_threadsafe(self._create_tasks, calls)
+        except RuntimeError:
+            self._wake(calls)
+
+    def _wake(self, calls: list[_AsyncioCall]) -> None:
+        for each in calls:
+            each.ended.set()
+
+    # These methods run on asyncio.
+
+    def _create_tasks(self, calls: list[_AsyncioCall]) -> None:
+        for each in calls:  # A task factory, such as Sentry's, must see the context of the job.
+            each.task = each.context.run(self.loop.create_task, outcome_of(each.start))
+            each.task.add_done_callback(partial(self._on_done, each))
+
+    def _on_done(self, call: _AsyncioCall, _: object) -> None:
+        if not self._ended:
+            self.loop.call_soon(self._send_ends)
+        self._ended.append(call)
+
+    def _send_ends(self) -> None:
+        calls, self._ended = self._ended, []
+        with suppress(trio.RunFinishedError):
+            self._trio.run_sync_soon(self._wake, calls)
+
+
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    """Runs until it is stopped; then the runner cancels the remaining tasks.
+    """Run the loop until it is stopped, then cancel its remaining tasks.
 
     KeyboardInterrupt and SystemExit of subtasks leave the event loop too. The code that awaits
     these subtasks also gets them.
@@ -134,8 +196,8 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
 
 
 async def outcome_of(start: Start) -> Callable[[], Any]:
-    """Returns a function that returns what the coroutine returned, or raises its error: a
-    `SystemExit` here would end the loop for all."""
+    """Await the coroutine, and return a function that returns its result or raises its error.
+    Raising a `SystemExit` here would end the loop for all jobs."""
     import asyncio
 
     try:
@@ -153,7 +215,7 @@ def _raise(error: BaseException) -> None:
 
 @asynccontextmanager
 async def open_asyncio_loop() -> AsyncGenerator[AsyncioLoop]:
-    """An asyncio loop while the block runs."""
+    """Provide the asyncio loop of a worker while the block runs."""
     loop = AsyncioLoop(host_loop())
     try:
         yield loop
@@ -179,7 +241,7 @@ class LooseNursery:
         self.error: BaseException | None = None
 
     async def run(self) -> None:
-        """Runs as a system task, which is in no other nursery."""
+        """Keep the nursery open. This runs as a system task, for which no other nursery waits."""
         try:
             async with trio.open_nursery() as self.tasks:
                 self.opened.set()
@@ -193,8 +255,8 @@ class LooseNursery:
 
 @asynccontextmanager
 async def open_loose_nursery(patience: float) -> AsyncGenerator[LooseNursery]:
-    """Cancels its tasks at the end of the block, and abandons those that need longer than
-    `patience`.
+    """Open a nursery that cancels its tasks at the end of the block, and abandons those that take
+    longer than `patience` seconds to end.
 
     As in any nursery, the error of a task cancels the block and is raised by it.
     """
@@ -213,22 +275,68 @@ async def open_loose_nursery(patience: float) -> AsyncGenerator[LooseNursery]:
         raise nursery.error
 
 
+class ReusedScope:
+    """A cancel scope for the jobs that one trio task runs in turn, with one block for each job.
+
+    Entering and leaving a `trio.CancelScope` costs as much as all else that the worker does for a
+    short job. So the scope stays open after a block, unless it was cancelled or the block raised.
+    The task must call `close` before it ends.
+    """
+
+    def __init__(self) -> None:
+        self._scope = trio.CancelScope()
+        self._is_open = False
+        self._is_changed = False
+
+    def cancel(self) -> None:
+        self._is_changed = True
+        self._scope.cancel()
+
+    def cancel_after(self, seconds: float) -> None:
+        self._is_changed = True
+        self._scope.deadline = trio.current_time() + seconds
+
+    def __enter__(self) -> Self:
+        if not self._is_open:
+            self._is_open = True
+            self._scope.__enter__()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        if error is None and not self._is_changed:
+            return False
+        self._is_changed = False
+        self._scope.deadline = math.inf
+        if error is None and not self._scope.cancel_called:
+            return False
+        scope, self._scope, self._is_open = self._scope, trio.CancelScope(), False
+        return bool(scope.__exit__(kind, error, trace))
+
+    def close(self) -> None:
+        if self._is_open:
+            self._scope.__exit__(None, None, None)
+
+
 T = TypeVar("T")
 BLOCKING_SECONDS: Final = 1.0  # a leader that is silent for this long may be replaced
 
 
 @types.coroutine
-def told_when_blocking(
+def watch_steps(
     task: str,
     attempt: Coroutine[Any, Any, T],
-    perform: Callable[..., Any] = call,
+    perform: Callable[..., Any] = operator.call,
     before_wait: Callable[[], None] = lambda: None,
 ) -> Generator[Any, Any, T]:
-    """Await the attempt, and log a warning for each step that blocked the event loop, unless `task`
-    is "". `perform` calls the function that takes a step.
+    """Await the attempt, and log a warning for each step that blocks the event loop.
 
-    The node shares the event loop. While it is blocked, the node is silent and may lose its jobs;
-    the warning gives the reason. Tasks in nurseries of the attempt are not watched.
+    A blocked worker cannot renew its leases, and the warning names the task that is to blame. There
+    is no warning if `task` is "". Subtasks of the attempt are not watched.
+
+    Each step is called through `perform`, which can give the attempt its own context variables.
+    `before_wait` is called whenever the attempt is about to wait.
     """
     step: Callable[[Any], Any] = attempt.send
     value: Any = None
@@ -240,7 +348,7 @@ def told_when_blocking(
             return end.value  # type: ignore[no-any-return]
         finally:
             if task and (seconds := time.monotonic() - since) >= BLOCKING_SECONDS:
-                _tell(task, seconds)
+                _warn_about_blocking(task, seconds)
         before_wait()
         try:
             step, value = attempt.send, (yield asked)
@@ -248,14 +356,9 @@ def told_when_blocking(
             step, value = attempt.throw, error
 
 
-def in_own_context(work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-    """Await `work`, whose context variables are its own, as if it were another task."""
-    return told_when_blocking("", work, copy_context().run)
-
-
-def _tell(task: str, seconds: float) -> None:
-    owner = "application" if async_library() == "asyncio" else "node"
+def _warn_about_blocking(task: str, seconds: float) -> None:
+    owner = "application" if async_library() == "asyncio" else "worker"
     logger.warning(
-        "an async task blocked the event loop of the %s for %.1f s: make `%s` a plain function",
+        "an async task blocked the event loop of the %s for %.1f s: make `%s` a sync function",
         *(owner, seconds, task),
     )

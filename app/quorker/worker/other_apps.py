@@ -26,7 +26,7 @@ from quorker.errors import NotConnected
 from quorker.runtime.app_origin import AppIdentity, find_app
 from quorker.runtime.importing import whereabouts
 from quorker.worker.app_loading import DescribedApp
-from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_ask, answer_of, request_from_wire
+from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_of, answer_request, request_from_wire
 from quorker.worker.reloaders import WorkerGateway
 
 logger = logging.getLogger("quorker.worker")
@@ -53,7 +53,7 @@ class RequestRouter:
             return await answer_of(self._find_cluster(AppIdentity(*wire[1]), wire[2]))
         if wire[0] == OF_APP:
             return await answer_of(self._request(AppIdentity(*wire[1]), wire[2]))
-        return await answer_ask(self._gateway, wire)
+        return await answer_request(self._gateway, wire)
 
     async def _find_cluster(self, identity: AppIdentity, tasks: Mapping[str, str]) -> str:
         """Return the name of the App's cluster, or "" if this worker does not know it. `tasks` has
@@ -84,8 +84,8 @@ class RequestRouter:
             return True
         own = {task.name: whereabouts(task.function) for task in self._app.tasks.values()}
         # A task of the worker's App that merely has the same name proves nothing.
-        telling = {task for task, function in tasks.items() if own.get(task, function) == function}
-        return bool(telling & own.keys()) or await run_operation(_knows_any(telling), self._gateway)
+        distinctive = {task for task, function in tasks.items() if own.get(task, function) == function}
+        return bool(distinctive & own.keys()) or await run_operation(_knows_any(distinctive), self._gateway)
 
     def _stands_in(self, identity: AppIdentity) -> bool:
         """Return whether the App was made in a module that defines tasks of this worker, but not
@@ -95,17 +95,17 @@ class RequestRouter:
         return identity.file != self._app.identity.file and identity.file in map(os.path.realpath, files)
 
     async def _request(self, identity: AppIdentity, wire: Any) -> Any:
-        gateway, ask = self._gateway_of(identity), request_from_wire(wire)
+        gateway, request = self._gateway_of(identity), request_from_wire(wire)
         if gateway is None:
             raise NotConnected(f"the connection of app {identity.name!r} was closed in this worker")
-        if gateway is not self._gateway and isinstance(ask, WaitFinished) and ask.slot_of:
-            return await self._wait_elsewhere(gateway, replace(ask, slot_of=""), ask.slot_of)
-        return await gateway.request(ask)
+        if gateway is not self._gateway and isinstance(request, WaitFinished) and request.slot_of:
+            return await self._wait_elsewhere(gateway, replace(request, slot_of=""), request.slot_of)
+        return await gateway.request(request)
 
-    async def _wait_elsewhere(self, gateway: Gateway, ask: Request, queue: str) -> Any:
-        """The waiting job occupies a slot of this worker, so this worker lends one."""
+    async def _wait_elsewhere(self, gateway: Gateway, request: Request, queue: str) -> Any:
+        """Wait for a job of another cluster, and let this worker take one more job meanwhile."""
         with self._gateway.connection.lend_slot(queue):
-            return await gateway.request(ask)
+            return await gateway.request(request)
 
 
 def _knows_any(tasks: set[str]) -> Operation[bool]:

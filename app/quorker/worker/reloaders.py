@@ -35,7 +35,7 @@ class WorkerGateway(Gateway, Protocol):
 
 
 def only_restarts_the_app() -> bool:
-    """Whether the main thread waits for changes of the code."""
+    """Return whether the main thread waits for changes of the code."""
     if sys.modules.keys().isdisjoint(_MODULES):
         return False
     python: Any = sys  # the function is documented, despite its name
@@ -48,7 +48,8 @@ def only_restarts_the_app() -> bool:
 
 
 async def is_served_elsewhere(grant: JobGrant, gateway: WorkerGateway) -> bool:
-    """Whether another session takes this job. False if the store does not answer."""
+    """Return whether another session can run this job. Return False if the store does not
+    answer."""
     try:
         found = await gateway.request(QueryRequest("sessions", {"count": SESSIONS_MAX}))
     except QuorkerError:

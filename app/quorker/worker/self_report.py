@@ -1,4 +1,4 @@
-"""Tells the connected member the version and memory of a worker that is no member itself."""
+"""Reports the version and memory of a worker that is not a member to the connected member."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RETRY_SECONDS: Final = 5.0  # also for a session that is not open yet
 
 
 async def report_worker(connection: Connection) -> None:
-    """Until it is cancelled. Members of 0.1.0 do not listen."""
+    """Send the report at intervals, until this call is cancelled. Members of 0.1.0 ignore it."""
     while True:
         about = {"session": connection.session_id, "version": version("quorker")}
         seconds = RETRY_SECONDS

@@ -1,14 +1,11 @@
-"""The node's side of the watchdog: which worker processes run jobs, their deadlines, and which were
-killed."""
+"""The worker's side of the watchdog, which sends it deadlines and reads what it has killed."""
 
 from __future__ import annotations
 
-import math
 import os
 import subprocess
-from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from collections.abc import Callable
+from contextlib import suppress
 from enum import Enum
 from typing import Final
 
@@ -18,9 +15,9 @@ from quorker.worker import watchdog_process
 from quorker.worker.interpreter import python_executable
 from quorker.worker.watchdog_process import IDLE, LEASE, ORDER, VERDICT, now
 
-NODE_FIRST_SECONDS: Final = 0.1  # a responsive node stops the job itself before this
-TELL_SECONDS: Final = 1.0
-TELL_SECONDS_MIN: Final = 0.02
+WORKER_FIRST_SECONDS: Final = 0.1  # a responsive worker stops the job itself before this
+RENEW_SECONDS: Final = 1.0
+RENEW_SECONDS_MIN: Final = 0.02
 SAME_SECONDS: Final = 0.002  # the clock of leases counts in milliseconds
 READ_BYTES: Final = 4096 * VERDICT.size
 
@@ -38,20 +35,13 @@ class KillReason(Enum):
     TIMEOUT = "timeout"
 
 
-@dataclass(slots=True)
-class Watched:
-    """One job in a worker process. `verdict` is known when it is no longer watched."""
-
-    verdict: KillReason = KillReason.NONE
-
-
 class Watchdog:
     """Watches all worker processes of one pool. `lease_seconds`: the minimum remaining time of the
     leases of their jobs."""
 
     def __init__(self, lease_seconds: Callable[[], float]) -> None:
         self._lease_seconds = lease_seconds
-        self._lease_told = 0.0
+        self._lease_sent = 0.0
         self._ends: dict[int, float] = {}
         self._verdicts: dict[int, KillReason] = {}
         self._process: subprocess.Popen[bytes] | None = None
@@ -67,15 +57,15 @@ class Watchdog:
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            start_new_session=True,  # signals of the terminal to the node do not reach it
+            start_new_session=True,  # signals of the terminal to the worker do not reach it
         )
         for pipe in (process.stdin, process.stdout):
             assert pipe is not None
             os.set_blocking(pipe.fileno(), False)
-        self._lease_told = 0.0
-        self._tell_lease()
+        self._lease_sent = 0.0
+        self._send_lease()
         for group, end in self._ends.items():
-            self._tell(group, end)
+            self._send(group, end)
 
     def close(self) -> None:
         """End the process. No job may be watched any more."""
@@ -84,27 +74,25 @@ class Watchdog:
             with process:  # closes its pipes and waits for it
                 process.kill()
 
-    @contextmanager
-    def watching(self, group: int, timeout: float | None) -> Generator[Watched]:
-        """Kill this process group after `timeout` seconds or when the lease ends, while the block
-        runs.
+    def watch(self, group: int, timeout: float) -> None:
+        """Have this process group killed after `timeout` seconds or when the lease ends.
 
-        The block must not wait for the leader of the group: its number could be reused.
+        Call `unwatch` before waiting for the leader of the group, as its number could be reused.
         """
-        watched = Watched()
-        end = math.inf if timeout is None else now() + timeout + NODE_FIRST_SECONDS
+        end = self._ends[group] = now() + timeout + WORKER_FIRST_SECONDS
         self._verdicts.pop(group, None)
-        self._ends[group] = end
-        self._tell_lease()
-        self._tell(group, end)
+        self._send_lease()
+        self._send(group, end)
         self._has_work.set()
-        try:
-            yield watched
-        finally:
-            del self._ends[group]
-            self._tell(group, IDLE)
-            self._read_verdicts()
-            watched.verdict = self._verdicts.pop(group, KillReason.NONE)
+
+    def unwatch(self, group: int) -> None:
+        if self._ends.pop(group, None) is not None:
+            self._send(group, IDLE)
+
+    def kill_reason(self, group: int) -> KillReason:
+        """Return why the watchdog has killed this process group."""
+        self._read_verdicts()
+        return self._verdicts.pop(group, KillReason.NONE)
 
     async def renew(self) -> None:
         """Send the end of the leases to the process while a job runs, more often when little time
@@ -115,17 +103,18 @@ class Watchdog:
             await self._has_work.wait()
             with suppress(OSError):  # the next job reports it, and this tries again
                 self.start()
-            self._tell_lease()
-            left = self._lease_told - now()
-            await trio.sleep(min(TELL_SECONDS, max(TELL_SECONDS_MIN, left / 4)))
+            self._send_lease()
+            self._read_verdicts()  # A full pipe would block the watchdog.
+            left = self._lease_sent - now()
+            await trio.sleep(min(RENEW_SECONDS, max(RENEW_SECONDS_MIN, left / 4)))
 
-    def _tell_lease(self) -> None:
+    def _send_lease(self) -> None:
         end = now() + self._lease_seconds()  # reading the clock first never gives too late an instant
-        if abs(end - self._lease_told) > SAME_SECONDS:
-            self._lease_told = end
-            self._tell(LEASE, end)
+        if abs(end - self._lease_sent) > SAME_SECONDS:
+            self._lease_sent = end
+            self._send(LEASE, end)
 
-    def _tell(self, group: int, end: float) -> None:
+    def _send(self, group: int, end: float) -> None:
         if self._process is None:
             return  # it could not be started, and `renew` tries again
         assert self._process.stdin is not None

@@ -1,7 +1,7 @@
-"""The watchdog process of a node. It kills worker processes at the timeout of their job and at the
-end of its lease, even if the node is frozen or its event loop is blocked (guarantee T3).
+"""The watchdog process, which kills worker processes at the timeout of their job and at the end of
+its lease, even if the worker is frozen or its event loop is blocked (guarantee T3).
 
-The node starts this file as a script that needs only the standard library, so it starts in
+The worker starts this file as a script that needs only the standard library, so it starts in
 milliseconds. A thread or timer in the worker processes would not do: C code can block the
 interpreter, and tasks may use the timer themselves.
 """
@@ -31,18 +31,18 @@ _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def now() -> float:
-    """Seconds on the clock of leases (`quorker_transport.clock`), which all processes of a machine
-    share."""
+    """Return the seconds on the clock of leases, which all processes of a machine share."""
     return time.clock_gettime(_CLOCK)
 
 
 def watch(orders: int, verdicts: int) -> None:
-    """Serve the node through these pipes until it closes the first one. Then kill all groups,
-    because their node is gone."""
+    """Serve the worker through these pipes until it closes the first one. Then kill all groups,
+    because their worker is gone."""
     ends: dict[int, float] = {}
     lease = math.inf
-    while (news := _wait_orders(orders, is_idle=not ends)) is not None:
-        for group, end in news:
+    arrived: list[tuple[int, float]] | None = []
+    while (arrived := _wait_orders(orders, is_idle=not ends and not arrived)) is not None:
+        for group, end in arrived:
             if group == LEASE:
                 lease = end
             elif end == IDLE:
@@ -52,7 +52,7 @@ def watch(orders: int, verdicts: int) -> None:
         instant = now()
         for group in [group for group, end in ends.items() if instant >= min(end, lease)]:
             del ends[group]
-            with suppress(OSError):  # the node may have died just now
+            with suppress(OSError):  # the worker may have died just now
                 os.write(verdicts, VERDICT.pack(group, instant >= lease))
             kill_with_descendants(group)
     for group in ends:
@@ -60,8 +60,8 @@ def watch(orders: int, verdicts: int) -> None:
 
 
 def _wait_orders(orders: int, *, is_idle: bool) -> list[tuple[int, float]] | None:
-    """All orders that have arrived; None when the pipe is closed. They are read together, so that a
-    later one can cancel an earlier one.
+    """Return all orders that have arrived, or None when the pipe is closed. They are read together,
+    so that a later order can cancel an earlier one.
 
     While jobs run, orders are read at intervals: short jobs do not wake this process, and it
     notices when the machine was suspended.
@@ -126,6 +126,6 @@ def _signal(target: int, number: int) -> None:
 
 if __name__ == "__main__":
     for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, signal.SIG_IGN)  # like worker processes: the node handles it
+        signal.signal(stop, signal.SIG_IGN)  # like worker processes: the worker handles it
     os.set_blocking(0, False)
     watch(0, 1)

@@ -13,7 +13,17 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs import maintenance, storage_api
 from quorker_core.jobs.commands import catalogue as commands
-from quorker_core.jobs.rules import audit, control, enqueue, leases, locks, recurring, restore, sessions
+from quorker_core.jobs.rules import (
+    audit,
+    control,
+    enqueue,
+    leases,
+    locks,
+    prefetch,
+    recurring,
+    restore,
+    sessions,
+)
 from quorker_core.jobs.rules.handlers import Handler, handlers_at
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.table import FIRST_WEIGHTS, MEASURED_WEIGHTS, Weights
@@ -23,7 +33,7 @@ Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], comman
 
 
 HANDLER_MODULES: Final = (
-    audit, control, enqueue, leases, locks, maintenance, recurring, restore, sessions, storage_api,
+    audit, control, enqueue, leases, locks, maintenance, prefetch, recurring, restore, sessions, storage_api,
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
 

@@ -32,6 +32,7 @@ from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import open_due, settle
 from quorker_core.jobs.rules.enqueue import resolve
+from quorker_core.jobs.rules.prefetch import serve_prefetches
 from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
@@ -159,6 +160,7 @@ class JobStore(Tables):
         try:
             self._finish_entry()
         except Exception as error:  # noqa: BLE001  any bug at all
+            self.prefetches.clear()  # No snapshot has them, so they must not reach the next entry.
             self._report_bug("what follows from it", error)
 
     def _finish_entry(self) -> None:
@@ -167,6 +169,8 @@ class JobStore(Tables):
             resolve(self, self.limits.piece)
         if self.queues.to_dispatch:
             settle(self)
+        if self.prefetches:
+            serve_prefetches(self)
         if self.ended_counts or self.left_counts:
             count_ended(self)
         if len(self.queues) > self.limits.max_queues and self.makes_room:

@@ -457,6 +457,8 @@ class SimClient:
         tokens, self._completed = tuple(self._completed), []
         if tokens:
             self.submit(c.CompleteJobs(tokens, (b"done",) * len(tokens)), OUTCOME_MS)
+            if self._knows(c.PrefetchJobs):
+                self.submit(c.PrefetchJobs(len(tokens) + 1, ("task",)), OUTCOME_MS)
             self._send_pending()
 
     def _stop(self, token: int) -> None:

@@ -80,6 +80,7 @@ class ModelCommands:
             c.SuspendSessions: self._suspend,
             c.Subscribe: self._subscribe,
             c.FetchJobs: self._fetch,
+            c.PrefetchJobs: self._prefetch,
             c.EnqueueJobs: self._enqueue,
             c.EnqueueUnique: self._enqueue_unique,
             c.CompleteJob: self._complete,
@@ -287,6 +288,11 @@ class ModelCommands:
             actual = grants[len(taken)].job_id
             raise self.differ("fetched job", actual, "none", what_forbids(state, actual) or ANY_ANSWER)
         return self.actual
+
+    def _prefetch(self, command: c.PrefetchJobs) -> Reply:
+        if self.state.lost_max > 1:
+            self.state.prefetches[self._own().id] = command
+        return (0, None)
 
     def learn(self, grant: c.JobGrant) -> None:
         """Check a grant of the store against the model's job, and adopt its token."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_sim.model.lifecycle import enter, expire_if_late, remove_from_queues, resolve, schedule_in
 from quorker_sim.model.limits import count_start, first_startable, has_capacity, is_at_limit
 from quorker_sim.model.state import RUNNABLE, ModelJob, ModelSession, ModelState
@@ -30,6 +31,40 @@ def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
         session.dispatched.append(job.id)
         grant_job(state, session, job)
         offer_slot(state, session)
+    for session_id, request in state.prefetches.items():
+        if session_id in state.sessions:
+            yield from prefetch(state, state.sessions[session_id], request)
+
+
+def prefetch(
+    state: ModelState, session: ModelSession, request: PrefetchJobs
+) -> Iterator[tuple[ModelSession, ModelJob]]:
+    """Yield the grants beyond the slots of a session."""
+    while (
+        not session.slots_by_queue
+        and 0 < session.slots <= len(session.dispatched) < session.slots + request.count
+    ):
+        queues = [
+            each for each in session.queues if each not in state.paused and first_startable(state, each)
+        ]
+        queues = queues if session.weights else queues[:1]
+        if not queues or not all(can_prefetch_from(state, each, request.tasks) for each in queues):
+            return
+        job = take_next(state, choose_queue(state, session, queues))
+        assert job is not None
+        yield session, job
+        session.dispatched.append(job.id)
+        grant_job(state, session, job)
+
+
+def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> bool:
+    """Return whether the next job of the queue may be granted before it has a slot."""
+    entry = first_startable(state, queue)
+    job = state.jobs.get(entry[2]) if entry else None
+    if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
+        return False
+    depends_on_start = job.spec.start is not None or job.spec.unique_ms < 0
+    return job.spec.task in tasks and not depends_on_start and not job.lost and len(job.spec.args) <= 32_768
 
 
 def take_next(state: ModelState, queue: str) -> ModelJob | None:

@@ -137,6 +137,9 @@ class ReferenceModel(ModelCommands):
             to, grant = next(given, (0, None))
             if grant is None or (to, grant.job_id) != (session.id, job.id):
                 raise self._wrong_grant(to, grant, (session.id, job.id))
+            self._agree(
+                f"{job.id} is prefetched", grant.is_prefetched, len(session.dispatched) >= session.slots
+            )
         for to, grant in given:
             raise self._wrong_grant(to, grant, None)
         for _, grant in actual:

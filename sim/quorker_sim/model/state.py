@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from quorker_core.jobs.commands.catalogue import NewJob, StartRules
+from quorker_core.jobs.commands.catalogue import NewJob, PrefetchJobs, StartRules
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
 
 DAY_MS: Final = 24 * 3600 * 1000
@@ -191,6 +191,7 @@ class ModelState:
         self.lock_granted: list[tuple[int, str]] = []
         self.closed: dict[int, ModelSession] = {}
         self.touched: dict[str, None] = {}
+        self.prefetches: dict[int, PrefetchJobs] = {}
 
     def change(self) -> int:
         self.changes += 1

@@ -1,4 +1,4 @@
-"""Plain functions for tests of worker processes, which import them from here."""
+"""Sync functions for tests of worker processes, which import them from here."""
 
 from __future__ import annotations
 

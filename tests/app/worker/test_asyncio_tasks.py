@@ -192,3 +192,18 @@ def test_asyncio_tasks_run_in_app_testing(app: App) -> None:
     loop = asyncio.new_event_loop()
     loop.run_until_complete(under_asyncio())
     loop.close()
+
+
+@pytest.mark.trio
+async def test_calls_of_one_turn_wake_the_asyncio_thread_once(monkeypatch):
+    sizes, create_tasks = [], loops._Crossing._create_tasks
+
+    def counted(crossing, calls):
+        sizes.append(len(calls))
+        create_tasks(crossing, calls)
+
+    monkeypatch.setattr(loops._Crossing, "_create_tasks", counted)
+    async with loops.open_asyncio_loop() as loop, trio.open_nursery() as nursery:
+        for _ in range(50):
+            nursery.start_soon(loop.run, lambda: asyncio.sleep(0))
+    assert sizes == [50]

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, App, JobFailed, OpenConnection
-from quorker.worker.loops import told_when_blocking
+from quorker.worker.loops import watch_steps
 
 pytestmark = pytest.mark.trio
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
@@ -49,11 +49,11 @@ async def test_blocking_task_is_logged(
 
     async with serve(app):
         assert await (await blocks.aenqueue(False)).aresult() == "done"
-        told = "an async task blocked the event loop of the node for 7.0 s: make `blocks` a plain function"
+        told = "an async task blocked the event loop of the worker for 7.0 s: make `blocks` a sync function"
         assert warnings(caplog) == [told]
         with pytest.raises(JobFailed, match="at the end"):
             await (await blocks.aenqueue(True)).aresult()
-    assert warnings(caplog)[:2] == [told, told]
+    assert warnings(caplog).count(told) == 2
 
 
 async def test_waiting_task_is_not_logged(clock: Clock, caplog: pytest.LogCaptureFixture) -> None:
@@ -65,7 +65,7 @@ async def test_waiting_task_is_not_logged(clock: Clock, caplog: pytest.LogCaptur
     async def others_pass_time() -> None:
         clock.now += 60
 
-    assert await told_when_blocking("waits", waits()) == 3
+    assert await watch_steps("waits", waits()) == 3
     assert warnings(caplog) == []
 
 
@@ -79,7 +79,7 @@ async def test_cancelled_task_cleans_up() -> None:
             ended.append("cleaned up")
 
     with trio.move_on_after(0) as scope:
-        await told_when_blocking("waits", waits())
+        await watch_steps("waits", waits())
     assert (scope.cancelled_caught, ended) == (True, ["cleaned up"])
 
 
@@ -91,7 +91,7 @@ async def test_exceptions_thrown_in_reach_the_task() -> None:
             return str(error)
 
     async def attempt() -> str:
-        return await told_when_blocking("waits", waits())
+        return await watch_steps("waits", waits())
 
     running = attempt()
     running.send(None)

@@ -22,7 +22,8 @@ from quorker.runtime.importing import MAIN_IN_CHILD, CodeChanged
 from quorker.values.failure import Failure
 from quorker.values.payload import decode_result, encode_call
 from quorker.worker.child_protocol import ChildCall
-from quorker.worker.children import AnswerAsk, ChildPool, Done, open_child_pool
+from quorker.worker.children import AnswerRequest, Done
+from quorker.worker.pool import ChildPool, open_child_pool
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 
@@ -39,7 +40,7 @@ def call(qualname: str, *args: object, result_bytes_max: int = 65536) -> ChildCa
     )
 
 
-async def no_asks(ask: Any) -> Any:
+async def no_requests(ask: Any) -> Any:
     raise AssertionError(f"nothing is asked here, but {ask}")
 
 
@@ -47,14 +48,14 @@ async def echo(ask: Any) -> Any:
     return ["value", ask[2]["word"]]
 
 
-async def result(pool: ChildPool, wanted: ChildCall, answer_ask: AnswerAsk = no_asks) -> Any:
-    outcome = await pool.run(wanted, answer_ask, notes.append)
+async def result(pool: ChildPool, wanted: ChildCall, answer_request: AnswerRequest = no_requests) -> Any:
+    outcome = await pool.run(wanted, answer_request, notes.append)
     assert isinstance(outcome, Done), outcome
     return decode_result(outcome.result)
 
 
 async def failure(pool: ChildPool, wanted: ChildCall) -> Failure:
-    outcome = await pool.run(wanted, no_asks, notes.append)
+    outcome = await pool.run(wanted, no_requests, notes.append)
     assert isinstance(outcome, Failure), outcome
     return outcome
 
@@ -213,7 +214,7 @@ async def test_prints_go_to_stderr_and_stdin_is_empty(capfd: pytest.CaptureFixtu
 async def test_cancelling_kills_the_function_and_its_programs(alive: Alive, function: str) -> None:
     async with open_child_pool(2) as pool:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(pool.run, call(function, alive.path), no_asks, notes.append)
+            nursery.start_soon(pool.run, call(function, alive.path), no_requests, notes.append)
             await alive.wait_started()
             nursery.cancel_scope.cancel()
         await alive.wait_gone()
@@ -226,7 +227,7 @@ async def test_busy_worker_process_dies_with_its_node(alive: Alive) -> None:
     node = (
         "import trio\n"
         "from quorker.worker.child_protocol import ChildCall\n"
-        "from quorker.worker.children import open_child_pool\n"
+        "from quorker.worker.pool import open_child_pool\n"
         f"call = ChildCall(*{tuple(call('hang_with_a_program', alive.path))!r})\n"
         "async def main():\n"
         "    async with open_child_pool(1) as pool:\n"
@@ -309,10 +310,10 @@ async def test_burst_of_short_jobs_shares_processes() -> None:
 async def test_cancelled_wait_for_a_process_leaves_no_trace(alive: Alive) -> None:
     async with open_child_pool(1) as pool:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(pool.run, call("hang", alive.path), no_asks, notes.append)
+            nursery.start_soon(pool.run, call("hang", alive.path), no_requests, notes.append)
             await alive.wait_started()
             with trio.move_on_after(0) as scope:
-                await pool.run(call("add", 1, 1), no_asks, notes.append)
+                await pool.run(call("add", 1, 1), no_requests, notes.append)
             assert scope.cancelled_caught
             nursery.start_soon(result, pool, call("add", 1, 1))
             await wait_all_tasks_blocked()
@@ -438,7 +439,7 @@ async def test_waiting_thread_does_not_delay_its_job() -> None:
 
 async def lose(pool: ChildPool, alive: Alive) -> None:
     with pytest.raises(LeaseOver):
-        await pool.run(call("hold_interpreter", alive.path, 600), no_asks, notes.append)
+        await pool.run(call("hold_interpreter", alive.path, 600), no_requests, notes.append)
 
 
 @pytest.mark.slow
@@ -482,7 +483,7 @@ async def test_job_waits_while_its_module_is_being_edited(
     wanted = call("add")._replace(module_name="edited", module_file=str(tmp_path / "edited.py"))
     async with open_child_pool(1) as pool:
         with pytest.raises(CodeChanged, match="SyntaxError"):
-            await pool.run(wanted, no_asks, notes.append)
+            await pool.run(wanted, no_requests, notes.append)
         tried_often = JobGrant("J1", 77, "mail", "t", b"", 3, 0, 0, 3 + importing.IMPORT_TRIES_MAX)
         assert (await failure(pool, wanted._replace(grant=grant_to_wire(tried_often)))).kind == "SyntaxError"
         monkeypatch.setattr(importing, "_BEGAN", math.inf)

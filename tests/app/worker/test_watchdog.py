@@ -1,4 +1,4 @@
-"""Plain functions stop at their timeout and with their lease even if their node is frozen."""
+"""Sync functions stop at their timeout and with their lease even if their node is frozen."""
 
 from __future__ import annotations
 

@@ -10,14 +10,14 @@ import pytest
 import trio
 
 from quorker.options import ProcessLimits
-from quorker.runtime.importing import PutOff
+from quorker.runtime.importing import Postponed
 from quorker.worker import children
-from quorker.worker.children import open_child_pool
+from quorker.worker.pool import INTERRUPTIONS_MAX, open_child_pool
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 from quorker_jepsen_like.waiting import until
 from tests.app.worker import test_children
-from tests.app.worker.test_children import Alive, failure, no_asks, result
+from tests.app.worker.test_children import Alive, failure, no_requests, result
 
 pytestmark = pytest.mark.trio
 needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -74,7 +74,7 @@ async def test_exit_handler_that_hangs_is_killed_with_a_warning(monkeypatch, cap
 
 
 async def test_idle_process_ends_without_another_job(monkeypatch):
-    monkeypatch.setattr(children, "IDLE_SECONDS_MAX", 0.05)
+    monkeypatch.setattr("quorker.worker.pool.IDLE_SECONDS_MAX", 0.05)
     async with open_child_pool(1) as pool:
         first = await result(pool, call("process_id"))
         await trio.to_thread.run_sync(until, lambda: pool.ended["idle"], "the process ends")
@@ -105,9 +105,9 @@ async def test_programs_in_their_own_group_or_session_end_with_the_job(tmp_path,
         wanted = call("start_programs", alive.path, "die" if end == "died" else "hang")
         if end == "watchdog":
             with pytest.raises(LeaseOver):
-                await pool.run(wanted, no_asks, print)
+                await pool.run(wanted, no_requests, print)
         else:
-            await pool.run(wanted, no_asks, print)
+            await pool.run(wanted, no_requests, print)
 
     async with open_child_pool(1, lambda: lease_seconds) as pool, trio.open_nursery() as nursery:
         nursery.start_soon(run)
@@ -137,10 +137,10 @@ async def test_job_that_fails_after_a_signal_to_all_processes_returns_to_its_que
     async with open_child_pool(1) as pool:
         for number in (signal.SIGTERM, signal.SIGHUP):
             wanted = call("fail_after_signal", int(number))
-            with pytest.raises(PutOff, match="after a stop signal to all processes"):
-                await pool.run(wanted, no_asks, print)
+            with pytest.raises(Postponed, match="after a stop signal to all processes"):
+                await pool.run(wanted, no_requests, print)
         assert (await failure(pool, call("nothing"))).kind.endswith("ConfigurationError")
-        grant = JobGrant(*wanted.grant[:5], 3, 0, 0, 3 + children.INTERRUPTIONS_MAX)
+        grant = JobGrant(*wanted.grant[:5], 3, 0, 0, 3 + INTERRUPTIONS_MAX)
         assert (await failure(pool, wanted._replace(grant=grant_to_wire(grant)))).kind == "SystemExit"
 
 

@@ -88,7 +88,12 @@ def row_lines(rules: Rules) -> Iterator[str]:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
         elif value is commands.FromLevel:
             continue
-        elif is_record(value) and value in (new_job.NewJob, new_job.RetryPolicy, new_job.StartRules):
+        elif is_record(value) and value in (
+            new_job.NewJob,
+            new_job.JobGrant,
+            new_job.RetryPolicy,
+            new_job.StartRules,
+        ):
             yield f"record {shape_of(value, commands.field_count(value, rules.level))}"
         elif is_record(value):
             yield f"record {shape_of(value)}"

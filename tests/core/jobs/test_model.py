@@ -174,6 +174,11 @@ class StoreMachine(RuleBasedStateMachine):
     def fetch_jobs(self, data, queues, limit):
         self.send(self.a_session(data), c.FetchJobs(queues, limit))
 
+    @precondition(lambda self: self.state.sessions)
+    @rule(data=st.data(), count=st.integers(1, 3))
+    def prefetch_jobs(self, data, count):
+        self.send(self.a_session(data), c.PrefetchJobs(count, ("task",)))
+
     # --- jobs
 
     @rule(data=st.data(), specs=st.lists(new_jobs(), min_size=1, max_size=3))

@@ -9,10 +9,16 @@ import sys
 
 import msgpack
 
+from quorker.core.jobs.commands.new_job import grant_to_wire
 from quorker.core.jobs.store import JobStore
 from quorker.core.jobs.tables.limits import Limits
 
 LATER_MS = (0, 10_000, 40 * 24 * 3600 * 1000)
+
+
+def as_sent(notice):
+    """Return a notice as clients receive it. In memory, a grant has the fields of all levels."""
+    return notice._replace(payload=grant_to_wire(notice.payload)) if notice.kind == "job" else notice
 
 
 def outcomes(limits, entries):
@@ -20,7 +26,7 @@ def outcomes(limits, entries):
     for index, entry in enumerate(entries, start=1):
         found = store.apply(index, entry)
         due = [store.due(store.lt + later, store.wt + later) for later in LATER_MS]
-        told = (found.replies, found.notices, found.finished, found.claims)
+        told = (found.replies, [*map(as_sent, found.notices)], found.finished, found.claims)
         yield store.chain, store.digest(), found.faults, due, store.next_due(), told
 
 

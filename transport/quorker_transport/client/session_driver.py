@@ -26,6 +26,7 @@ from quorker_core.jobs.commands.catalogue import (
     Command,
     FailJob,
     JobGrant,
+    PrefetchJobs,
     ReleaseJob,
     SlotAllocation,
     Subscribe,
@@ -311,6 +312,7 @@ class JobReceiver:
         self._arrived: list[JobGrant] = []
         self._cancelled: set[int] = set()
         self._unreported = 0
+        self._is_prefetching = False
         self._subscribed = False
         self._changed = trio.Event()
 
@@ -426,6 +428,20 @@ class JobReceiver:
             self._driver.submit_nowait(command, partial(self._on_answer, resolve))
         elif resolve is not None:
             resolve(None, Rejected("lease_lost", f"job {grant.job_id} was reported before"))
+
+    def prefetch_soon(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
+        if not self._is_prefetching and self.held >= self._slots and self._driver.knows(PrefetchJobs):
+            self._is_prefetching = True
+            self._driver.before_next(partial(self._prefetch, make_request))
+
+    def _prefetch(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
+        if self.takes_jobs and (request := make_request()) is not None:
+            self._driver.submit_nowait(request, self._on_prefetched)
+        else:
+            self._is_prefetching = False
+
+    def _on_prefetched(self, *_: object) -> None:
+        self._is_prefetching = False
 
     async def stop(self) -> None:
         self._worker.stopped = True

@@ -8,15 +8,15 @@ from typing import Protocol
 
 import trio
 
-from quorker.context import JobContext, enter_job, timeout_seconds
+from quorker.context import enter_job, timeout_seconds
 from quorker.tasks import RegisteredTask
 from quorker.testing.faults.caller import Caller, LostProcess, Process, Strikes
 from quorker.testing.faults.plan import call_text
 from quorker.values.failure import Failure, timed_out
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.worker.backlog import GrantedJob, Run
 from quorker.worker.children import Done
-from quorker_core.jobs.commands.catalogue import JobGrant
 
 
 class TellsRunning(Strikes, Protocol):
@@ -35,9 +35,10 @@ class GreenletExecutor:
         self._process = process
         self._result_bytes_max = result_bytes_max
 
-    async def run(self, task: RegisteredTask, grant: JobGrant, job: JobContext) -> Done | Failure:
+    async def run(self, task: RegisteredTask, job: GrantedJob, _run: Run | None) -> Done | Failure:
         """Run one attempt. Raises what the function raises."""
-        enter_job(job)
+        grant = job.grant
+        enter_job(job.context)
         args, kwargs = typed_arguments(task.function, *decode_call(grant.args))
         label = call_text(task.name, args, kwargs)
         caller = Caller(self._run, self._process, label, task.name, grant.job_id)

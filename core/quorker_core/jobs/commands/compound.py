@@ -135,6 +135,18 @@ STRICT_ORDER: Final = SlotAllocation()
 """Serves the first queue that has a job."""
 
 
+@declare(107, level=5, urgency=Urgency.REPORT)  # It travels with completions, and must not delay them.
+class PrefetchJobs(Command):
+    """Request jobs of these tasks until the session has `count` more jobs than slots.
+
+    The jobs are granted at the end of this log entry, after all free slots have been filled. The
+    request then expires. `rules/prefetch.py` says which jobs can be prefetched.
+    """
+
+    count: Slots
+    tasks: Annotated[tuple[str, ...], bounds.task_names]
+
+
 @declare(69, urgency=Urgency.CLEANUP, makes_tokens=True)
 class FetchJobs(Command):
     """Take up to `limit` jobs now. Return a tuple of grants in the wire form of `grant_to_wire`.

@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.bounds import (
     TaskName,
     Token,
 )
-from quorker_core.jobs.commands.wire_form import Wire, all_from_wire, from_wire
+from quorker_core.jobs.commands.wire_form import FromLevel, Wire, all_from_wire, from_wire
 
 DEFAULT_QUEUE: Final = "default"
 BATCH_REFERENCE: Final = "batch#"
@@ -154,6 +154,7 @@ class JobGrant(NamedTuple):
     headers: Headers = ()
     batch_id: MaybeBatchId = ""
     parent_id: ParentId = ""
+    is_prefetched: Annotated[bool, bounds.flag("prefetched"), FromLevel(5)] = False  # It has no slot yet.
 
 
 def new_job_from_wire(value: Any) -> NewJob:
@@ -185,9 +186,8 @@ def plain_to_wire(job: NewJob) -> Wire | None:
 
 def grant_to_wire(grant: JobGrant) -> tuple[Any, ...]:
     """The fields of a grant, in order, without an empty parent and batch."""
-    if grant.parent_id:
-        return tuple(grant)
-    return tuple(grant[:-1]) if grant.batch_id else tuple(grant[:-2])
+    left_out = 0 if grant.is_prefetched else 1 if grant.parent_id else 2 if grant.batch_id else 3
+    return tuple(grant[: len(grant) - left_out])
 
 
 def grant_from_wire(value: Any) -> JobGrant:

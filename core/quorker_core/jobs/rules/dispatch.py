@@ -28,10 +28,11 @@ from quorker_core.jobs.tables.lifecycle import (
     SCHEDULED,
     TAKEABLE,
 )
-from quorker_core.jobs.tables.records import Job, Lease, LeaseKind, Queue, Session, StateData
+from quorker_core.jobs.tables.records import BUSY_KINDS, Job, Lease, LeaseKind, Queue, Session, StateData
 from quorker_core.jobs.tables.tables import Tables
 
 _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every grant
+_PREFETCHED: Final = LeaseKind.PREFETCHED
 OFFERED_AGAIN_MS: Final = 1_000
 OFFERED_AGAIN_MS_MAX: Final = 30_000
 
@@ -156,7 +157,7 @@ def _take_followers(tables: Tables, session: Session, queue: Queue, first: Job) 
     head, taken = tables.queues.peek(queue, most), {first.id: first}
     for _, job_id in head:
         job = None if job_id in taken else tables.jobs.get(job_id)
-        if job is None or job.spec.start or not _is_takeable(job) or not session.may_have(job.spec.task):
+        if job is None or job.spec.start or not is_takeable(job) or not session.may_have(job.spec.task):
             break
         if job.lost:  # it may be a suspect
             break
@@ -166,7 +167,8 @@ def _take_followers(tables: Tables, session: Session, queue: Queue, first: Job) 
     return [*taken.values()]
 
 
-def _is_takeable(job: Job) -> bool:
+def is_takeable(job: Job) -> bool:
+    """Return whether the job may be granted: its state allows it, and no session has it."""
     return not job.token and job.current is not None and job.current.name in TAKEABLE
 
 
@@ -212,7 +214,7 @@ def take_next(tables: Tables, queue: Queue) -> Job | None:
     jobs = tables.jobs
     while queue.has_next and tables.tokens_left:
         job = jobs.get(tables.queues.pop_next(queue))
-        if job is None or not _is_takeable(job):
+        if job is None or not is_takeable(job):
             continue
         if job.spec.start is None or may_start(tables, queue, job, job.spec.start):
             return job
@@ -231,7 +233,7 @@ def grant(
     data = [(worker, ("token", token)) for token in tokens]
     running = enter_all(tables, jobs, PROCESSING, "", data, orders, tokens=tokens)
     tables.leases.add(leases)
-    return [_granted(job, job.token, queue_name) for job in running]
+    return [_granted(job, job.token, queue_name, kind) for job in running]
 
 
 def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: int, kind: LeaseKind) -> Lease:
@@ -260,17 +262,17 @@ def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
     """The jobs dispatched to this session, oldest first: for a client that may have missed some."""
     leases = [tables.leases[token] for token in sorted(session.leases)]
     return [
-        _granted(tables.jobs[lease.job_id], lease.token, lease.queue)
+        _granted(tables.jobs[lease.job_id], lease.token, lease.queue, lease.kind)
         for lease in leases
-        if lease.kind is LeaseKind.DISPATCHED
+        if lease.kind in BUSY_KINDS
     ]
 
 
-def _granted(job: Job, token: int, queue_name: str) -> JobGrant:
+def _granted(job: Job, token: int, queue_name: str, kind: LeaseKind) -> JobGrant:
     spec = job.spec
     return JobGrant(
         job.id, token, queue_name, spec.task, spec.args, job.failures + 1, spec.timeout_ms,
-        job.created_wt, job.deliveries, spec.headers, spec.batch_id, spec.parent_id,
+        job.created_wt, job.deliveries, spec.headers, spec.batch_id, spec.parent_id, kind is _PREFETCHED,
     )  # fmt: skip
 
 

@@ -34,17 +34,15 @@ from quorker_core.jobs.tables.lifecycle import (
     SCHEDULED,
     SUCCEEDED,
 )
-from quorker_core.jobs.tables.records import Job, Lease, LeaseKind, StateData, StateRecord
+from quorker_core.jobs.tables.records import BUSY_KINDS, Job, Lease, LeaseKind, StateData, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
-
-_DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every lease
 
 
 def free(tables: Tables, lease: Lease) -> None:
     """The lease ends; its slot, if it took one, is offered again."""
     tables.leases.remove(lease)
-    if lease.kind is not _DISPATCHED:
+    if lease.kind not in BUSY_KINDS:
         return
     session = tables.sessions[lease.session]
     session.busy -= 1

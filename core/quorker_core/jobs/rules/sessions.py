@@ -26,7 +26,7 @@ from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, release
 from quorker_core.jobs.rules.locks import release_locks
 from quorker_core.jobs.rules.room import check_queue_capacity
-from quorker_core.jobs.tables.records import LeaseKind, ServerPause, Session, Shares
+from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, ServerPause, Session, Shares
 from quorker_core.jobs.tables.tables import Tables
 
 PAUSES_MAX: Final = 1000  # of servers that are gone
@@ -195,7 +195,7 @@ def _shares(tables: Tables, session: Session, command: Subscribe) -> Shares | No
         return None
     shares = Shares(session.queues, command.weights, command.slots_by_queue)
     for lease in [tables.leases[token] for token in session.leases]:
-        if lease.kind == LeaseKind.DISPATCHED:
+        if lease.kind in BUSY_KINDS:
             shares.count(lease.queue, 1)
     return shares
 

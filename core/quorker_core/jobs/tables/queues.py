@@ -124,7 +124,7 @@ class Queues(dict[str, Queue], Table):
     def pop_next(self, queue: Queue) -> str:
         """Remove the most urgent entry that may start, and return its job id. One must exist."""
         offer = queue.open_limits.head
-        if offer is not None and (queue.length == queue.limited or offer < _head_rank(queue)):
+        if offer is not None and self.is_limited_next(queue):
             urgency, position, key = offer
             job_id = self.limiters.leave(queue, key, (urgency, position))
             self.dispatch_opened()
@@ -134,6 +134,11 @@ class Queues(dict[str, Queue], Table):
         head = self.peek(queue, 1)
         self.remove_head(queue, head)
         return head[0][1]
+
+    def is_limited_next(self, queue: Queue) -> bool:
+        """Return whether the most urgent entry that may start has a limit key."""
+        offer = queue.open_limits.head
+        return offer is not None and (queue.length == queue.limited or offer < _head_rank(queue))
 
     def peek(self, queue: Queue, most: int) -> list[tuple[int, str]]:
         """Return (position, job id) of one to `most` of the next entries without a limit key."""

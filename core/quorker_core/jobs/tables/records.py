@@ -85,6 +85,11 @@ class LeaseKind(IntEnum):
     DISPATCHED = 0  # to a free slot of a subscribed session
     PULLED = 1  # by FetchJobs; takes no slot
     FETCHED = 2  # by a storage API call; the state stays, and it must be renewed
+    PREFETCHED = 3  # by PrefetchJobs, beyond the slots of the session
+
+
+BUSY_KINDS: Final = frozenset({LeaseKind.DISPATCHED, LeaseKind.PREFETCHED})
+"""Leases of these kinds count in `Session.busy`."""
 
 
 class Lease(NamedTuple):

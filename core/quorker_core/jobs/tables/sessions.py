@@ -10,7 +10,16 @@ from typing import Any, Final
 from quorker_core.jobs.ordered import OrderedRows, Timers
 from quorker_core.jobs.tables.jobs import Jobs
 from quorker_core.jobs.tables.queues import Queues
-from quorker_core.jobs.tables.records import Lease, LeaseKind, Lock, ServerPause, Session, Shares, Waiter
+from quorker_core.jobs.tables.records import (
+    BUSY_KINDS,
+    Lease,
+    LeaseKind,
+    Lock,
+    ServerPause,
+    Session,
+    Shares,
+    Waiter,
+)
 from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, without_defaults
 
 SESSION_ROW: Final = 4
@@ -221,7 +230,7 @@ class Leases(dict[int, Lease], Table):
     def _read(self, *fields: Any) -> None:
         lease = Lease(*fields)
         self.add([lease._replace(kind=LeaseKind(lease.kind))])
-        if lease.kind == LeaseKind.DISPATCHED:
+        if lease.kind in BUSY_KINDS:
             holder = self._sessions[lease.session]
             holder.busy += 1
             if holder.shares is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, TypeVar
 
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.compound import PrefetchJobs
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.tables.batches import Batches
@@ -70,6 +71,7 @@ class Tables:
         self.failed_attempts: list[tuple[Job, str]] = []  # with the type of the error
         self.running_a_suspect: set[int] = set()  # the sessions that dispatch has found to run one
         self.made_in: list[str] = []  # the queue of each new job
+        self.prefetches: dict[int, PrefetchJobs] = {}  # by session
         self._token = 0
         self._token_end = 0
 

@@ -126,6 +126,7 @@ SAMPLES: tuple[Command, ...] = (
     ),
     CompleteJob("0000000000001", 5, b"r"),
     commands.CompleteJobs((5, 6), (b"r", b"")),
+    commands.PrefetchJobs(8, ("a", "b")),
     FailJob("job", 5, "ValueError", "m", "t", True),
     FailJob("job", 5, "ValueError", "m", "t", delay_ms=0),
     EnqueueJobs((NewJob("a", retry=RetryPolicy(jitter=True), retention_ms=RetentionByEnd(0, 0, 7)),)),

@@ -78,7 +78,7 @@ async def test_thread_that_outlives_its_job_leaves_no_journal_open(app, serve):
         thread.start()
         thread.join()
         assert found == [job.id]
-        assert connection._worker._journals._open == {}
+        assert connection._worker._job_logs._open == {}
 
 
 async def test_copies_of_a_task_are_reused_only_for_the_same_options(app):

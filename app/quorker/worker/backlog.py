@@ -1,0 +1,176 @@
+"""The jobs that a worker has received and not started, and how many it prefetches.
+
+A job that was granted for a free slot starts at once. A prefetched job is held until another job
+ends. Three rules keep a held job from waiting behind a long one:
+
+* The worker prefetches only tasks whose latest `STREAK_MIN` jobs were all short.
+* It prefetches as many jobs as it has finished in its last `WINDOW_SECONDS` of work. So at its
+  present speed, it starts each of them within that time. Idle time does not count, because a worker
+  that mostly waits for a slow disk would otherwise never prefetch enough to stop waiting.
+* If a job is still held after `HOLD_SECONDS`, all held jobs return to their queues.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from quorker.context import JobContext
+from quorker.worker.loops import ReusedScope
+from quorker_core.jobs.commands.catalogue import PrefetchJobs
+from quorker_core.jobs.commands.new_job import JobGrant
+
+SHORT_SECONDS: Final = 0.1
+STREAK_MIN: Final = 16
+WINDOW_SECONDS: Final = 0.05
+HOLD_SECONDS: Final = 0.15
+PREFETCH_MAX: Final = 256
+TASKS_MAX: Final = 64  # So many names always fit into a command.
+
+
+@dataclass(slots=True, eq=False)
+class GrantedJob:
+    """A job from its arrival at the worker to its report. Times are from `time.monotonic()`."""
+
+    grant: JobGrant
+    arrived: float
+    shutdown: threading.Event  # It is set when the worker shuts down.
+    make_context: Callable[[GrantedJob], JobContext]
+    began: float | None = None
+    scope: ReusedScope | None = None  # It is set while the attempt runs.
+    stop_reason: str = ""
+    postpone_ms: int = 0
+    knows_time_is_up: bool = False
+    _context: JobContext | None = None
+
+    def context(self) -> JobContext:
+        """Return what `current_job` shows. It is made on first use, as most jobs never read it."""
+        if self._context is None:
+            self._context = self.make_context(self)
+        return self._context
+
+    @property
+    def is_cancelled(self) -> bool:
+        return bool(self.stop_reason)
+
+    @property
+    def is_shutting_down(self) -> bool:
+        return self.shutdown.is_set()
+
+    def on_time_up(self) -> None:
+        self.knows_time_is_up = True
+
+    def stop(self, reason: str) -> None:
+        """Cancel the attempt. If this is called twice, the first reason is kept."""
+        self.stop_reason = self.stop_reason or reason
+        if self.scope is not None:
+            self.scope.cancel()
+
+
+class Backlog:
+    """Decides which job starts next. Whoever takes a job lowers `busy` when its slot is free."""
+
+    def __init__(self, slots: int) -> None:
+        self.slots = slots
+        self.busy = 0
+        self.held: deque[GrantedJob] = deque()
+        self._ready: deque[GrantedJob] = deque()
+
+    def add(self, jobs: Iterable[GrantedJob]) -> None:
+        for job in jobs:
+            (self.held if job.grant.is_prefetched else self._ready).append(job)
+
+    @property
+    def startable(self) -> int:
+        """The number of jobs that have a slot now."""
+        ready = len(self._ready)
+        return max(ready, min(ready + len(self.held), self.slots - self.busy)) if self.held else ready
+
+    @property
+    def release_at(self) -> float:
+        """The time at which the next held job has waited too long."""
+        return self.held[0].arrived + HOLD_SECONDS if self.held else math.inf
+
+    def take(self, now: float) -> GrantedJob | None:
+        """Return the next job and occupy a slot with it, or return None if no job can start."""
+        if self._ready:
+            self.busy += 1
+            return self._ready.popleft()
+        if self.held and self.busy < self.slots and now < self.held[0].arrived + HOLD_SECONDS:
+            self.busy += 1
+            return self.held.popleft()
+        return None
+
+    def take_similar(self, grant: JobGrant, count_max: int) -> list[GrantedJob]:
+        """Take the next held jobs while they have the task and the timeout of this grant. The other
+        slots keep their share of the held jobs."""
+        held, taken = self.held, list[GrantedJob]()
+        if not self.slots or time.monotonic() >= self.release_at:
+            return taken
+        count = min(count_max, len(held) // self.slots)
+        while len(taken) < count and _is_similar(held[0].grant, grant):
+            taken.append(held.popleft())
+        return taken
+
+    def put_back(self, jobs: Iterable[GrantedJob]) -> None:
+        """Hold these jobs again, in the order in which they were granted."""
+        self.held = deque(sorted([*jobs, *self.held], key=lambda job: job.grant.token))
+
+
+def _is_similar(one: JobGrant, other: JobGrant) -> bool:
+    return one.task == other.task and one.timeout_ms == other.timeout_ms
+
+
+class Run:
+    """The jobs that follow the current job in its slot, because its worker process has received
+    them in the same message. The pool extends a run and cuts it short."""
+
+    def __init__(self, backlog: Backlog, on_put_back: Callable[[], None]) -> None:
+        self.following: deque[GrantedJob] = deque()
+        self._backlog = backlog
+        self._on_put_back = on_put_back
+
+    def extend(self, first: JobGrant, count_max: int) -> list[JobGrant]:
+        """Add held jobs that can follow the job `first`, and return their grants."""
+        self.following += self._backlog.take_similar(first, count_max)
+        return [job.grant for job in self.following]
+
+    def cut_short(self) -> None:
+        """Return the following jobs to the backlog, once it is certain that they will not start."""
+        if self.following:
+            self._backlog.put_back(self.following)
+            self.following.clear()
+            self._on_put_back()
+
+
+class RecentJobs:
+    """Derives from the jobs that have just ended what the worker should prefetch."""
+
+    def __init__(self) -> None:
+        self._worked = 0.0  # This clock advances only while jobs run.
+        self._latest_end = -math.inf
+        self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # on that clock
+        self._streaks: dict[str, int] = {}
+
+    def add(self, task: str, began: float, ended: float) -> None:
+        self._worked += ended - max(began, self._latest_end)
+        self._latest_end = ended
+        if ended - began < SHORT_SECONDS:
+            self._short_ends.append(self._worked)
+            self._streaks[task] = self._streaks.pop(task, 0) + 1  # The latest task comes last.
+        else:
+            self._streaks.pop(task, None)
+
+    def prefetch_request(self) -> PrefetchJobs | None:
+        """Return the command that requests jobs beyond the worker's slots, or None."""
+        since = self._worked - WINDOW_SECONDS
+        while self._short_ends and self._short_ends[0] < since:
+            self._short_ends.popleft()
+        tasks = [task for task, streak in self._streaks.items() if streak >= STREAK_MIN]
+        count = len(self._short_ends)
+        return PrefetchJobs(count, tuple(tasks[-TASKS_MAX:])) if tasks and count > 1 else None

@@ -1,0 +1,400 @@
+"""The pool of worker processes: starts them on demand, reuses them, and replaces them.
+
+A process gets short jobs in runs, because a message for each job costs more than the job. It sends
+each outcome at once, and starts the next job only during the first `RUN_SECONDS` of the run. That
+deadline keeps runs exact, whatever the tasks do:
+
+* After the deadline, the worker reads the pipe once more. Of the jobs without an outcome, only the
+  first can be running. The others return to the backlog, so they do not wait for a long job.
+* The worker kills a process only after that, so it never hits the wrong job.
+* If the process dies, the first job without an outcome was running. Only it spends an attempt.
+* All jobs of a run have the same timeout, so one deadline for the watchdog covers each start.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import socket
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Callable, Sequence
+from concurrent.futures import Future
+from contextlib import asynccontextmanager
+from typing import Final
+
+import trio
+
+from quorker.client.gateway import wait_for
+from quorker.errors import ResultNotStored
+from quorker.options import ProcessLimits
+from quorker.runtime.importing import CodeChanged, ModuleLocation, Postponed, is_unfinished_change
+from quorker.values.failure import Failure, error_line, qualified_name, timed_out
+from quorker.worker.app_loading import AppSetup
+from quorker.worker.backlog import Run
+from quorker.worker.child_protocol import ChildCall, pack_frame
+from quorker.worker.children import AnswerRequest, Child, Done, NoOutcome, OnNotes, Order
+from quorker.worker.watchdog import Watchdog
+from quorker.worker.watchdog_process import now
+from quorker_core.frozen import record
+from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_transport.descriptors import is_exhausted
+from quorker_transport.resident_memory import resident_mib
+
+logger = logging.getLogger("quorker.worker")
+
+RUN_SECONDS: Final = 0.02
+RUN_JOBS_MAX: Final = 64
+RUN_TIMEOUT_SECONDS_MIN: Final = 1.0
+"""A job with a shorter timeout runs alone, because a run can add `RUN_SECONDS` to a timeout."""
+PRELOAD_SECONDS_MAX: Final = 120.0
+IDLE_SECONDS_MAX: Final = 300.0
+INTERRUPTIONS_MAX: Final = 5
+"""How often a job may return to its queue because of a signal. The task itself may be the
+sender."""
+SPREAD: Final = 0.1
+NO_LIMITS: Final = ProcessLimits()
+
+
+@record
+class Preload:
+    """The modules of tasks that the fork server imports, and what answers their requests."""
+
+    modules: Sequence[ModuleLocation]
+    answer_request: AnswerRequest
+
+
+@asynccontextmanager
+async def open_child_pool(
+    processes_max: int,
+    lease_seconds: Callable[[], float] = lambda: math.inf,
+    limits: ProcessLimits = NO_LIMITS,
+    describe_app: Callable[[], AppSetup | None] = lambda: None,
+    preload: Preload | None = None,
+) -> AsyncGenerator[ChildPool]:
+    """Provide worker processes while the block runs, and end all of them afterwards.
+
+    `lease_seconds`: the minimum remaining time of the leases of their jobs. No function outlives
+    it. `describe_app` returns the app that each process loads before its first job.
+    """
+    watchdog = Watchdog(lease_seconds)
+    pool = ChildPool(processes_max, watchdog, limits, describe_app, preload)
+    try:
+        async with trio.open_nursery() as pool.nursery:
+            pool.nursery.start_soon(watchdog.renew)
+            pool.nursery.start_soon(pool.retire_idle)
+            yield pool
+            pool.nursery.cancel_scope.cancel()
+    finally:  # a process that was starting is idle now or gone, and `renew` cannot restart the watchdog
+        try:
+            await pool.dismiss_idle()
+        finally:
+            watchdog.close()
+            await pool.starter.close()
+
+
+class ChildPool:
+    """Keeps at most `processes_max` worker processes, and uses the most recently used one first.
+
+    One process starts at a time, which takes a third of a second. Until then the others take more
+    jobs, so a burst of short jobs does not start a process for each. Made by `open_child_pool`.
+    """
+
+    nursery: trio.Nursery  # starts processes and answers requests of tasks
+
+    def __init__(
+        self,
+        processes_max: int,
+        watchdog: Watchdog,
+        limits: ProcessLimits,
+        describe_app: Callable[[], AppSetup | None],
+        preload: Preload | None,
+    ) -> None:
+        self.starter = ProcessStarter(describe_app, preload)
+        self._in_run: dict[Run | None, Child] = {}
+        self._describe_app = describe_app
+        self._limits = limits
+        self._watchdog = watchdog
+        self._processes_max = processes_max
+        self._processes = 0
+        self._growing = False
+        self._has_warned_of_memory = False
+        self._idle: list[tuple[Child, float]] = []
+        self._has_idle = trio.Event()
+        self._waiting: deque[Future[Child]] = deque()
+        self.ended: Counter[str] = Counter()  # processes, by reason
+
+    async def run(
+        self, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes, run: Run | None = None
+    ) -> Done | Failure:
+        """Run one attempt. Cancelling this call kills the process, even if it is in C code.
+
+        The pool may add jobs to `run`. The caller must then call this method for each of them in
+        turn. The death of the process is returned as a `Failure`. Raises `LeaseOver` if the lease
+        was not renewed in time, and `Postponed` if the job should be tried later.
+        """
+        outcome: Done | Failure | None = None
+        while outcome is None:
+            is_handed_over = run in self._in_run
+            try:
+                child = self._in_run.pop(run) if is_handed_over else await self._take()
+            except OSError as error:
+                return _cannot_start(error)
+            try:
+                outcome = (
+                    None
+                    if is_handed_over
+                    else await self._hand_over(child, call, answer_request, on_notes, run)
+                )
+                outcome = outcome or await self._outcome(child, call, answer_request, on_notes)
+            except BaseException:
+                await self._kill(child, run)
+                raise
+            self._after_job(child, outcome, run)
+            if child.was_signalled and isinstance(outcome, Failure):
+                _postpone_if_interrupted(call, outcome)
+        return outcome
+
+    async def _hand_over(
+        self, child: Child, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes, run: Run | None
+    ) -> Failure | None:
+        """Send the job and those that can follow it. Return a failure if the import fails.
+
+        The timeout counts from the end of the import. If an import never ends, the store stops the
+        job half a minute after its timeout.
+        """
+        if (module := (call.module_name, call.module_file)) not in child.loaded:
+            self._watchdog.watch(child.group, math.inf)
+            await child.send_order(pack_frame("load", module, self._describe_app()), Order())
+            if isinstance(loaded := await self._outcome(child, call, answer_request, on_notes), Failure):
+                return _import_failed(call, loaded) if child.is_alive else loaded
+            child.loaded.add(module)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        timeout = call.timeout or math.inf
+        count_max = (
+            int(min(RUN_JOBS_MAX, self._jobs_left(child))) if timeout >= RUN_TIMEOUT_SECONDS_MIN else 1
+        )
+        following = [] if run is None else run.extend(JobGrant(*call.grant), count_max - 1)
+        timeout += RUN_SECONDS if following else 0.0
+        order = Order(trio.current_time() + timeout, run, now() + RUN_SECONDS)
+        self._watchdog.watch(child.group, timeout)
+        await child.send_order(pack_frame("run", call, following, order.start_by), order)
+        return None
+
+    async def _outcome(
+        self, child: Child, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes
+    ) -> Done | Failure | None:
+        """Return the outcome of the current job, or None if its run ended before it started."""
+        outcome = await child.next_outcome(answer_request, on_notes)
+        if not isinstance(outcome, NoOutcome):
+            return outcome
+        if outcome is NoOutcome.SKIPPED:
+            return None
+        self._watchdog.unwatch(child.group)
+        if outcome is NoOutcome.DIED:
+            return await child.post_mortem(call, self._watchdog.kill_reason(child.group))
+        await child.kill()
+        return timed_out(JobGrant(*call.grant).task, call.timeout)
+
+    def _after_job(self, child: Child, outcome: Done | Failure | None, run: Run | None) -> None:
+        """Keep the process for the rest of its run, return it to the pool, or replace it."""
+        child.jobs += outcome is not None
+        if run is not None and run.following:
+            if outcome is not None and not child.is_spent:
+                self._in_run[run] = child
+                return
+            run.cut_short()
+        self._watchdog.unwatch(child.group)
+        if not child.is_alive:
+            is_late = isinstance(outcome, Failure) and outcome.kind == "JobTimeout"
+            self._remove("timeout" if is_late else "died")
+        elif child.is_spent or self._jobs_left(child) <= 0 or self._uses_too_much_memory(child):
+            self._remove("renewed")
+            self._dismiss(child)
+        else:
+            self._give(child)
+
+    async def _kill(self, child: Child, run: Run | None) -> None:
+        self._watchdog.unwatch(child.group)
+        self._remove("stopped")
+        await child.kill()
+        if run is not None:
+            run.cut_short()
+
+    def _remove(self, reason: str) -> None:
+        self.ended[reason] += 1
+        self._processes -= 1
+        self._grow_if_needed()
+
+    def _jobs_left(self, child: Child) -> float:
+        """Return how many more jobs the process may run. Limits vary, or all would end at once."""
+        jobs = self._limits.jobs
+        return math.inf if jobs is None else jobs * (1 - SPREAD * child.jitter) - child.jobs
+
+    def _uses_too_much_memory(self, child: Child) -> bool:
+        memory_mib = self._limits.memory_mib
+        if memory_mib is None or (used_mib := resident_mib(child.group)) <= memory_mib:
+            return False
+        is_first = child.jobs == 1 and not self._has_warned_of_memory
+        self._has_warned_of_memory |= is_first
+        logger.log(
+            logging.WARNING if is_first else logging.INFO,
+            "replacing a worker process that uses %.0f MiB of memory after %d job(s), because "
+            "--max-memory-per-process is %d%s",
+            *(used_mib, child.jobs, memory_mib),
+            ". If the app needs that much to start, every job waits for a new process: raise the limit"
+            * is_first,
+        )
+        return True
+
+    async def dismiss_idle(self) -> None:
+        """End the idle processes. Cancelling `run` ends the others."""
+        idle, self._idle = self._idle, []
+        async with trio.open_nursery() as nursery:
+            for child, _ in idle:
+                nursery.start_soon(child.dismiss)
+
+    async def _take(self) -> Child:
+        self._watchdog.start()
+        while self._idle:
+            child, _ = self._idle.pop()
+            if child.is_alive:
+                return child
+            self._processes -= 1
+        waiting: Future[Child] = Future()
+        self._waiting.append(waiting)
+        self._grow_if_needed()
+        try:
+            return await wait_for(waiting)
+        except trio.Cancelled:
+            if waiting.cancel():
+                self._waiting.remove(waiting)
+            elif waiting.exception() is None:
+                self._give(waiting.result())
+            raise
+
+    def _give(self, child: Child) -> None:
+        """Give the process to the job that has waited longest, or keep it idle."""
+        if self._waiting:
+            self._waiting.popleft().set_result(child)
+        else:
+            self._idle.append((child, trio.current_time()))
+            self._has_idle.set()
+
+    def _grow_if_needed(self) -> None:
+        if self._waiting and not self._growing and self._processes < self._processes_max:
+            self._growing = True
+            self._processes += 1
+            self.nursery.start_soon(self._grow)
+
+    async def _grow(self) -> None:
+        try:
+            child = await self.starter.start(self.nursery)
+        except OSError as error:
+            self._processes -= 1
+            if self._waiting:
+                self._waiting.popleft().set_exception(error)
+        else:
+            self._give(child)
+        finally:
+            self._growing = False
+        self._grow_if_needed()
+
+    def _dismiss(self, child: Child) -> None:
+        """Let the process exit in the background, so that the report of its last job does not
+        wait."""
+        self.nursery.start_soon(child.dismiss)
+
+    async def retire_idle(self) -> None:
+        """End each process that has been idle for `IDLE_SECONDS_MAX`. Runs as long as the pool."""
+        while True:
+            self._has_idle = trio.Event()
+            if not self._idle:
+                await self._has_idle.wait()
+            if self._idle:
+                await trio.sleep_until(self._idle[0][1] + IDLE_SECONDS_MAX)
+            self._retire_old()
+
+    def _retire_old(self) -> None:
+        while self._idle and self._idle[0][1] + IDLE_SECONDS_MAX <= trio.current_time():
+            child, _ = self._idle.pop(0)
+            self._remove("idle")
+            self._dismiss(child)
+
+
+class ProcessStarter:
+    """Starts worker processes: as new interpreters, or with `preload` as forks of the fork server.
+
+    If the fork server cannot be used, the process starts as a new interpreter. A job then reports
+    an import error in the usual way, and the next start tries the fork server again.
+    """
+
+    def __init__(self, describe_app: Callable[[], AppSetup | None], preload: Preload | None) -> None:
+        self._describe_app = describe_app
+        self._preload = preload
+        self._server: Child | None = None
+        self._requests: socket.socket | None = None
+
+    async def start(self, nursery: trio.Nursery) -> Child:
+        """Return a process that is ready for orders. Raises `OSError`."""
+        if self._preload is None:
+            return await Child.start(nursery)
+        if self._server is not None and not self._server.is_alive:
+            await self.close()
+        try:
+            with trio.fail_after(PRELOAD_SECONDS_MAX):
+                return await Child.fork(
+                    nursery, self._requests or await self._start_server(nursery, self._preload)
+                )
+        except (OSError, trio.TooSlowError) as error:
+            why = str(error) or f"the fork server has not answered within {PRELOAD_SECONDS_MAX:g} s"
+            logger.warning("starting a worker process without preloading, because %s", why)
+        await self.close()
+        return await Child.start(nursery)
+
+    async def _start_server(self, nursery: trio.Nursery, preload: Preload) -> socket.socket:
+        self._requests, theirs = socket.socketpair()
+        with theirs:
+            descriptor = theirs.fileno()
+            server = self._server = await Child.start(nursery, [descriptor])
+        modules = [(each.name, each.file) for each in preload.modules]
+        await server.send_order(pack_frame("preload", modules, self._describe_app()), Order())
+        loaded = await server.next_outcome(preload.answer_request, lambda _: None)
+        if not isinstance(loaded, Done):
+            why = error_line(loaded.kind, loaded.message) if isinstance(loaded, Failure) else "it died"
+            raise ChildProcessError(f"the fork server could not import the app: {why}")
+        await server.send_order(pack_frame("fork", descriptor), Order())
+        return self._requests
+
+    async def close(self) -> None:
+        """End the fork server. The processes that it has forked keep running."""
+        server, requests, self._server, self._requests = self._server, self._requests, None, None
+        if requests is not None:
+            requests.close()
+        if server is not None:
+            await server.dismiss()
+
+
+def _cannot_start(error: OSError) -> Failure:
+    """Return the failure of a job without a process. Raises `Postponed` if resources are short."""
+    why = f"no worker process can be started: {error}"
+    if is_exhausted(error):
+        raise Postponed(why) from None
+    return Failure(("WorkerProcessDied",), why, "")
+
+
+def _postpone_if_interrupted(call: ChildCall, failure: Failure) -> None:
+    """Raise `Postponed` for a job that failed after a stop signal reached its worker process. The
+    signal then also reached the programs of the task, so the job is probably not to blame."""
+    grant = JobGrant(*call.grant)
+    has_done_its_work = failure.kind == qualified_name(ResultNotStored)
+    if not has_done_its_work and grant.deliveries - grant.attempt < INTERRUPTIONS_MAX:
+        why = error_line(failure.kind, failure.message)
+        raise Postponed(f"it failed after a stop signal to all processes, and returns to its queue: {why}")
+
+
+def _import_failed(call: ChildCall, failure: Failure) -> Failure:
+    """Return the failure of an import, or raise `CodeChanged` if a later import may succeed."""
+    if is_unfinished_change(JobGrant(*call.grant), call.module_file):
+        why = error_line(failure.kind, failure.message)
+        raise CodeChanged(f"its module cannot be imported while its code changes: {why}")
+    return failure

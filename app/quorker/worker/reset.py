@@ -1,0 +1,232 @@
+"""Restores what a sync job changed in its worker process, so that the next job does not see it.
+
+Changes that a module makes while it is imported are kept. Python imports a module only once, so a
+module that a task imports inside its function could not set its environment variables or install
+its signal handlers again for the next job.
+
+Transactions that a job has left open in Django or SQLAlchemy are rolled back. Django's connections
+are closed when they are dead or older than `CONN_MAX_AGE`, as Django does around each request.
+SQLAlchemy's pools replace dead connections themselves. Neither library is imported here.
+"""
+
+from __future__ import annotations
+
+import locale
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+import warnings
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
+from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakSet
+
+from quorker_core.errors import abridged
+
+logger = logging.getLogger("quorker.worker")
+T = TypeVar("T")
+
+State: TypeAlias = dict[str, dict[Any, Any]]
+"""The settings of the process, by kind and name."""
+_SIGNALS: Final = sorted(map(int, signal.valid_signals()))
+_raw_handler: Final[Any] = getattr(sys.modules.get("_signal"), "getsignal", signal.getsignal)
+"""The public function makes an enum of each handler, which takes longer than a short job."""
+
+
+class Reset:
+    """Calls jobs in the main thread, and restores the process after each of them."""
+
+    def __init__(self) -> None:
+        self._fingerprint: object = None
+        self._expected: State = {}
+
+    def note_state(self) -> None:
+        """Make the present state of the process the one that is restored."""
+        if (found := _fingerprint()) != self._fingerprint:
+            self._fingerprint, self._expected = found, _read_state()
+
+    def call(self, function: Callable[[], T]) -> tuple[T, bool]:
+        """Return the value of the function, and whether the process could be restored. If it could
+        not, the caller must replace the process."""
+        process = os.getpid()
+        _watch_transactions()
+        _close_dead_connections()
+        with warnings.catch_warnings(), _observing_imports(self._keep_changes):
+            value = copy_context().run(function)
+        if os.getpid() != process:  # The task has forked, and the transactions are the parent's.
+            return value, True
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0)  # An alarm of this job would end the next one.
+            if _fingerprint() != self._fingerprint:
+                _restore(self._expected)
+                self._fingerprint = _fingerprint()
+            _end_transactions()
+        except Exception as error:  # noqa: BLE001  # drivers of databases raise their own
+            logger.info(
+                "replacing a worker process that cannot be reset after a job: %s", abridged(repr(error))
+            )
+            return value, False
+        return value, True
+
+    def _keep_changes(self, before: State, after: State) -> None:
+        _add_changes(self._expected, before, after)
+        self._fingerprint = None
+
+
+def _fingerprint() -> object:
+    """Return a value that changes whenever `_read_state()` does, but is much faster to read."""
+    environment = dict(getattr(os.environ, "_data", os.environ))  # `_data` needs no decoding.
+    return environment, [*map(_raw_handler, _SIGNALS)], [*warnings.filters], _process_settings()
+
+
+def _process_settings() -> dict[str, Any]:
+    return {
+        "directory": _working_directory(),
+        "umask": _umask(),
+        "locale": locale.setlocale(locale.LC_ALL),
+        "showwarning": warnings.showwarning,
+    }
+
+
+def _read_state() -> State:
+    return {
+        "environment": dict(os.environ),
+        "signal handlers": {number: signal.getsignal(number) for number in _SIGNALS},
+        "warning filters": dict.fromkeys(reversed(warnings.filters), True),
+        "process": _process_settings(),
+    }
+
+
+def _restore(state: State) -> None:
+    """Give the process these settings. Any exception means that something stays changed."""
+    for number, handler in state["signal handlers"].items():
+        if signal.getsignal(number) is not handler:
+            signal.signal(number, handler)
+    if os.environ != state["environment"]:
+        os.environ.clear()
+        os.environ.update(state["environment"])
+        time.tzset()
+    filters: Any = warnings.filters
+    filters[:] = reversed(state["warning filters"])
+    process = state["process"]
+    warnings.showwarning = process["showwarning"]
+    if _working_directory() != process["directory"]:
+        os.chdir(process["directory"])
+    os.umask(process["umask"])
+    if locale.setlocale(locale.LC_ALL) != process["locale"]:
+        locale.setlocale(locale.LC_ALL, process["locale"])
+
+
+@contextmanager
+def _observing_imports(on_import: Callable[[State, State], None]) -> Generator[None]:
+    """While the block runs, report the state before and after each import in the main thread.
+
+    Python has no public hook for the end of an import. Both the `import` statement and
+    `import_module` load new modules through the function that is replaced here.
+    """
+    machinery: Any = sys.modules["_frozen_importlib"]
+    find_and_load = machinery._find_and_load
+
+    def observed(name: str, *rest: Any) -> Any:
+        if name in sys.modules or threading.current_thread() is not threading.main_thread():
+            return find_and_load(name, *rest)
+        before = _read_state()
+        machinery._find_and_load = find_and_load  # the imports of that module count as part of it
+        try:
+            return find_and_load(name, *rest)
+        finally:
+            machinery._find_and_load = observed
+            on_import(before, _read_state())
+
+    machinery._find_and_load = observed
+    try:
+        yield
+    finally:
+        machinery._find_and_load = find_and_load
+
+
+def _add_changes(expected: State, before: State, after: State) -> None:
+    for kind, settings in expected.items():
+        for name in before[kind].keys() - after[kind].keys():
+            settings.pop(name, None)
+        settings.update(
+            {
+                name: new
+                for name, new in after[kind].items()
+                if name not in before[kind] or before[kind][name] != new
+            }
+        )
+
+
+def _working_directory() -> str:
+    """Return the working directory, or "" if it was removed."""
+    try:
+        return os.getcwd()
+    except OSError:
+        return ""
+
+
+def _umask() -> int:
+    mask = os.umask(0o077)
+    os.umask(mask)
+    return mask
+
+
+# ---------------------------------------- database connections
+
+_begun: Final[WeakSet[Any]] = WeakSet()
+"""Connections of SQLAlchemy that have begun a transaction."""
+
+
+def _watch_transactions() -> None:
+    """Start to track SQLAlchemy's connections, which it does not list itself. Call this before each
+    job, because the previous job may have imported SQLAlchemy."""
+    sqlalchemy: Any = sys.modules.get("sqlalchemy")
+    if sqlalchemy is not None and not sqlalchemy.event.contains(
+        sqlalchemy.engine.Engine, "begin", _begun.add
+    ):
+        sqlalchemy.event.listen(sqlalchemy.engine.Engine, "begin", _begun.add)
+
+
+def _end_transactions() -> None:
+    """Roll back all open transactions. Raises what the libraries raise, for example for a session
+    that belongs to an event loop."""
+    sessions: Any = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
+    for session in list(sessions.values()):
+        if session.in_transaction():
+            session.rollback()
+    while _begun:
+        transaction = _begun.pop().get_transaction()
+        if transaction is not None:
+            transaction.rollback()
+    _end_django_transactions()
+
+
+def _end_django_transactions() -> None:
+    """Close Django's connections that are in a transaction, broken or too old."""
+    for connection in _django_connections():
+        if connection.in_atomic_block or not connection.autocommit:
+            connection.close()
+            del sys.modules["django.db"].connections[connection.alias]  # or it would still be in its block
+        else:
+            connection.close_if_unusable_or_obsolete()
+
+
+def _close_dead_connections() -> None:
+    """Close Django's dead connections. The database may have restarted while the process was
+    idle."""
+    for connection in _django_connections():
+        with suppress(Exception):  # Django forgets a connection even if closing it fails
+            if connection.connection is not None and not connection.is_usable():
+                connection.close()
+
+
+def _django_connections() -> list[Any]:
+    django: Any = sys.modules.get("django.db")
+    if django is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    return list(django.connections.all(initialized_only=True))

@@ -1,0 +1,121 @@
+"""Prefetching, on a real member."""
+
+import importlib
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from quorker import JobFailed, current_job
+from quorker.worker import backlog
+from quorker_core.jobs.commands.catalogue import PrefetchJobs
+from quorker_jepsen_like.waiting import wait_until
+
+pytestmark = pytest.mark.trio
+
+
+@pytest.fixture(autouse=True)
+def _any_speed(monkeypatch):
+    """Let jobs count as short and recent however slow the machine is."""
+    for name in ("SHORT_SECONDS", "WINDOW_SECONDS", "HOLD_SECONDS"):
+        monkeypatch.setattr(backlog, name, 600)
+
+
+async def test_only_tasks_whose_recent_jobs_were_short_are_requested():
+    recent = backlog.RecentJobs()
+    for _ in range(backlog.STREAK_MIN):
+        assert recent.prefetch_request() is None
+        recent.add("mail", 0, 0)
+    recent.add("rare", 0, 0)
+    assert recent.prefetch_request().tasks == ("mail",)
+    recent.add("mail", 0, 600)
+    assert recent.prefetch_request() is None
+
+
+@pytest.mark.parametrize(("apart", "count"), [(70, 9), (7000, 9), (35, 18)])
+async def test_count_grows_with_parallel_jobs_and_ignores_idle_time(apart, count):
+    recent = backlog.RecentJobs()
+    for number in range(50):
+        recent.add("mail", number * apart, number * apart + 70)
+    assert recent.prefetch_request() == PrefetchJobs(count, ("mail",))
+
+
+@asynccontextmanager
+async def stuck_worker(app, folder):
+    """Yield a worker whose only slot runs job 20 until an event is set."""
+    started, proceed = [], trio.Event()
+
+    @app.task(runs_in="trio")
+    async def work(number):
+        started.append(number)
+        if number == 20:
+            await proceed.wait()
+        return current_job.attempt
+
+    async with app.node(folder, workers=1, shutdown_timeout=0) as connection:
+        jobs = await app.aenqueue_many([work.call(number) for number in range(30)])
+        await wait_until(lambda: 20 in started, "the long job runs")
+        yield connection._worker, jobs, started, proceed
+
+
+async def test_held_jobs_return_to_their_queue_in_order_without_an_attempt(app, tmp_path, monkeypatch):
+    monkeypatch.setattr(backlog, "HOLD_SECONDS", 0.05)
+    async with stuck_worker(app, tmp_path) as (worker, jobs, started, proceed):
+        await wait_until(lambda: worker._handle.held == 1, "the held jobs are returned")
+        assert {await job.astate() for job in jobs[21:]} == {"Enqueued"}
+        proceed.set()
+        assert [await job.aresult() for job in jobs] == [1] * 30
+    assert started == list(range(30))
+
+
+async def test_held_job_takes_no_slot_and_never_starts_once_it_is_cancelled(app, tmp_path):
+    async with stuck_worker(app, tmp_path) as (worker, jobs, started, proceed):
+        assert await jobs[25].astate() == "Processing"
+        assert [grant.job_id for grant in worker.running] == [jobs[20].id]
+        await jobs[25].acancel()
+        proceed.set()
+        await jobs[-1].aresult()
+    assert started == [number for number in range(30) if number != 25]
+
+
+async def test_shutdown_returns_held_jobs(app, tmp_path, caplog):
+    async with stuck_worker(app, tmp_path) as (_, jobs, started, _):
+        assert await jobs[-1].astate() == "Processing"
+    assert (started[-1], "ignored cancellation" in caplog.text) == (20, False)
+    async with app.node(tmp_path, workers=0):
+        assert {await app.job(job.id).astate() for job in jobs[20:]} == {"Enqueued"}
+
+
+async def test_worker_never_runs_more_jobs_than_it_has_slots(app, tmp_path):
+    running, counts = set(), set()
+
+    @app.task(runs_in="trio")
+    async def work(number):
+        running.add(number)
+        counts.add(len(running))
+        await trio.sleep(number % 3 / 1000)
+        running.remove(number)
+
+    async with app.node(tmp_path, workers=3):
+        for job in await app.aenqueue_many([work.call(number) for number in range(200)]):
+            await job.aresult()
+    assert max(counts) == 3
+
+
+@pytest.mark.slow
+async def test_sync_jobs_run_once_although_others_die_or_are_cancelled(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(Path(__file__).parent)
+    short, starts = importlib.import_module("short_functions"), tmp_path / "starts"
+    actions = {50: "die", 51: "die", 90: "hang", 150: "die"}
+    async with short.app.node(tmp_path / "data", workers=2, preload=True):
+        calls = [short.act.call(str(starts), number, actions.get(number, "")) for number in range(200)]
+        jobs = await short.app.aenqueue_many(calls)
+        for number in set(range(200)) - set(actions):
+            assert (await jobs[number].aresult(timeout=120))[:2] == [number, 1]
+        for number in (50, 51, 150):
+            with pytest.raises(JobFailed, match="exit code 7"):
+                await jobs[number].aresult()
+        await wait_until(lambda: "90" in starts.read_text().split(), "the long job runs")
+        await jobs[90].acancel()
+    assert sorted(map(int, starts.read_text().split())) == list(range(200))

@@ -1,0 +1,109 @@
+"""Runs: several jobs that a worker process gets in one message."""
+
+import math
+import threading
+from pathlib import Path
+
+import pytest
+import trio
+
+from quorker.options import ProcessLimits
+from quorker.values.payload import decode_result, encode_call
+from quorker.worker.backlog import Backlog, GrantedJob, Run
+from quorker.worker.child_protocol import ChildCall
+from quorker.worker.children import Done
+from quorker.worker.pool import open_child_pool
+from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_jepsen_like.waiting import wait_until
+
+pytestmark = pytest.mark.trio
+FUNCTIONS = str(Path(__file__).with_name("short_functions.py"))
+
+
+class Slot:
+    """One slot of a worker that holds a prefetched job for each action."""
+
+    def __init__(self, folder, actions):
+        self.file = folder / "starts"
+        self.file.touch()
+        self.backlog = Backlog(1)
+        self.run = Run(self.backlog, lambda: None)
+        self.outcomes, self.lines = [], []
+        for number, action in enumerate(actions):
+            args = encode_call((str(self.file), number, action), {}, bytes_max=1000)
+            grant = JobGrant(f"J{number}", number, "default", "act", args, 1, 0, 0, 1, is_prefetched=True)
+            self.backlog.add([GrantedJob(grant, math.inf, threading.Event(), None)])
+
+    async def one_run(self, pool, timeout=None):
+        job = self.backlog.held.popleft()
+        while job:
+            call = ChildCall("short_functions", FUNCTIONS, "act", 1000, timeout, job.grant)
+            outcome = await pool.run(call, None, lambda notes: self.lines.extend(notes.lines), self.run)
+            self.outcomes.append(
+                decode_result(outcome.result)[0] if isinstance(outcome, Done) else outcome.kind
+            )
+            job = self.run.following and self.run.following.popleft()
+
+    @property
+    def started(self):
+        return [*map(int, self.file.read_text().split())]
+
+    @property
+    def held(self):
+        return [job.grant.token for job in self.backlog.held]
+
+
+@pytest.fixture
+def run_seconds(monkeypatch):
+    return lambda seconds: monkeypatch.setattr("quorker.worker.pool.RUN_SECONDS", seconds)
+
+
+async def test_each_job_has_its_own_outcome_and_only_the_running_one_dies(tmp_path, run_seconds):
+    run_seconds(600)
+    slot = Slot(tmp_path, ["", "fail", "", "die", "", ""])
+    async with open_child_pool(1) as pool:
+        await slot.one_run(pool)
+    assert slot.outcomes == [0, "ValueError", 2, "WorkerProcessDied"]
+    assert (slot.started, slot.held, slot.lines) == ([0, 1, 2, 3], [4, 5], ["line 0", "line 2"])
+
+
+async def test_long_job_delays_neither_earlier_outcomes_nor_later_jobs(tmp_path):
+    slot = Slot(tmp_path, ["", "hang", "", ""])
+
+    async def work():
+        while True:
+            await slot.one_run(pool)
+
+    async with open_child_pool(1) as pool, trio.open_nursery() as nursery:
+        nursery.start_soon(work)
+        await wait_until(
+            lambda: (slot.outcomes, slot.started, slot.held) == ([0], [0, 1], [2, 3]), "the run is cut short"
+        )
+        nursery.cancel_scope.cancel()
+    assert (slot.started, pool.ended) == ([0, 1], {"stopped": 1})
+
+
+async def test_timeout_ends_only_the_job_that_runs(tmp_path, monkeypatch):
+    monkeypatch.setattr("quorker.worker.pool.RUN_TIMEOUT_SECONDS_MIN", 0)
+    slot = Slot(tmp_path, ["hang", "", ""])
+    async with open_child_pool(1) as pool:
+        await slot.one_run(pool, timeout=0.05)
+    assert (slot.outcomes, slot.held) == (["JobTimeout"], [1, 2])
+
+
+async def test_every_job_runs_once_wherever_the_deadline_falls(tmp_path, run_seconds):
+    slot = Slot(tmp_path, [""] * 400)
+    async with open_child_pool(1) as pool:
+        while slot.held:
+            run_seconds(len(slot.held) % 11 / 5000)
+            await slot.one_run(pool)
+    assert slot.outcomes == slot.started == list(range(400))
+
+
+async def test_run_keeps_to_the_limit_on_jobs_per_process(tmp_path, run_seconds, monkeypatch):
+    run_seconds(600)
+    monkeypatch.setattr("quorker.worker.pool.SPREAD", 0)
+    slot = Slot(tmp_path, [""] * 5)
+    async with open_child_pool(1, limits=ProcessLimits(jobs=3)) as pool:
+        await slot.one_run(pool)
+    assert (slot.started, pool.ended) == ([0, 1, 2], {"renewed": 1})

@@ -34,7 +34,7 @@ FURTHER: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
             *("Page", "JobSummary", "JobDetails", "StateEntry", "QueueInfo", "WorkerInfo"),
             *("FetchedJob", "AwaitingJob", "LockInfo", "LimitInfo", "TaskStats", "Percentiles"),
         ),
-        "quorker.batches": ("BatchFacts",),
+        "quorker.batches": ("BatchInfo",),
     },
     "`app.testing()`": {"quorker.testing": ("AppUnderTest", "JobRow", "TestingStopped")},
     "Tests under faults": {

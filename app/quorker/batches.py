@@ -11,7 +11,7 @@ from datetime import datetime
 from itertools import count
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
-from quorker.admin.records import Page, instant, unknown_page
+from quorker.admin.records import instant
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
@@ -29,7 +29,7 @@ from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
 from quorker.options import After
-from quorker.values.checks import Duration, JobState, checked_option, checked_states, timeout_in_seconds
+from quorker.values.checks import Duration, JobState, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -43,7 +43,6 @@ T = TypeVar("T")
 Callbacks: TypeAlias = Callback[Any] | Sequence[Callback[Any]] | None
 """The callbacks of a batch."""
 PAGE_ROWS: Final = 200
-_LIMIT: Final = bounds.whole("limit", 1, 10_000)
 _numbers: Final = count(1)
 
 
@@ -65,7 +64,7 @@ class BatchCounts:
 
 
 @record
-class BatchFacts:
+class BatchInfo:
     """Describes a batch in a list. `ended` is when its last member finished, or None while a member
     is unfinished."""
 
@@ -74,6 +73,9 @@ class BatchFacts:
     created: datetime | None
     ended: datetime | None
     counts: BatchCounts
+
+
+BatchFacts = BatchInfo  # the name in 0.2.0
 
 
 class BatchHandle:
@@ -338,19 +340,11 @@ def _counts(found: Mapping[str, Any]) -> BatchCounts:
     return BatchCounts(*[found[each.name] for each in fields(BatchCounts)])
 
 
-def read_batches(limit: int, after: str) -> Operation[Page[BatchFacts]]:
-    """Return a page of batches, the newest first."""
-    cursor = int(after) if after.isascii() and after.isdigit() else None
-    if after and cursor is None:
-        raise unknown_page(after)
-    page = yield QueryRequest("batches", {"count": checked_option("limit", limit, _LIMIT), "after": cursor})
-    found = [
-        BatchFacts(
-            row["id"], row["name"], instant(row["created_wt"]), instant(row["completed_wt"]), _counts(row)
-        )
-        for row in page["rows"]
-    ]
-    return Page(tuple(found), "" if page["next"] is None else str(page["next"]))
+def batch_info(row: Mapping[str, Any]) -> BatchInfo:
+    """Return the public record for a batch in the store's list."""
+    return BatchInfo(
+        row["id"], row["name"], instant(row["created_wt"]), instant(row["completed_wt"]), _counts(row)
+    )
 
 
 def read_members(batch_id: str, states: Sequence[str]) -> Operation[list[str]]:

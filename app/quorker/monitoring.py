@@ -37,7 +37,7 @@ from quorker.admin.records import (
 from quorker.admin.rows import Row
 from quorker.admin.search import JobSearch, condition, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
-from quorker.batches import BatchFacts, read_batches
+from quorker.batches import BatchInfo, batch_info
 from quorker.client.gateway import StatusRequest
 from quorker.client.operations import Operation, run_async, run_sync
 from quorker.limits import positional
@@ -196,13 +196,15 @@ class Monitoring:
         """Like `awaiting_jobs`, for async code."""
         return await run_async(self._host, _awaiting(limit, after))
 
-    def batches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchFacts]:
+    def batches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchInfo]:
         """Return the batches, newest first, and how their members have ended."""
-        return run_sync(self._host, "app.monitoring.abatches()", read_batches(limit, after))
+        return run_sync(
+            self._host, "app.monitoring.abatches()", _page(batch_info, reads.batches(_limit(limit), after))
+        )
 
-    async def abatches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchFacts]:
+    async def abatches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchInfo]:
         """Like `batches`, for async code."""
-        return await run_async(self._host, read_batches(limit, after))
+        return await run_async(self._host, _page(batch_info, reads.batches(_limit(limit), after)))
 
     def locks(self) -> builtins.list[LockInfo]:
         """Return the locks that are held."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, Final, NamedTuple, TypedDict
 
-from quorker.admin.records import facts, instant
+from quorker.admin.records import from_reply, instant
 from quorker.options import Misfire
 from quorker.retry import MANAGED
 from quorker.runtime.late_imports import cron_rules
@@ -218,7 +218,7 @@ def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
     """Return the record of a row of the store."""
     zone = zone_of(row)
     args, kwargs = call_values(row)
-    return facts(
+    return from_reply(
         RecurringJob,
         row,
         zone,

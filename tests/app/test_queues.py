@@ -1,4 +1,4 @@
-"""Workers for each queue, weights of queues, and paused queues and servers."""
+"""Workers for each queue, weights of queues, and paused queues and workers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from quorker import App, OpenConnection, ServerNotFound
+from quorker import App, OpenConnection, WorkerNotFound
 from quorker.cli.serving import work_text
 from quorker.cli.values import read_queues, read_workers
 from quorker.client.gateway import SubmitEach
@@ -130,7 +130,7 @@ async def test_queues_with_weights_are_served_in_proportion(app: App, memory: Me
 
 
 @pytest.mark.trio
-async def test_paused_server_takes_no_new_jobs(app: App, memory: MemoryStore) -> None:
+async def test_paused_worker_takes_no_new_jobs(app: App, memory: MemoryStore) -> None:
     go_on = trio.Event()
 
     @app.task
@@ -140,20 +140,20 @@ async def test_paused_server_takes_no_new_jobs(app: App, memory: MemoryStore) ->
     async with attach(app, memory.connect("node-1"), WorkerSettings(2, None, 1.0)):
         first = await wait.aenqueue()
         await wait_all_tasks_blocked()
-        assert await app.servers.apause("node-1", reason="new kernel", author="ann")
+        assert await app.workers.apause("node-1", reason="new kernel", author="ann")
         second = await wait.aenqueue()
         go_on.set()
         await first.aresult()
         await wait_all_tasks_blocked()
         assert await second.astate() == "Enqueued"
-        (server,) = await app.servers.alist()
-        assert (server.name, server.slots, server.running) == ("node-1", 2, 0)
-        assert (server.paused, server.reason, server.author) == (True, "new kernel", "ann")
-        assert await app.servers.aresume("node-1")
+        (worker,) = await app.workers.alist()
+        assert (worker.name, worker.slots, worker.running) == ("node-1", 2, 0)
+        assert (worker.paused, worker.reason, worker.author) == (True, "new kernel", "ann")
+        assert await app.workers.aresume("node-1")
         await second.aresult()
-        assert not await app.servers.aresume("node-1")
-        with pytest.raises(ServerNotFound, match="no worker node-7 in this cluster"):
-            await app.servers.apause("node-7")
+        assert not await app.workers.aresume("node-1")
+        with pytest.raises(WorkerNotFound, match="no worker node-7 in this cluster"):
+            await app.workers.apause("node-7")
 
 
 @pytest.mark.trio
@@ -225,9 +225,9 @@ async def test_queue_is_purged_from_async_code_and_worker_processes(app: App, me
     assert answer == ["value", [False, False, False, None]]
 
 
-def test_servers_are_paused_in_plain_code(app: App) -> None:
+def test_workers_are_paused_in_plain_code(app: App) -> None:
     with app.testing():
-        assert app.servers.list() == []
-        assert app.servers.pause("testing")
-        assert not app.servers.pause("testing", reason="again")
-        assert app.servers.resume("testing")
+        assert app.workers.list() == []
+        assert app.workers.pause("testing")
+        assert not app.workers.pause("testing", reason="again")
+        assert app.workers.resume("testing")

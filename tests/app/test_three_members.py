@@ -343,11 +343,11 @@ def test_queues_are_served_by_weight_unless_the_server_is_paused() -> None:
     with app.connect(ADDRESSES[2], workers=1, queues={"often": 3, "seldom": 1}):
         heard = hear(8)
         assert sum(word.startswith("often") for word in heard[:4]) == 3
-        (server,) = [each for each in app.servers.list() if "often" in each.queues]
-        app.servers.pause(server.name, reason="new kernel")
+        (server,) = [each for each in app.workers.list() if "often" in each.queues]
+        app.workers.pause(server.name, reason="new kernel")
         job = say.using(queue="often").enqueue("later")
         assert job.state() == "Enqueued"
-        app.servers.resume(server.name)
+        app.workers.resume(server.name)
         assert hear() == ["later"]
 
 

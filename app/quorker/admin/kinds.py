@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorker.errors import BatchNotFound, JobNotFound, RecurringNotFound, ServerNotFound
+from quorker.errors import BatchNotFound, JobNotFound, RecurringNotFound, WorkerNotFound
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
@@ -50,7 +50,7 @@ JOB: Final = Kind(
     hint="it was never enqueued here, or it has expired",
 )
 QUEUE: Final = Kind(noun="queue", command="queue", path="/queues", check=bounds.QUEUE)
-WORKER: Final = Kind(noun="worker", command="workers", path="/workers", missing=ServerNotFound)
+WORKER: Final = Kind(noun="worker", command="workers", path="/workers", missing=WorkerNotFound)
 BATCH: Final = Kind(
     noun="batch", command="batch", path="/batches", check=bounds.BATCH_ID, missing=BatchNotFound
 )

@@ -29,7 +29,7 @@ def instant(wall_ms: int | None, zone: tzinfo = UTC) -> datetime | None:
     return datetime.fromtimestamp(min(max(0, wall_ms), LAST_INSTANT_MS) / 1000, zone) if wall_ms else None
 
 
-def facts(kind: type[T], row: Mapping[str, Any], zone: tzinfo = UTC, **given: Any) -> T:
+def from_reply(kind: type[T], row: Mapping[str, Any], zone: tzinfo = UTC, **given: Any) -> T:
     """Return a record with the fields in `given`, and with its other fields taken from the reply by
     name.
 
@@ -117,7 +117,7 @@ class JobSummary:
 
 def job_summary(row: Mapping[str, Any]) -> JobSummary:
     args, kwargs = call_values(row)
-    return facts(
+    return from_reply(
         JobSummary,
         row,
         state=row["state"] or "",
@@ -164,11 +164,11 @@ class JobDetails:
 def job_details(found: Mapping[str, Any]) -> JobDetails:
     """Return the record from a reply to `job_details`."""
     lease, parent = found["lease"], found["parent"]
-    return facts(
+    return from_reply(
         JobDetails,
         found,
         summary=job_summary(found),
-        history=tuple([facts(StateEntry, each, state=each["name"]) for each in found["history"]]),
+        history=tuple([from_reply(StateEntry, each, state=each["name"]) for each in found["history"]]),
         worker=lease["worker"] if lease else "",
         token=lease["token"] if lease else 0,
         parent=parent["id"] if parent else "",
@@ -217,7 +217,7 @@ class FetchedJob:
 
 
 def fetched_job(row: Mapping[str, Any]) -> FetchedJob:
-    return facts(FetchedJob, row["lease"], job=job_summary(row))
+    return from_reply(FetchedJob, row["lease"], job=job_summary(row))
 
 
 @record
@@ -280,12 +280,12 @@ class JobLog:
 def job_progress(found: Mapping[str, Any]) -> Progress | None:
     """Return the record from a reply to `job_journal`."""
     progress = found["progress"]
-    return None if progress is None else facts(Progress, progress)
+    return None if progress is None else from_reply(Progress, progress)
 
 
 def job_log(found: Mapping[str, Any]) -> JobLog:
     """Return the record from a reply to `job_journal`."""
-    return facts(JobLog, found, lines=tuple([facts(LogLine, line) for line in found["lines"]]))
+    return from_reply(JobLog, found, lines=tuple([from_reply(LogLine, line) for line in found["lines"]]))
 
 
 # ---------------------------------------- queues, locks, workers, tasks
@@ -308,7 +308,7 @@ class QueueInfo:
 
 
 def queue_info(row: Mapping[str, Any]) -> QueueInfo:
-    return facts(
+    return from_reply(
         QueueInfo,
         row,
         waiting=row["length"],
@@ -333,7 +333,7 @@ class LockInfo:
 
 
 def lock_info(row: Mapping[str, Any]) -> LockInfo:
-    return facts(
+    return from_reply(
         LockInfo,
         row,
         name=row["resource"],
@@ -353,7 +353,7 @@ class LimitInfo:
 
 
 def limit_info(row: Mapping[str, Any]) -> LimitInfo:
-    return facts(LimitInfo, row, running=row["holders"], next_start=instant(row["next_wt"]))
+    return from_reply(LimitInfo, row, running=row["holders"], next_start=instant(row["next_wt"]))
 
 
 @record
@@ -380,7 +380,7 @@ class WorkerInfo:
 
 def worker_info(row: WorkerRow) -> WorkerInfo:
     pause = row.pause
-    return facts(
+    return from_reply(
         WorkerInfo,
         row.reply,
         running=row.busy,
@@ -419,7 +419,7 @@ class TaskStats:
 
 def task_stats(row: Mapping[str, Any]) -> TaskStats:
     latency, duration = _percentiles(row["latency_ms"]), _percentiles(row["duration_ms"])
-    return facts(TaskStats, row, latency=latency, duration=duration)
+    return from_reply(TaskStats, row, latency=latency, duration=duration)
 
 
 def _percentiles(found: Mapping[str, int] | None) -> Percentiles | None:

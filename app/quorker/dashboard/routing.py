@@ -22,8 +22,8 @@ from quorker.errors import (
     JobNotFound,
     NotApplied,
     RecurringNotFound,
-    ServerNotFound,
     Unknown,
+    WorkerNotFound,
 )
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_transport.connection import Connection
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 ERRORS: Final[tuple[tuple[type[Exception], int, str], ...]] = (
     (InvalidInput, 400, "invalid"),
-    *((kind, 404, "not_found") for kind in (JobNotFound, RecurringNotFound, ServerNotFound, BatchNotFound)),
+    *((kind, 404, "not_found") for kind in (JobNotFound, RecurringNotFound, WorkerNotFound, BatchNotFound)),
     (Rejected, 409, "rejected"),
     (Busy, 503, "busy"),
     (NotApplied, 503, "not_applied"),

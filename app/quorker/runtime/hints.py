@@ -11,7 +11,7 @@ _INSTEAD: Final = {
     "autodiscover_tasks": 'App(..., imports=["shop.tasks"])',
     **dict.fromkeys(("conf", "config_from_object"), "options of App, app.node and app.connect"),
     **dict.fromkeys(("add_periodic_task", "on_after_configure", "on_after_finalize"), _RECURRING),
-    "control": "app.servers, app.queues or job.cancel()",
+    "control": "app.workers, app.queues or job.cancel()",
     "worker_main": "`quorker worker MODULE:app` in a shell",
 }
 

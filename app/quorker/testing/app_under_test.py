@@ -9,7 +9,7 @@ from typing import Any, Final, Self, TypedDict, Unpack
 import trio
 from trio.testing import MockClock
 
-from quorker.admin.records import facts
+from quorker.admin.records import from_reply
 from quorker.client.gateway import async_library, refuse_blocking
 from quorker.connection_context import Attachable
 from quorker.options import known_options
@@ -241,7 +241,7 @@ def _job_row(details: dict[str, Any]) -> JobRow:
     args, kwargs = decode_call(details["args"]) if details["args"] else ([], {})
     # The failure that caused a retry is in the history, before the next state.
     failures = [state["data"] for state in details["history"] if "error_type" in state["data"]]
-    return facts(
+    return from_reply(
         JobRow,
         {"message": "", "trace": "", "error_type": "", **details, **(failures[0] if failures else {})},
         args=tuple(args),

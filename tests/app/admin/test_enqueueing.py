@@ -1,4 +1,4 @@
-"""Enqueueing by name refuses a task only if all servers announced their tasks and none has it."""
+"""Enqueueing by name refuses a task only if all workers announced their tasks and none has it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SEND, BOTH, SILENT = ("send",), ("report", "send"), ()
 
 
 @pytest.mark.parametrize(
-    ("told", "known"),
+    ("announced", "known"),
     [
         ((SEND, SILENT), True),
         ((BOTH, SEND), True),
@@ -30,8 +30,8 @@ SEND, BOTH, SILENT = ("send",), ("report", "send"), ()
         ((("x",), SILENT), False),
     ],
 )
-def test_task_is_known_when_one_server_has_it(told: tuple[tuple[str, ...], ...], known: bool) -> None:
-    assert is_among("send", told) is known
+def test_task_is_known_when_one_worker_has_it(announced: tuple[tuple[str, ...], ...], known: bool) -> None:
+    assert is_among("send", announced) is known
 
 
 @pytest.mark.parametrize(
@@ -53,14 +53,14 @@ async def nothing() -> None:
 
 
 @pytest.mark.trio
-async def test_servers_tell_their_tasks(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_workers_announce_their_tasks(app: App, memory: MemoryStore, serve: Serve) -> None:
     app.task(name="mail.send")(nothing)
     asking = memory.connect()
-    assert not await run(asking, is_known("nope")), "there is no server"
+    assert not await run(asking, is_known("nope")), "there is no worker"
     async with serve(app):
-        (server,) = await app.servers.alist()
-        assert server.tasks == ("mail.send",)
-        assert (await app.monitoring.astatistics())["servers"] == 1, "the one that asks takes no jobs"
+        (worker,) = await app.workers.alist()
+        assert worker.tasks == ("mail.send",)
+        assert (await app.monitoring.astatistics())["workers"] == 1, "the one that asks takes no jobs"
         assert await run(asking, is_known("mail.send"))
         with pytest.raises(InvalidInput, match=r"Did you mean 'mail\.send'"):
             await run(asking, is_known("mail.sent"))
@@ -69,19 +69,19 @@ async def test_servers_tell_their_tasks(app: App, memory: MemoryStore, serve: Se
 
 
 @pytest.mark.trio
-async def test_server_with_too_many_tasks_tells_none(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_worker_with_too_many_tasks_announces_none(app: App, memory: MemoryStore, serve: Serve) -> None:
     for number in range(bounds.TASK_NAMES_MAX + 1):
         app.task(name=f"t{number}")(nothing)
     async with serve(app):
-        (server,) = await app.servers.alist()
-        assert (server.slots > 0, server.tasks) == (True, ())
+        (worker,) = await app.workers.alist()
+        assert (worker.slots > 0, worker.tasks) == (True, ())
         assert not await run(memory.connect(), is_known("nope"))
         (job,) = await app.aenqueue_many([app.tasks["t7"].call()])
         assert await job.aresult() is None
 
 
 def test_unknown_task_fails_with_similar_names(app: App, quorker: AppUnderTest) -> None:
-    """In a test, no other server will come and have it."""
+    """In a test, no other worker will come and have it."""
 
     @app.task
     def send_welcome() -> None: ...

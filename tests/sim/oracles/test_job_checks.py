@@ -143,7 +143,7 @@ def test_stores_and_snapshots_that_differ_are_rejected(log):
 
 
 def test_store_that_contradicts_its_records_is_rejected(log):
-    log.store.bytes += 1
+    log.store.jobs._bytes += 1
     rejects("store invariant", lambda: log.jobs.look_inside(1, log.store))
 
 

@@ -29,6 +29,7 @@ from quorker_core.jobs.tables.records import Job, StateRecord, index_of, job_id_
 from quorker_core.jobs.tables.table import FIRST_WEIGHTS, Row, without_defaults
 
 _codec: Any = msgpack
+_EMPTY: Final[Row] = ()
 LAST_OF_HISTORY: Final = -1
 
 
@@ -52,7 +53,10 @@ def _encode_current(job: Job) -> int | StateRecord | None:
     current, history = job.current, job.history
     if history and history[-1] is current:
         return LAST_OF_HISTORY
-    return next((at for at, each in enumerate(history) if each is current), current)
+    for at, record in enumerate(history):
+        if record is current:
+            return at
+    return current
 
 
 def _decode_current(stored: Any, history: tuple[StateRecord, ...]) -> StateRecord | None:
@@ -116,17 +120,11 @@ def pack_bodies(jobs: Iterable[Job]) -> Iterator[bytes]:
     for job in jobs:
         states: list[Row] = []
         for record in job.history:
-            data = dict(record.data)
-            layout = record.name, tuple(data)
-            after_ms = record.at_wt - job.created_wt
+            data = sum(record.data, _EMPTY)  # keys and values in turn
+            layout = record.name, data[::2]
+            number = _LAYOUT_NUMBERS.get(layout, layout)
             states.append(
-                (
-                    _LAYOUT_NUMBERS.get(layout, layout),
-                    record.reason,
-                    after_ms,
-                    record.log_index,
-                    *data.values(),
-                )
+                (number, record.reason, record.at_wt - job.created_wt, record.log_index, data[1::2])
             )
         yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), states))
 
@@ -141,9 +139,9 @@ def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     if spec.start is not None:
         spec = spec._replace(start=StartRules(*spec.start))
     history: tuple[StateRecord, ...] = ()
-    for layout, reason, after_ms, log_index, *values in states:
+    for layout, reason, after_ms, log_index, values in states:
         name, keys = _LAYOUTS[layout] if type(layout) is int else layout
-        data = tuple(zip(keys, values, strict=True)) if keys else ()
+        data = tuple(zip(keys, values)) if keys else ()  # noqa: B905  a keyword doubles the time
         history += (new_tuple(StateRecord, (name, reason, fields[_CREATED_WT] + after_ms, data, log_index)),)
     job: Job = new_tuple(
         Job, _in_job_order((job_id, spec, created, _decode_current(current, history), history, *fields))

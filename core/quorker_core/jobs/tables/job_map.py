@@ -16,7 +16,6 @@ from typing import Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
-from quorker_core.frozen import new_tuple
 from quorker_core.jobs.ordered import PackedRows
 from quorker_core.jobs.tables.job_formats import (
     options_from_row,
@@ -29,6 +28,7 @@ from quorker_core.jobs.tables.records import Job, job_id_of, number_of
 from quorker_core.jobs.tables.table import Row
 
 _codec: Any = msgpack
+_TOKEN: Final = attrgetter("token")
 _CREATED: Final = attrgetter("created")
 OPTION_SETS_MAX: Final = 4096
 """How many different sets of options are shared. Further sets are stored with each job."""
@@ -129,7 +129,9 @@ class JobMap(MutableMapping[str, Job]):
         recent, numbered, named = self.recent.copy(), self._numbered.copy(), self._named.copy()
 
         def visible(rows: Iterable[tuple[str, bytes]]) -> Iterator[Job | PackedJob]:
-            return (self._open(job_id, data) for job_id, data in rows if job_id not in recent)
+            return (
+                PackedJob._make(self._open(job_id, data)) for job_id, data in rows if job_id not in recent
+            )
 
         return lambda: merge(
             sorted(recent.values(), key=_CREATED),
@@ -146,7 +148,7 @@ class JobMap(MutableMapping[str, Job]):
 
     def _pack(self, known_bodies: Mapping[str, bytes]) -> None:
         """Pack the recent jobs that do not run. `known_bodies` has either none of them or all."""
-        jobs = [job for _, job in sorted(self.recent.items()) if not job.token]
+        jobs = sorted(filterfalse(_TOKEN, self.recent.values()), key=_CREATED)
         bodies = [known_bodies[job.id] for job in jobs] if known_bodies else pack_bodies(jobs)
         pack = _codec.Packer().pack
         numbered: dict[int, bytes] = {}
@@ -159,7 +161,7 @@ class JobMap(MutableMapping[str, Job]):
             else:
                 numbered[number_of(job.id)] = data
         self._numbered.extend([*numbered], [*numbered.values()])
-        self.recent = {job_id: job for job_id, job in self.recent.items() if job.token}
+        self.recent = {job.id: job for job in filter(_TOKEN, self.recent.values())}
 
     def _share(self, options: Row) -> int | Row:
         """Return a number for a new set of options, or the options if there are too many sets."""
@@ -169,8 +171,8 @@ class JobMap(MutableMapping[str, Job]):
         self._option_sets.append(options)
         return number
 
-    def _open(self, job_id: str, data: bytes) -> PackedJob:
+    def _open(self, job_id: str, data: bytes) -> tuple[str, Row, int, bytes]:
+        """Return the fields of a `PackedJob`."""
         reference, created, body = _codec.unpackb(data, use_list=False)
         options = self._option_sets[reference] if type(reference) is int else options_from_row(reference)
-        packed: PackedJob = new_tuple(PackedJob, (job_id, options, created, body))
-        return packed
+        return job_id, options, created, body

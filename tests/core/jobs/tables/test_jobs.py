@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import tracemalloc
 from dataclasses import replace
+from functools import cache
+from weakref import ref
 
 import pytest
 from hypothesis import given, settings
@@ -133,6 +135,67 @@ def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored:
     (small, few), (large, many) = measure(2), measure(8)
     assert large - small < 3000 * bytes_max
     assert many - few < 500
+
+
+OPTIONS = {
+    "none": lambda n: {},
+    "usual": lambda n: {
+        "timeout_ms": 30_000,
+        "retry": c.RetryPolicy(3),
+        "headers": (("traceparent", f"{n:55}"),),
+    },
+    "delayed": lambda n: {"delay_ms": 60_000 + n},
+    "unique": lambda n: {"unique_key": f"order:{n}"},
+    "limited": lambda n: {"start": c.StartRules("shop", 500)},
+    "tagged": lambda n: {"tags": ("mail", "shop")},
+    "chained": lambda n: {"parent_id": f"#{n % 256 - 1}" if n % 256 else ""},
+    "large": lambda n: {"args": b"x" * 5000},
+}
+
+
+@cache
+def bytes_per_job(kind: str, slots: int) -> tuple[float, float]:
+    """Return the allocated and the counted bytes of a job. With slots, the jobs have succeeded."""
+    lone, sizes = LoneStore(careful=False), []
+    worker = lone.worker(slots=slots, name="web-3.example:4711:9f2c01ab")
+    tracemalloc.start()
+    for first in range(0, 1024, 256):
+        jobs = [NewJob("shop.send", b"x" * 200)._replace(**OPTIONS[kind](first + n)) for n in range(256)]
+        lone.enqueue(*jobs)
+        if tokens := tuple(each.token for each in lone.take_grants()):
+            lone.do(c.CompleteJobs(tokens, (b"done",) * len(tokens)), worker)
+        lone.store.jobs.pack()
+        gc.collect()  # also empties the free lists of tuples
+        sizes.append((tracemalloc.get_traced_memory()[0], lone.store.state_bytes))
+    tracemalloc.stop()
+    return (sizes[3][0] - sizes[1][0]) / 512, (sizes[3][1] - sizes[1][1]) / 512
+
+
+@pytest.mark.parametrize(("kind", "slots"), [*[(kind, 0) for kind in OPTIONS], ("none", 256), ("usual", 256)])
+def test_counted_bytes_match_the_allocated_memory(kind: str, slots: int) -> None:
+    allocated, counted = bytes_per_job(kind, slots)
+    assert counted == pytest.approx(allocated, rel=0.25)
+
+
+@pytest.mark.parametrize("slots", [0, 256], ids=["waiting", "succeeded"])
+def test_timeout_retry_and_header_need_little_memory(slots: int) -> None:
+    assert bytes_per_job("usual", slots)[0] < 1.2 * bytes_per_job("none", slots)[0]
+
+
+def test_jobs_of_an_earlier_level_free_as_many_bytes_as_they_took() -> None:
+    lone = LoneStore(Limits(succeeded_ttl_ms=1, history_max=2), level=4)
+    lone.enqueue(NewJob("send"), NewJob("send", **OPTIONS["usual"](1)))
+    lone.raise_level(NEWEST)
+    worker = lone.worker(slots=2)
+    lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
+    lone.pass_time(1)
+    assert (len(lone.store.jobs), lone.store.jobs.size()) == (0, 0)
+
+
+def test_replaced_store_is_freed_without_the_garbage_collector() -> None:
+    """Members freeze the collector, and replace their store when they receive a snapshot."""
+    jobs = ref(JobStore.restore(LoneStore().store.snapshot().chunks()).jobs)
+    assert jobs() is None
 
 
 @given(st.integers(0, 2**63 - 3000), st.integers(0, 2100))

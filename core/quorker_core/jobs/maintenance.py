@@ -1,5 +1,4 @@
-"""What time leads to: due jobs, expired records, lost leases; and what of it the leader should
-propose now.
+"""Handles the passing of time: due jobs, expired records and overdue leases.
 
 Everything is checked again when it is applied, as members never act on their own clocks. An idle
 store has nothing due, so an idle cluster writes nothing.
@@ -42,7 +41,7 @@ _INSTANT: Final = itemgetter(0)
 
 @handles(ExpireRecords)
 def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
-    """Value: how many records ended."""
+    """Remove expired records of all tables, and reply with their number."""
     limit = tables.limits.piece
     evicted, orphans = evict_jobs(tables, limit)
     others = sum(table.expire_due(tables.lt, limit) for table in tables.all_tables)
@@ -54,7 +53,8 @@ def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
 
 
 def maintain(tables: Tables, command: Maintain) -> tuple[int, int, int, int, int, int]:
-    """Value: (jobs evicted, orphans, leases reclaimed, locks, collections, queues dropped)."""
+    """Remove what has expired. Return the numbers of evicted jobs, their queue entries, reclaimed
+    leases, locks, collection keys and dropped queues."""
     limit = tables.limits.piece
     evicted, orphans = evict_jobs(tables, limit)
     tables.unique_keys.expire_due(tables.lt, limit)
@@ -65,7 +65,8 @@ def maintain(tables: Tables, command: Maintain) -> tuple[int, int, int, int, int
 
 
 def _reclaim_fetched(tables: Tables, invisibility_ms: int, limit: int) -> int:
-    """Leases that were not renewed in time; newest first, so that the oldest ends at the head."""
+    """Reclaim leases that were not renewed in time, newest first, so that the oldest job ends up at
+    the head of its queue."""
     stale: list[int] = []
     for token in tables.leases.fetched:
         if tables.leases[token].since_lt + invisibility_ms > tables.lt or len(stale) >= limit:
@@ -87,7 +88,8 @@ def _time_out(tables: Tables, limit: int) -> int:
 def due_commands(
     tables: Tables, wanted: Limits | None, lt: int, wt: int, *, has_space: bool = True
 ) -> list[Wire]:
-    """Commands that the leader should propose now, in wire form; each does a bounded piece."""
+    """Return the commands that the leader should propose now. Each does a bounded amount of
+    work."""
     lt = max(lt, tables.lt)
     found: list[Wire] = []
     limits = _limits_to_set(tables, wanted)
@@ -120,7 +122,8 @@ def due_commands(
 
 
 def _limits_to_set(tables: Tables, wanted: Limits | None) -> Limits | None:
-    """Those that this leader wants, as far as the level knows them; None if they hold."""
+    """Return the limits that this leader wants, as far as the level knows them, or None if they
+    already apply."""
     if wanted is None:
         return None
     now = tables.limits
@@ -131,7 +134,8 @@ def _limits_to_set(tables: Tables, wanted: Limits | None) -> Limits | None:
 def next_due(
     tables: Tables, wanted: Limits | None, *, has_space: bool = True
 ) -> tuple[int | None, int | None]:
-    """(log time, wall time) at which something is due at the earliest; None where nothing waits."""
+    """Return (log time, wall time) at which something is due at the earliest; None where nothing
+    waits."""
     due_wt = _earliest(next_start(tables), next_slot_due(tables) if has_space else None)
     if tables.unresolved or tables.queues.to_dispatch or _limits_to_set(tables, wanted) is not None:
         return tables.lt, due_wt
@@ -150,7 +154,7 @@ def _earliest(*instants: int | None) -> int | None:
 
 
 def _next_lease(tables: Tables) -> int | None:
-    """When a lease that must be renewed or reported is overdue."""
+    """Return when a lease that must be renewed or reported is overdue."""
     instants: list[int] = []
     if tables.leases.fetched:
         instants.append(
@@ -163,7 +167,7 @@ def _next_lease(tables: Tables) -> int | None:
 
 
 def next_retention(tables: Tables) -> int | None:
-    """The earliest log time at which something ends, or None."""
+    """Return the earliest log time at which something ends, or None."""
     return _earliest(*[table.next_expiry() for table in tables.all_tables])
 
 
@@ -210,7 +214,7 @@ def evict_batches(tables: Tables, limit: int) -> int:
 
 
 def next_start(tables: Tables) -> int | None:
-    """The earliest wall time (ms) at which a scheduled job is due or a waiting one late, or
+    """Return the earliest wall time (ms) at which a scheduled job is due or a waiting one late, or
     None."""
     firsts = (tables.index.schedule.head, tables.start_by.timers.head)
     return min(map(_INSTANT, filter(None, firsts)), default=None)
@@ -218,7 +222,8 @@ def next_start(tables: Tables) -> int | None:
 
 @handles(ReleaseDue)
 def release_due(tables: Tables, command: ReleaseDue) -> Reply:
-    """Value: how many jobs moved. The times of this entry decide, which no submitter can set."""
+    """Enqueue due jobs and delete late ones, by the times of this entry. Reply with their
+    number."""
     limit = tables.limits.piece
     expired = expire_late(tables, limit)
     rows = tables.index.schedule.page(0, limit)

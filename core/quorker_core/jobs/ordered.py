@@ -77,7 +77,7 @@ class OrderedRows(Generic[RowT]):
         self.head = self._buckets[0][0] if self._buckets else None
 
     def since(self, low: RowT) -> Iterator[RowT]:
-        """Rows >= `low`, ascending."""
+        """Yield rows >= `low`, ascending."""
         at = bisect_left(self._last, low)
         if at == len(self._buckets):
             return
@@ -86,7 +86,7 @@ class OrderedRows(Generic[RowT]):
             yield from bucket
 
     def page(self, start: int, stop: int) -> list[RowT]:
-        """Rows of rank `start` (inclusive, >= 0) to `stop` (exclusive), ascending."""
+        """Return rows of rank `start` (inclusive, >= 0) to `stop` (exclusive), ascending."""
         found: list[RowT] = []
         for bucket in self._buckets:
             if stop <= 0:
@@ -163,12 +163,12 @@ class ExpiryIndex:
         return first[0] if first else None
 
     def due(self, lt: int, limit: int) -> list[tuple[int, str]]:
-        """Up to `limit` (kind, key) with an instant <= `lt`, earliest first. Costs what it
+        """Return up to `limit` (kind, key) with an instant <= `lt`, earliest first. Costs what it
         returns."""
         return [(kind, key) for at, kind, key in self._rows.page(0, limit) if at <= lt]
 
     def freeze(self) -> dict[tuple[int, str], int]:
-        """An instant copy."""
+        """Return an instant copy."""
         return self.instants.copy()
 
 
@@ -231,7 +231,7 @@ class Numbered(Generic[ItemT]):
             self._split(at, offset == CHUNK_ITEMS_MAX)
 
     def extend(self, added: Sequence[int], more: Sequence[ItemT]) -> None:
-        """`put` for many, whose numbers ascend. Those behind all others cost next to nothing."""
+        """Put many items whose numbers ascend. This is fastest if they come after all others."""
         last, items = self._numbers[-1], self._items[-1]
         fits = added and last and last[-1] < added[0] and len(last) + len(added) <= CHUNK_ITEMS_MAX
         if fits and isinstance(items, list):  # nearly always
@@ -257,7 +257,7 @@ class Numbered(Generic[ItemT]):
             start = end
 
     def _own(self, at: int) -> tuple[array[int], list[ItemT]]:
-        """A chunk that is about to change."""
+        """Return a chunk that may be changed, after copying it if it is shared."""
         items = self._items[at]
         if not isinstance(items, list):
             items = self._items[at] = list(items)
@@ -300,21 +300,22 @@ class Numbered(Generic[ItemT]):
         return (self._numbers[0][0], self._items[0][0]) if self.size else None
 
     def pop_first(self) -> tuple[int, ItemT]:
-        """Take out the first; there is one (the caller knows)."""
+        """Remove and return the first item, which must exist."""
         first = self._numbers[0][0], self._items[0][0]
         self._drop(0, 0, 1)
         return first
 
     def head(self, most: int) -> Iterator[tuple[int, ItemT]]:
-        """Some of the first ones."""
+        """Yield up to `most` items from the first chunk."""
         return islice(zip(self._numbers[0], self._items[0], strict=False), most)
 
     def drop_head(self, count: int) -> None:
-        """Take out so many of those that `head` gave."""
+        """Remove the first `count` of the items that `head` yielded."""
         self._drop(0, 0, count)
 
     def page(self, start: int, stop: int, newest_first: bool = False) -> list[ItemT]:
-        """Items of rank `start` (inclusive, >= 0) to `stop` (exclusive), from the given end."""
+        """Return items of rank `start` (inclusive, >= 0) to `stop` (exclusive), from the given
+        end."""
         found: list[ItemT] = []
         for items in reversed(self._items) if newest_first else self._items:
             if stop <= 0:
@@ -327,13 +328,13 @@ class Numbered(Generic[ItemT]):
         return found
 
     def after(self, number: int) -> Iterator[tuple[int, ItemT]]:
-        """Ascending from the first number above `number`: a cursor that survives changes."""
+        """Yield the items above `number`, ascending. A number is a cursor that survives changes."""
         for at in range(bisect_right(self._starts, number) - 1, len(self._items)):
             offset = bisect_right(self._numbers[at], number)
             yield from zip(self._numbers[at][offset:], self._items[at][offset:], strict=True)
 
     def before(self, number: int) -> Iterator[tuple[int, ItemT]]:
-        """Descending from the last number below `number`."""
+        """Yield the items below `number`, descending."""
         for at in reversed(range(bisect_right(self._starts, number))):
             offset = bisect_left(self._numbers[at], number)
             yield from zip(self._numbers[at][:offset][::-1], self._items[at][:offset][::-1], strict=True)

@@ -51,8 +51,7 @@ class SnapshotView(NamedTuple):
         return chain([self.head], chain.from_iterable(rows() for rows in self.tables), [self.end])
 
     def chunks(self, limit_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
-        """The canonical bytes in pieces of `limit_bytes` (the last may be shorter), encoded
-        lazily."""
+        """Yield the canonical bytes in chunks of `limit_bytes`. The last chunk may be shorter."""
         pack = _codec.Packer().pack
         seen, rows = sha256(), 0
         buffer = bytearray()
@@ -121,7 +120,7 @@ def _restore_head(tables: Tables, row: Row) -> None:
 
 
 def level_of(begin: bytes) -> int:
-    """The level of a snapshot, from its first bytes; 0 if they are not those of one."""
+    """Return the level of a snapshot, from its first bytes; 0 if they are not those of one."""
     unpacker = _codec.Unpacker(use_list=False)
     unpacker.feed(begin)
     try:
@@ -131,7 +130,7 @@ def level_of(begin: bytes) -> int:
 
 
 def _read_head(found: Any) -> tuple[int, Row]:
-    """The level, and what follows it."""
+    """Return the level of a snapshot and the remaining fields of its first row."""
     row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # of anything
     if row[:1] != (FORMAT,):
         raise BadSnapshot("it does not begin as a snapshot of the job store")
@@ -143,7 +142,7 @@ def _read_head(found: Any) -> tuple[int, Row]:
 
 
 def _verified(chunks: Iterable[bytes]) -> Iterator[Any]:
-    """The rows; raises at the end when the footer does not prove them."""
+    """Yield the rows, and raise `BadSnapshot` at the end if the footer does not match them."""
     unpacker = _codec.Unpacker(
         use_list=False,
         strict_map_key=False,

@@ -16,7 +16,8 @@ AnyBatchId: TypeAlias = Annotated[str, bounds.text("batch id", 1, 64)]
 
 
 def batch(tables: Tables, batch_id: AnyBatchId) -> Fields | None:
-    """How far a batch is; None for an unknown one. The `state` of an evicted callback is None."""
+    """Return the progress of a batch, or None if it is unknown. An evicted callback has the state
+    None."""
     found = tables.batches.get(batch_id)
     if found is None:
         return None
@@ -41,7 +42,7 @@ def _callback_fields(tables: Tables, job_id: str) -> Fields:
 
 
 def batches(tables: Tables, page: Page) -> Fields:
-    """Batches in order of creation. A page: {rows, next, total}."""
+    """Return a page {rows, next, total} of batches, in order of creation."""
     found = [tables.batches[batch_id] for batch_id in page.ids_in(tables.batches.by_creation)]
     is_full = found and len(found) == page.rows
     return {
@@ -52,15 +53,15 @@ def batches(tables: Tables, page: Page) -> Fields:
 
 
 def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: Page) -> Fields:
-    """The members that are still stored, in order of creation. A page as for a state."""
+    """Return a page of the members that are still stored, in order of creation."""
     return page_by_creation(tables, tables.index.batches.get(batch_id), page)
 
 
 def batch_graph(
     tables: Tables, batch_id: AnyBatchId, count: Annotated[int, bounds.whole("count", 1, 1000)] = 100
 ) -> list[Fields]:
-    """The first `count` members in order of creation, then at most as many jobs that wait for one
-    of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
+    """Return the first `count` members in order of creation, then at most as many jobs that wait
+    for one of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
     members = Page(count=count, newest_first=False).ids_in(tables.index.batches.get(batch_id) or Timeline())
     known = set(members)
     children = (child for member in members for child in tables.index.children.get(member, ()))

@@ -33,12 +33,13 @@ QUERIES: Final[dict[str, Query]] = {
 
 
 def run(tables: Tables, name: object, arguments: object) -> Any:
-    """The value of a query. Raises only `QueryError`, for an unknown name or bad arguments."""
+    """Return the value of a query. Raises only `QueryError`, for an unknown name or bad
+    arguments."""
     return form.run(tables, _query(name), arguments)
 
 
 def check(name: object, arguments: object) -> None:
-    """Raises `QueryError` where `run` would for the arguments alone; saves asking."""
+    """Raise `QueryError` for an unknown name or bad arguments, without needing a store."""
     form.checked_arguments(_query(name), arguments)
 
 

@@ -25,23 +25,23 @@ Keys: TypeAlias = Annotated[
 
 
 def set_items(tables: Tables, key: Key) -> list[str]:
-    """Every value, in order of score."""
+    """Return every value, in order of score."""
     return set_range(tables, key, 0, bounds.INT64_MAX)
 
 
 def set_range(tables: Tables, key: Key, first: Rank, last: Rank) -> list[str]:
-    """Values by rank, in order of score, then value."""
+    """Return values by rank, in order of score, then value."""
     return [value for _, value in tables.collections.sets.page(key, max(first, 0), last + 1)]
 
 
 def set_scores(tables: Tables, key: Key, first: Rank, last: Rank) -> list[tuple[str, float]]:
-    """(value, score) by rank."""
+    """Return (value, score) by rank."""
     page = tables.collections.sets.page(key, max(first, 0), last + 1)
     return [(value, score) for score, value in page]
 
 
 def set_lowest(tables: Tables, key: Key, low: Score, high: Score, limit: Limit) -> list[str]:
-    """Up to `limit` values with a score in [low, high], lowest first."""
+    """Return up to `limit` values with a score in [low, high], lowest first."""
     if low > high:
         raise QueryError("low: must not be above high")
     return tables.collections.sets.lowest(key, low, high, limit)
@@ -54,7 +54,7 @@ def set_count(tables: Tables, key: Key) -> int:
 def set_count_limited(
     tables: Tables, keys: Keys, limit: Annotated[int, bounds.whole("limit", 0, bounds.INT64_MAX)]
 ) -> int:
-    """The sum of the sizes, at most `limit`."""
+    """Return the sum of the sizes, at most `limit`."""
     return tables.collections.sets.count(keys, limit)
 
 
@@ -63,17 +63,18 @@ def set_contains(tables: Tables, key: Key, value: Text) -> bool:
 
 
 def set_ttl(tables: Tables, key: Key) -> int:
-    """ms until the key expires; negative when it is missing or does not expire."""
+    """Return the milliseconds until a set expires, or a negative number if it is missing or never
+    expires."""
     return _ttl(tables, tables.collections.sets.expires_at(key))
 
 
 def list_items(tables: Tables, key: Key) -> list[str]:
-    """Newest first."""
+    """Return all items of a list, newest first."""
     return tables.collections.lists.page(key, 0, bounds.INT64_MAX)
 
 
 def list_range(tables: Tables, key: Key, first: Rank, last: Rank) -> list[str]:
-    """By rank, newest first; a negative first is 0, the last may lie behind the end."""
+    """Return the items of a range of ranks, newest first. The range is clamped to the list."""
     return tables.collections.lists.page(key, max(first, 0), last + 1)
 
 
@@ -82,12 +83,12 @@ def list_count(tables: Tables, key: Key) -> int:
 
 
 def list_ttl(tables: Tables, key: Key) -> int:
-    """As for a set."""
+    """Return the milliseconds until a list expires, as `set_ttl` does for a set."""
     return _ttl(tables, tables.collections.lists.expires_at(key))
 
 
 def hash_entries(tables: Tables, key: Key) -> dict[str, str | None] | None:
-    """Values by field; None when there is no such key."""
+    """Return values by field; None when there is no such key."""
     return tables.collections.hashes.entries(key)
 
 
@@ -116,7 +117,7 @@ def hash_count(tables: Tables, key: Key) -> int:
 
 
 def hash_ttl(tables: Tables, key: Key) -> int:
-    """As for a set."""
+    """Return the milliseconds until a hash expires, as `set_ttl` does for a set."""
     return _ttl(tables, tables.collections.hashes.expires_at(key))
 
 
@@ -125,7 +126,7 @@ def counter(tables: Tables, key: Key) -> int:
 
 
 def counter_ttl(tables: Tables, key: Key) -> int:
-    """As for a set."""
+    """Return the milliseconds until a counter expires, as `set_ttl` does for a set."""
     return _ttl(tables, tables.collections.counters.expires_at(key))
 
 

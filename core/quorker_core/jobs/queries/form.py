@@ -38,8 +38,8 @@ AnyQueue: TypeAlias = Annotated[str, bounds.text("queue name", 1, bounds.WIDE_QU
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """By rank (`start`), which changes may shift, or by cursor (`after`, the last page's
-    `next`)."""
+    """Selects a page by rank (`start`), which changes may shift, or by cursor (`after`, the
+    previous page's `next`)."""
 
     start: Start = 0
     count: Count = 20
@@ -69,8 +69,8 @@ class Argument(NamedTuple):
 
 
 class Query(NamedTuple):
-    """`answer(tables, *arguments)`; with `has_page`, four arguments become a `Page`, the last
-    one."""
+    """A function that answers a query, with its arguments. With `has_page`, four of them become its
+    last one, a `Page`."""
 
     answer: Callable[..., Any]
     arguments: Mapping[str, Argument]
@@ -94,24 +94,24 @@ def query(answer: Callable[..., Any]) -> Query:
     return Query(answer, arguments, has_page)
 
 
-def run(tables: Tables, asked: Query, given: object) -> Any:
-    """The value of a query. Raises `QueryError` for wrong arguments, and nothing else."""
-    values = checked_arguments(asked, given)
+def run(tables: Tables, declared: Query, given: object) -> Any:
+    """Return the value of a query. Raises `QueryError` for wrong arguments, and nothing else."""
+    values = checked_arguments(declared, given)
     return (
-        asked.answer(tables, *values[:-4], Page(*values[-4:]))
-        if asked.has_page
-        else asked.answer(tables, *values)
+        declared.answer(tables, *values[:-4], Page(*values[-4:]))
+        if declared.has_page
+        else declared.answer(tables, *values)
     )
 
 
-def checked_arguments(asked: Query, given: Any) -> list[Any]:
-    """The arguments in order, out of a dict of any content. Raises `QueryError`."""
+def checked_arguments(declared: Query, given: Any) -> list[Any]:
+    """Return the arguments in order, out of a dict of any content. Raises `QueryError`."""
     if not _is_dict(given):
         raise QueryError("arguments: must be a mapping of names to values")
-    unknown = [name for name in given if name not in asked.arguments]
+    unknown = [name for name in given if name not in declared.arguments]
     if unknown:
         raise QueryError(f"arguments: {str(unknown[0])[:100]!r} is not known here")
-    return [_checked(name, argument, given) for name, argument in asked.arguments.items()]
+    return [_checked(name, argument, given) for name, argument in declared.arguments.items()]
 
 
 def _is_dict(value: object) -> bool:
@@ -130,7 +130,7 @@ def _checked(name: str, argument: Argument, given: Mapping[Any, Any]) -> Any:
 
 
 def page_end(start: int, count: int) -> int:
-    """Where a page ends (exclusive)."""
+    """Return where a page ends (exclusive)."""
     return start + min(count, PAGE_ROWS_MAX)
 
 

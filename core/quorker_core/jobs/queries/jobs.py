@@ -46,7 +46,8 @@ Entry: TypeAlias = tuple[str, Fields | None]
 
 
 def job(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """A job as Hangfire's storage API reads it, and its result. `state`: None before the first."""
+    """Return a job as Hangfire's storage API reads it, and its result. `state`: None before the
+    first."""
     found = tables.jobs.get(job_id)
     if found is None:
         return None
@@ -63,7 +64,7 @@ def job(tables: Tables, job_id: AnyJobId) -> Fields | None:
 
 
 def state(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """The current state; None when the job is missing or has none."""
+    """Return the current state; None when the job is missing or has none."""
     found = tables.jobs.get(job_id)
     return None if found is None or found.current is None else _state_fields(found.current)
 
@@ -96,20 +97,20 @@ def _result_fields(of: Job) -> Fields:
 
 
 def job_parameter(tables: Tables, job_id: AnyJobId, name: Name) -> str | None:
-    """None for a missing job, a missing name and a null value alike."""
+    """Return a parameter of a job, or None if the job or the parameter is missing."""
     found = tables.jobs.get(job_id)
     return dict(found.parameters).get(name) if found else None
 
 
 def job_parameters(tables: Tables, job_id: AnyJobId) -> dict[str, str | None] | None:
-    """None for a missing job."""
+    """Return all parameters of a job, or None if the job is missing."""
     found = tables.jobs.get(job_id)
     return dict(found.parameters) if found else None
 
 
 def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """Everything about a job, history newest first. `expires_in_ms`: None for never; `expires_wt`:
-    0.
+    """Return everything about a job, history newest first. `expires_in_ms`: None for never;
+    `expires_wt`: 0.
 
     `leases`: how many there are; `lease`: that of the worker which runs it, or None.
     `waits_for_limit`: does its limit key prevent its start. `start_by_wt`: when it is deleted
@@ -143,20 +144,20 @@ def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
 
 
 def new_job(tables: Tables, job_id: AnyJobId) -> Wire | None:
-    """The `NewJob` that made a job, in its wire form."""
+    """Return the `NewJob` that made a job, in its wire form."""
     found = tables.jobs.get(job_id)
     return None if found is None else to_wire(found.spec)
 
 
 def wall_time_at(tables: Tables, lt: int) -> int:
-    """When it is this log time, if that runs on; 0 for 0."""
+    """Return the wall time at which a log time is expected, or 0 for 0."""
     return tables.wt + lt - tables.lt if lt else 0
 
 
 def job_journal(
     tables: Tables, job_id: AnyJobId, after: Annotated[int, bounds.whole("after", 0, bounds.INT64_MAX)] = 0
 ) -> Fields | None:
-    """The journal of a job: {progress, lines, dropped, state}; None for a missing job.
+    """Return the log of a job as {progress, lines, dropped, state}, or None if the job is missing.
 
     Lines are numbered from 1; returns those above `after`. `dropped`: how many of them are no
     longer kept.
@@ -176,7 +177,7 @@ def job_journal(
 
 
 def _waits_for_limit(tables: Tables, of: Job) -> bool:
-    """Whether all its entries are in limit queues that may not start a job."""
+    """Return whether all its entries are in limit queues that may not start a job."""
     entries = tables.queues.entries_of(of)
     return bool(entries) and all(_is_held_up(tables, entry) for entry in entries)
 
@@ -203,8 +204,8 @@ def _lease_fields(tables: Tables, lease: Lease) -> Fields:
 
 
 def last_error(job: Job) -> tuple[str, str] | None:
-    """(type, message) of the last failure in the history. Storage API calls name them as Hangfire
-    does."""
+    """Return (type, message) of the last failure in the history. Storage API calls name them as
+    Hangfire does."""
     data = next((record.data for record in reversed(job.history) if record.name == FAILED), None)
     if data is None:
         return None
@@ -215,7 +216,7 @@ def last_error(job: Job) -> tuple[str, str] | None:
 
 
 def summary(of: Job) -> Fields:
-    """A row of a list. `error`: see `last_error`. `hidden`: see `HIDDEN_HEADER`."""
+    """Return the fields of a job that lists show. See also `last_error` and `HIDDEN_HEADER`."""
     current = of.current
     return {
         "id": of.id,
@@ -239,7 +240,7 @@ def summary(of: Job) -> Fields:
 
 
 def _parent_fields(tables: Tables, of: Job) -> Fields | None:
-    """The parent with its state *now*; None when the job is no continuation."""
+    """Return the parent with its state *now*; None when the job is no continuation."""
     named = dict(of.current.data) if of.current and of.current.name == AWAITING else {}
     parent_id = of.spec.parent_id or named.get("parent_id") or named.get("ParentId")
     if type(parent_id) is not str:
@@ -251,7 +252,7 @@ def _parent_fields(tables: Tables, of: Job) -> Fields | None:
 
 
 def jobs_by_state(tables: Tables, state: StateName, page: Page) -> Fields:
-    """Jobs in the order they entered their current state. A page: {rows, next, total}."""
+    """Return a page {rows, next, total} of jobs, in the order in which they entered the state."""
     found = _page(tables, tables.index.states.get(state), page, by_state=True)
     if state == AWAITING:
         for row in found["rows"]:
@@ -260,12 +261,12 @@ def jobs_by_state(tables: Tables, state: StateName, page: Page) -> Fields:
 
 
 def jobs_by_task(tables: Tables, task: TaskName, page: Page) -> Fields:
-    """Jobs in order of creation. A page as for a state."""
+    """Return a page of the jobs of a task, in order of creation."""
     return page_by_creation(tables, tables.index.tasks.get(task), page)
 
 
 def jobs_by_tag(tables: Tables, tag: Annotated[str, bounds.text("tag", 1, 64)], page: Page) -> Fields:
-    """Jobs in order of creation. A page as for a state."""
+    """Return a page of the jobs with a tag, in order of creation."""
     return page_by_creation(tables, tables.index.tags.get(tag), page)
 
 
@@ -274,7 +275,8 @@ def page_by_creation(tables: Tables, timeline: Timeline | None, page: Page) -> F
 
 
 def _page(tables: Tables, timeline: Timeline | None, page: Page, by_state: bool) -> Fields:
-    """`next`: the cursor of the following page; None when this one is not full."""
+    """Return a page of jobs. Its `next` is the cursor of the following page, or None if it is not
+    full."""
     if timeline is None:
         return {"rows": [], "total": 0, "next": None}
     jobs = [tables.jobs[job_id] for job_id in page.ids_in(timeline)]
@@ -289,7 +291,8 @@ def state_count(tables: Tables, state: StateName) -> int:
 
 
 def scheduled_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """Scheduled jobs, soonest first, and members `id` or `queue:id` of the set `schedule`."""
+    """Return scheduled jobs, soonest first, and members `id` or `queue:id` of the set
+    `schedule`."""
     stop = page_end(start, count)
     if not tables.collections.sets.size(SCHEDULE_SET):
         page = tables.index.schedule.page(start, stop)
@@ -307,7 +310,7 @@ def _scheduled_natively(tables: Tables) -> Iterator[tuple[int, str]]:
 
 
 def _scheduled_in_set(tables: Tables) -> Iterator[tuple[int, str]]:
-    """(due in ms, job id). Scores are seconds, the resolution that the set's users know."""
+    """Yield (due in ms, job id). Scores are seconds, the resolution that the set's users know."""
     for score, member in tables.collections.sets.each(SCHEDULE_SET):
         due_ms = min(max(score * 1000.0, 0.0), float(bounds.INSTANT_MAX))
         yield int(due_ms), member.rpartition(":")[2]
@@ -319,7 +322,7 @@ def _due_entry(tables: Tables, due_wt: int, job_id: str) -> Entry:
 
 
 def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """The entries of a queue from its head. `in_state`: is the job still Enqueued."""
+    """Return the entries of a queue from its head. `in_state`: is the job still Enqueued."""
     found = tables.queues.get(queue)
     if found is None:
         return []
@@ -334,15 +337,15 @@ def _queue_entry(tables: Tables, job_id: str) -> Entry:
 
 
 def _entries_with_limits(tables: Tables, queue: Queue, start: int, stop: int) -> list[str]:
-    """The same, with limited jobs among the others, in the order in which all would start without
-    limits."""
-    lines = (limiter.queues.get(queue.name) for limiter in tables.queues.limiters.by_key.values())
-    orders = [in_limit_queue(line) for line in lines if line is not None]
+    """Return job ids by rank, in the order in which the jobs would start if no limit held any
+    back."""
+    limited = (limiter.queues.get(queue.name) for limiter in tables.queues.limiters.by_key.values())
+    orders = [in_limit_queue(each) for each in limited if each is not None]
     return [job_id for _, _, job_id in islice(merge(_in_levels(queue), *orders), start, stop)]
 
 
-def in_limit_queue(line: LimitQueue) -> Iterator[tuple[int, int, str]]:
-    return ((negative, position, line.entries[position].id) for negative, position in line.rows)
+def in_limit_queue(limited: LimitQueue) -> Iterator[tuple[int, int, str]]:
+    return ((negative, position, limited.entries[position].id) for negative, position in limited.rows)
 
 
 def _in_levels(queue: Queue) -> Iterator[tuple[int, int, str]]:
@@ -353,7 +356,7 @@ def _in_levels(queue: Queue) -> Iterator[tuple[int, int, str]]:
 
 
 def _entries(_: Tables, queue: Queue, start: int, stop: int) -> list[str]:
-    """Job ids of rank `start` (inclusive) to `stop` (exclusive), most urgent first."""
+    """Return job ids of rank `start` (inclusive) to `stop` (exclusive), most urgent first."""
     found: list[str] = []
     for priority in queue.priorities:
         level = queue.levels[priority]
@@ -368,7 +371,8 @@ def _entries(_: Tables, queue: Queue, start: int, stop: int) -> list[str]:
 
 
 def fetched_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """What was taken from a queue and is still held. A row is a job's summary with its `lease`."""
+    """Return what was taken from a queue and is still held. A row is a job's summary with its
+    `lease`."""
     found = tables.queues.get(queue)
     if found is None:
         return []
@@ -384,19 +388,19 @@ def fetched_entry(tables: Tables, lease: Lease) -> Entry:
 
 
 def queue_counts(tables: Tables, queue: AnyQueue) -> tuple[int, int]:
-    """(waiting, fetched)."""
+    """Return the numbers of waiting and of leased jobs of a queue."""
     found = tables.queues.get(queue)
     return (found.length, len(found.fetched)) if found else (0, 0)
 
 
 def has_waiting(tables: Tables, queues: QueueNames) -> bool:
-    """Is there anything to fetch from one of the queues now."""
+    """Return whether a job can be fetched from one of the queues now."""
     found = (tables.queues.get(name) for name in queues)
     return any(queue is not None and queue.has_next and not queue.paused for queue in found)
 
 
 def unique_key_holder(tables: Tables, key: Key) -> str | None:
-    """The id of the job that holds an idempotency key."""
+    """Return the id of the job that holds an idempotency key."""
     unique = tables.unique_keys.get(key)
     return unique.job_id if unique else None
 

@@ -39,7 +39,8 @@ LAST_INSTANT_MS: Final = 253_402_300_799_999  # the end of the year 9999, where 
 
 
 def statistics(tables: Tables) -> Fields:
-    """`succeeded` and `deleted` are totals since the beginning, the rest counts what is there.
+    """Return the store's counts. `succeeded` and `deleted` are all-time totals; the others count
+    what is stored.
 
     `servers`: sessions that take jobs, and announced ones. `limits`: limit keys in use; `limited`:
     jobs enqueued under one.
@@ -68,7 +69,7 @@ def statistics(tables: Tables) -> Fields:
 
 
 def state_counts(tables: Tables) -> dict[str, int]:
-    """Jobs by state, in order of name, without empty states."""
+    """Return jobs by state, in order of name, without empty states."""
     counts = ((name, tables.index.count(name)) for name in sorted(tables.index.states))
     return {name: count for name, count in counts if count}
 
@@ -83,7 +84,8 @@ def history(
     unit: Annotated[Unit, bounds.word("unit", Unit)],
     count: Annotated[int, bounds.whole("count", 0, 1000)],
 ) -> list[tuple[str, int]]:
-    """(label, how many) for the last `count` UTC days or hours, newest first, with the current one.
+    """Return (label, how many) for the last `count` UTC days or hours, newest first, with the
+    current one.
 
     Labels: `2026-11-24` and `2026-11-24-07`, as in the keys of the counters.
     """
@@ -103,8 +105,8 @@ def queues(
     count: Count = 20,
     first: Annotated[int, bounds.whole("first", 0, 100)] = 5,
 ) -> list[Fields]:
-    """Queues by name, each with its first `first` entries. `waiting_since_wt`: since when the job
-    that has waited longest could have started; 0 if none can start now."""
+    """Return queues by name, each with its first `first` entries. `waiting_since_wt`: since when
+    the job that has waited longest could have started; 0 if none can start now."""
     names = sorted(tables.queues)[start : page_end(start, count)]
     return [
         _queue_fields(tables, tables.queues[name]) | {"first": enqueued_jobs(tables, name, 0, first)}
@@ -122,7 +124,8 @@ def _queue_fields(tables: Tables, queue: Queue) -> Fields:
 
 
 def waiting_since_wt(tables: Tables, queue: Queue) -> int:
-    """Since when the job that has waited longest could have started; 0 if none can start now."""
+    """Return since when the job that has waited longest could have started; 0 if none can start
+    now."""
     found: list[str] = []
     for level in queue.levels.values():
         if level.front:
@@ -151,12 +154,12 @@ def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
 
 
 def servers(tables: Tables) -> list[Fields]:
-    """Announced servers by id."""
+    """Return announced servers by id."""
     return [row._asdict() for row in tables.collections.servers]
 
 
 def sessions(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Client sessions, the oldest first."""
+    """Return client sessions, the oldest first."""
     page = islice(tables.sessions.values(), start, page_end(start, count))
     return [_session_fields(tables, session) for session in page]
 
@@ -167,7 +170,7 @@ def session(tables: Tables, session: Token) -> Fields | None:
 
 
 def has_task(tables: Tables, task: TaskName, queue: AnyQueue) -> bool:
-    """Has a session that takes jobs from this queue, or will after a pause, declared this task."""
+    """Return whether a worker of this queue, even a paused one, has declared this task."""
     takers = (each for each in tables.sessions.values() if each.asked and queue in each.queues)
     return any(task in each.tasks for each in takers)
 
@@ -193,25 +196,27 @@ def _session_fields(tables: Tables, of: Session) -> Fields:
 
 
 def _pause_fields(tables: Tables, name: str) -> Fields | None:
-    """Who paused the server, why and when; None while it takes jobs."""
+    """Return who paused a worker, why and when, or None if it is not paused."""
     pause = tables.paused_workers.get(name)
     return None if pause is None else pause._asdict()
 
 
 def locks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Held locks. `expires_in_ms`: None when it ends with its session, `expires_wt` is 0 then."""
+    """Return held locks. `expires_in_ms`: None when it ends with its session, `expires_wt` is 0
+    then."""
     page = islice(tables.locks.values(), start, page_end(start, count))
     return [_lock_fields(tables, lock) for lock in page]
 
 
 def lock(tables: Tables, resource: Key) -> Fields | None:
-    """Who holds a lock; None when it is free."""
+    """Return who holds a lock; None when it is free."""
     found = tables.locks.get(resource)
     return _lock_fields(tables, found) if found else None
 
 
 def lock_ticket(tables: Tables, resource: Key, ticket: Token) -> Fields:
-    """{token: of the lock that this ticket was granted, or 0; waiting: does it still wait}."""
+    """Return the `token` that a ticket was granted (or 0), and whether the ticket is still
+    `waiting`."""
     found = tables.locks.get(resource)
     if found is None:
         return {"token": 0, "waiting": False}
@@ -235,14 +240,14 @@ def _lock_fields(tables: Tables, of: Lock) -> Fields:
 
 
 def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Limit keys by name. `holders`: running jobs; `waiting`: enqueued ones; `next_lt`: the log
-    time of the next start that the rate allows, 0 for now; `next_wt`: the same as wall time."""
+    """Return limit keys by name. `holders`: running jobs; `waiting`: enqueued ones; `next_lt`: the
+    log time of the next start that the rate allows, 0 for now; `next_wt`: the same as wall time."""
     page = tables.queues.limiters.page(start, page_end(start, count))
     return [_limit_fields(tables, each) for each in page]
 
 
 def limit(tables: Tables, key: Key) -> Fields | None:
-    """One limit key; None when it is not in use."""
+    """Return one limit key; None when it is not in use."""
     found = tables.queues.limiters.by_key.get(key)
     return _limit_fields(tables, found) if found else None
 
@@ -259,20 +264,20 @@ def _limit_fields(tables: Tables, of: Limiter) -> Fields:
 
 
 def clock(tables: Tables) -> Fields:
-    """Log time and wall time of the last applied entry, in ms."""
+    """Return log time and wall time of the last applied entry, in ms."""
     return {"lt": tables.lt, "wt": tables.wt}
 
 
 def store_limits(tables: Tables) -> Fields:
-    """The limits that hold now, by the names of `Limits`, and the least retention if there is one;
-    without those that a later level adds."""
+    """Return the limits that hold now, by the names of `Limits`, and the least retention if there
+    is one; without those that a later level adds."""
     least_ms = least_retention_ms(tables)
     known = dict(zip(asdict(tables.limits), tables.limits.values(), strict=False))
     return known | ({LEAST_RETENTION: least_ms} if least_ms else {})
 
 
 def health(tables: Tables) -> Fields:
-    """Sizes against their limits, and where the store is."""
+    """Return the sizes of the tables with their limits, and the store's position in the log."""
     return {
         **fields_of(tables, "applied_index", "lt", "wt", "epoch"),
         **_size(tables, "jobs"),

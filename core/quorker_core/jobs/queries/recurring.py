@@ -20,7 +20,7 @@ def recurring_list(
     after: Annotated[str, bounds.text("after", 0, 200)] = "",
     limit: Annotated[int, bounds.whole("limit", 1, PAGE_ROWS_MAX)] = 100,
 ) -> list[Fields]:
-    """Those with an id above `after`; the id of the last one asks for the next page."""
+    """Return the recurring jobs whose id is above `after`, in order of id."""
     rows = islice(tables.recurring.ids.since((after,)), limit + 1)
     ids = [recurring_id for (recurring_id,) in rows if recurring_id != after]
     entries = [tables.recurring[recurring_id] for recurring_id in ids[:limit]]

@@ -60,7 +60,7 @@ COUNTED_BY: Final[Mapping[str, Callable[[Job], Iterable[str]]]] = {
 
 
 class Wanted(NamedTuple):
-    """What a job must be like. Empty texts, empty tuples and None match anything.
+    """The conditions of a search. Empty texts, empty tuples and None match anything.
 
     `task`: a name, or a pattern as in `is_like`. `error`: part of the type or message of the last
     failure, in any case. `args_hold`: byte strings that must all occur in the arguments. Wall times
@@ -96,8 +96,8 @@ class Wanted(NamedTuple):
         return not self.error or self.error.casefold() in ": ".join(last_error(job) or ()).casefold()
 
     def wants_only_newer_than(self, job: Job, by: str) -> bool:
-        """True when neither this job nor any later one in the order `by` can match, as wall time
-        never goes back."""
+        """Return whether this job is too old to match, and with it all that follow in the order
+        `by`."""
         if by == CREATED:
             return self.created_from is not None and job.created_wt < self.created_from
         since_wt = max(self.created_from or 0, self.changed_from or 0)
@@ -127,7 +127,7 @@ def search_jobs(
         tuple[str, ...], bounds.many("count_by", bounds.word("count_by", CountedBy), 0, len(COUNTED_BY))
     ] = (),
 ) -> Fields:
-    """Jobs that match, newest first: {rows, next, examined, by, reached_wt, counts}.
+    """Return jobs that match, newest first: {rows, next, examined, by, reached_wt, counts}.
 
     `by`: the order, "created" or "changed" (into the present state). `next`: the `after` of the
     next call, None at the end. `reached_wt`: when the last examined job was created or changed. A
@@ -142,8 +142,8 @@ def search_jobs(
     rows: list[Fields] = []
     counters = {name: Counter[str]() for name in count_by}
     examined, is_past, job = 0, False, None
-    for place, job_id in islice(_newest_first(timelines, number), examine):
-        examined, number = examined + 1, place
+    for position, job_id in islice(_newest_first(timelines, number), examine):
+        examined, number = examined + 1, position
         job = tables.jobs[job_id]
         is_past = wanted.wants_only_newer_than(job, by)
         if is_past:
@@ -168,33 +168,33 @@ def search_jobs(
 
 
 def _changed_wt(job: Job, by: str) -> int:
-    """The wall time by which a job is in this order."""
+    """Return the wall time by which a job is in this order."""
     return job.current.at_wt if by == CHANGED and job.current else job.created_wt
 
 
 def is_like(name: str, pattern: str) -> bool:
-    """Does the name match a pattern in which `*` stands for any text, and `?` for one character.
+    """Return whether a name matches a pattern in which `*` is any text and `?` is one character.
 
     Only the last star is tried again, so the cost is bounded by the product of the lengths.
     """
-    at, place, star, resumed = 0, 0, -1, 0
+    at, position, star, resumed = 0, 0, -1, 0
     while at < len(name):
-        sign = pattern[place] if place < len(pattern) else ""
+        sign = pattern[position] if position < len(pattern) else ""
         if sign == "*":
-            star, resumed = place, at
-            place += 1
+            star, resumed = position, at
+            position += 1
         elif sign == "?" or sign == name[at]:
-            at, place = at + 1, place + 1
+            at, position = at + 1, position + 1
         elif star < 0:
             return False
         else:
             resumed += 1
-            at, place = resumed, star + 1
-    return not pattern[place:].strip("*")
+            at, position = resumed, star + 1
+    return not pattern[position:].strip("*")
 
 
 def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[Timeline]]:
-    """The index with fewer jobs, or the one that the search began with."""
+    """Return the index with fewer jobs, or the one that the search began with."""
     created = _by_creation(tables, wanted)
     changed = [tables.index.states.get(name) for name in wanted.states or tuple(tables.index.states)]
     by_change = [timeline for timeline in changed if timeline is not None]
@@ -205,7 +205,8 @@ def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[
 
 
 def _by_creation(tables: Tables, wanted: Wanted) -> list[Timeline] | None:
-    """None when no index by creation holds all that can match."""
+    """Return the lists by creation that hold all possible matches, or None if there are no such
+    lists."""
     if wanted.tag:
         timeline = tables.index.tags.get(wanted.tag)
         return [] if timeline is None else [timeline]
@@ -228,7 +229,8 @@ def _newest_first(timelines: list[Timeline], below: int) -> Iterator[tuple[int, 
 
 
 def tasks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """The tasks of the jobs that are stored, by name, each with how many of them there are."""
+    """Return the tasks of the jobs that are stored, by name, each with how many of them there
+    are."""
     names = sorted(tables.index.tasks)[start : page_end(start, count)]
     return [{"task": name, "jobs": tables.index.tasks[name].size} for name in names]
 
@@ -238,8 +240,8 @@ def task_figures(
     task: Annotated[str, bounds.text("task", 1, bounds.TASK_CHARS_MAX)],
     sample: Annotated[int, bounds.whole("sample", 1, SAMPLE_MAX)] = SAMPLE_MAX,
 ) -> Fields:
-    """{task, total, sampled, states, latency_ms, duration_ms} over the newest `sample` jobs of a
-    task.
+    """Return {task, total, sampled, states, latency_ms, duration_ms} over the newest `sample` jobs
+    of a task.
 
     `latency_ms` (could start to started) and `duration_ms` (started to succeeded) are nearest-rank
     percentiles (p50, p90, p95, p99, max) over succeeded jobs; None when there are none.

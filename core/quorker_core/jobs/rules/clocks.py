@@ -1,4 +1,5 @@
-"""Wall clocks that are set back, from level 4 on: nothing waits for what a clock once showed.
+"""Handles wall clocks that are set back. From level 4 on, nothing waits for a time that a wrong
+clock once showed.
 
 * A delay has also passed when log time says so, which no clock moves.
 * An interval continues where it was: its slots move with the clock.
@@ -19,14 +20,15 @@ from quorker_core.jobs.tables.records import Job, Recurring, StateData, StateRec
 from quorker_core.jobs.tables.tables import Tables
 
 CLOCK_ERROR_MS: Final = 1000
-"""Less is usual between the clocks of two leaders, and changes no plan."""
+"""The clocks of two leaders often differ by less than this, which changes no plan."""
 STRETCHES_MAX: Final = 32
 NOT_PLANNED: Final = 0
 INSTANT_DIGITS: Final = len(str(INSTANT_MAX))
 
 
 def due_data(tables: Tables, due_wt: int, delay_ms: int | None) -> StateData:
-    """What the record of a scheduled job says. `delay_ms`: None if it waits for an instant."""
+    """Return the state data of a scheduled job. `delay_ms` is None if the job waits for an
+    instant."""
     due: StateData = (("due_wt", due_wt),)
     if delay_ms is None or not tables.follows_clock:
         return due
@@ -34,13 +36,14 @@ def due_data(tables: Tables, due_wt: int, delay_ms: int | None) -> StateData:
 
 
 def next_delay(tables: Tables) -> int | None:
-    """The earliest log time at which a delay has passed, whatever the wall clock says."""
+    """Return the earliest log time at which a delay has passed, whatever the wall clock says."""
     first = tables.index.delays.head
     return first[0] + CLOCK_ERROR_MS if first else None
 
 
 def set_back_ms(tables: Tables, lt: int, wt: int) -> int:
-    """By how much the leader's clock was set back since the last entry; 0 for the usual error."""
+    """Return by how much the leader's clock was set back since the last entry; 0 for the usual
+    error."""
     if not tables.follows_clock:
         return 0
     by_ms = tables.wt + max(0, lt - tables.lt) - wt
@@ -48,9 +51,11 @@ def set_back_ms(tables: Tables, lt: int, wt: int) -> int:
 
 
 def replan(tables: Tables, by_ms: int) -> None:
-    """The clock was set back. Intervals move by whole seconds and 1 ms, so that their slots do not
-    meet those that have fired. Others get a new revision, as the leader may have planned them by
-    the wrong clock a moment ago."""
+    """Adjust recurring jobs after the clock was set back.
+
+    Intervals move by whole seconds and 1 ms, so that their slots differ from those that have fired.
+    Other schedules get a new revision, as the leader may just have planned them by the wrong clock.
+    """
     by_ms -= (by_ms - 1) % 1000
     wt = tables.wt
     for entry in list(tables.recurring.values()):
@@ -78,8 +83,8 @@ def has_fired(stretches: Stretches, slot: int) -> bool:
 
 
 def advance_plan(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_wt: int) -> Recurring:
-    """The plan continues behind these slots, which have just fired, or behind those that it left
-    out. Between its beginning and its next slot there is none."""
+    """Return the recurring job with its plan moved past the slots that have just fired or were
+    skipped."""
     if not tables.follows_clock or entry.next_wt == NOT_PLANNED:
         return entry
     if not slots:
@@ -92,8 +97,8 @@ def advance_plan(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_
 
 
 def _joined(stretches: Iterable[tuple[int, int]], now_wt: int) -> Stretches:
-    """Overlapping ones as one. If there are too many, the smallest gaps are closed, of equal ones
-    the latest, but never that with the next slots."""
+    """Merge overlapping stretches. If too many remain, close the smallest gaps (the latest of equal
+    ones), but never the gap with the next slots."""
     joined: list[tuple[int, int]] = []
     for begin, end in sorted(stretches):
         if joined and begin <= joined[-1][1]:
@@ -118,8 +123,8 @@ def _joined(stretches: Iterable[tuple[int, int]], now_wt: int) -> Stretches:
 
 
 def carry_over(tables: Tables) -> None:
-    """Level 3 kept neither the log time of a delay, nor the slots that have fired, nor how far a
-    plan had come. Its wall time may be ahead for years."""
+    """Derive what level 3 did not store: the log time of delays, the fired slots, and the progress
+    of plans. The wall time of level 3 may be years ahead."""
     ahead = tables.lt - tables.wt
     for due_wt, order, job_id in tables.index.schedule:
         job = tables.jobs[job_id]
@@ -138,7 +143,8 @@ def carry_over(tables: Tables) -> None:
 
 
 def _slots_of_jobs(tables: Tables) -> dict[str, list[int]]:
-    """By recurring id. Clients may have given other jobs such headers, too."""
+    """Return the slots in the headers of stored jobs, by recurring id. Clients can set such headers
+    too."""
     slots: dict[str, list[int]] = {}
     for job in tables.jobs.with_header(SLOT_HEADER):
         headers = dict(job.spec.headers)
@@ -149,7 +155,7 @@ def _slots_of_jobs(tables: Tables) -> dict[str, list[int]]:
 
 
 def _with_due_lt(job: Job, old: StateRecord, due_lt: int) -> Job:
-    """Neither its size nor what the index knows of it changes."""
+    """Return the job with a due log time in its current state. Its size does not change."""
     new = old._replace(data=(*old.data, ("due_lt", due_lt)))
     history = tuple([new if record is old else record for record in job.history])
     return job._replace(current=new, history=history)

@@ -56,7 +56,7 @@ def _delete(tables: Tables, job: Job, reason: str) -> None:
 
 @handles(RequeueJob)
 def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
-    """At the tail of its queue, at once."""
+    """Put a job at the tail of its queue now, and reply whether anything changed."""
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
         return _unexpected(job, command)
@@ -120,14 +120,15 @@ def _unexpected(job: Job | None, command: DeleteJob | RequeueJob | RescheduleJob
 
 
 def withdraw(tables: Tables, job: Job, reason: str) -> Job:
-    """End its lease and remove it from all queues."""
+    """End a job's lease, remove the job from all queues, and return it."""
     revoke(tables, job, reason)
     tables.queues.remove_job(job)
     return tables.jobs[job.id]
 
 
 def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (), due_wt: int = 0) -> Job:
-    """An ended job starts over: with all its attempts, and lost deliveries are forgotten."""
+    """Take a job to a waiting state. An ended job gets back all its attempts and lost
+    deliveries."""
     counted = 0 if job.state in ENDED else KEEP
     job = withdraw(tables, job, why)
     tables.start_by.put(job.id, 0)  # the caller has decided when it runs
@@ -136,7 +137,8 @@ def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (
 
 @handles(SetQueuePaused)
 def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
-    """Value: did it change. Author, time and reason are kept while the queue is paused."""
+    """Pause or resume a queue, and reply whether that changed it. Author, time and reason are kept
+    during the pause."""
     queue = tables.queues.get(command.queue)
     if queue is None:
         refusal = check_queue_capacity(tables, {command.queue: None})
@@ -163,13 +165,14 @@ def set_limits(tables: Tables, command: SetLimits) -> Reply:
 
 @handles(CancelBatch)
 def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
-    """Value: (how many were deleted, where the next piece begins, or None at the end)."""
+    """Delete some unfinished members of a batch. Reply with their number, and with the cursor for
+    the next command or None."""
     if command.batch_id not in tables.batches:
         return rejected("not_found", f"there is no batch {command.batch_id}")
     members = tables.index.batches.get(command.batch_id, Timeline())
     limit = tables.limits.piece
-    piece = list(islice(members.after(command.after), limit))
-    going_on = [job_id for _, job_id in piece if tables.jobs[job_id].state not in ENDED]
-    for job_id in going_on:
+    page = list(islice(members.after(command.after), limit))
+    unfinished = [job_id for _, job_id in page if tables.jobs[job_id].state not in ENDED]
+    for job_id in unfinished:
         _delete(tables, tables.jobs[job_id], "deleted with its batch")
-    return done((len(going_on), piece[-1][0] if len(piece) == limit else None))
+    return done((len(unfinished), page[-1][0] if len(page) == limit else None))

@@ -1,8 +1,8 @@
-"""Enqueue jobs and batches, and resolve continuations. All jobs of a command or none.
+"""Enqueues jobs and batches, and resolves continuations. A command creates all its jobs or none.
 
 A continuation waits for a job or a batch to end. It is released when that end meets its condition,
-and deleted when that has become impossible, in the same apply or, for many, in pieces: `unresolved`
-has the rest, so no crash loses one.
+and deleted when that has become impossible. One entry resolves a bounded number of continuations.
+`unresolved` has the parents of the others, so no crash loses one.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ _PLACEMENT: Final = attrgetter(
 
 @handles(EnqueueJobs)
 def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
-    """Value: the ids, in order; for a unique key that is taken, the id of the job that has it."""
+    """Create jobs and reply with their ids. If a unique key is taken, the id is that of its
+    holder."""
     jobs, queues = command.jobs, tables.queues
     has_targets = [spec for spec in jobs if spec.parent_id or spec.batch_id or spec.queue not in queues]
     refusal = (check_targets(tables, jobs) or _check_batches(tables, jobs)) if has_targets else None
@@ -68,7 +69,7 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
 
 @handles(EnqueueUnique)
 def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
-    """Value: the ids, and for each whether it was returned for a unique key that was taken."""
+    """Create jobs. Reply with their ids, and for each id whether it is that of an existing job."""
     keys = [spec.unique_key for spec in command.jobs if is_taken(tables, spec.unique_key)]
     known = {tables.unique_keys[key].job_id for key in keys}
     reply = enqueue_jobs(tables, command)
@@ -83,7 +84,7 @@ def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
 
 
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
-    """The ids, in order. There is room and a place for each (the caller knows)."""
+    """Create jobs whose capacity and targets the caller has checked, and return their ids."""
     evict_for(tables, len(jobs), _parents(jobs))
     return _make_all(tables, jobs)
 
@@ -101,7 +102,7 @@ def _make_all(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
 
 
 def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
-    """May their queues come into being, and is there what they wait for."""
+    """Return a refusal if a new queue would exceed the limit or a parent does not exist."""
     return check_queue_capacity(tables, dict.fromkeys(spec.queue for spec in jobs)) or _check_parents(
         tables, jobs
     )
@@ -110,8 +111,8 @@ def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 def check_batch_keys(
     tables: Tables, members: tuple[NewJob, ...], callbacks: tuple[NewJob, ...]
 ) -> Reply | None:
-    """A new batch waits only for its own jobs: a unique key of a member may be held by an earlier
-    member, but by no other job. A callback needs a key of its own."""
+    """Return a refusal if a job outside a new batch holds the unique key of a member. Members may
+    share a key, but a callback needs its own."""
     taken = dict.fromkeys(spec.unique_key for spec in members if spec.unique_key)
     for key in taken:
         if is_taken(tables, key):
@@ -145,8 +146,8 @@ def _check_parents(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def _check_member_keys(tables: Tables, members: tuple[NewJob, ...]) -> Reply | None:
-    """A unique key of a new member may be held by a member of the same batch, so that a retry adds
-    nothing twice."""
+    """Return a refusal if a job outside a new member's batch holds its unique key. Another member
+    may hold it, so that a retry adds nothing twice."""
     taken: dict[str, str] = {}
     for spec in members:
         key = spec.unique_key
@@ -160,7 +161,7 @@ def _check_member_keys(tables: Tables, members: tuple[NewJob, ...]) -> Reply | N
 
 
 def _check_batches(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
-    """A batch takes further members as long as it has not ended."""
+    """Return a refusal if a job cannot join its batch, for example because the batch has ended."""
     members = tuple([spec for spec in jobs if spec.batch_id])
     for spec in members:
         batch = tables.batches.get(spec.batch_id)
@@ -174,13 +175,13 @@ def _check_batches(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def _is_earlier(parent_id: str, position: int) -> bool:
-    """Is it `#k`, the k-th job of the same command, and k before this one."""
+    """Return whether a parent id is `#k` and names an earlier job of the same command."""
     digits = parent_id[1:]
     return parent_id[0] == "#" and digits.isdigit() and digits.isascii() and int(digits) < position
 
 
 def is_taken(tables: Tables, key: str) -> bool:
-    """Whether a job holds a unique key now."""
+    """Return whether a job holds a unique key now."""
     unique = tables.unique_keys.get(key)
     return unique is not None and not 0 < unique.expires_lt <= tables.lt
 
@@ -196,7 +197,8 @@ def _holder(tables: Tables, spec: NewJob) -> str | None:
 
 
 def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
-    """The id of a new job, or of the one that holds its unique key. There is room for it.
+    """Create a job and return its id, or return the holder of its unique key. The caller checks
+    capacity.
 
     `made`: the earlier jobs of the same command, which it may wait for.
     """
@@ -224,7 +226,7 @@ def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> lis
 
 
 def _follow(tables: Tables, job_id: str, spec: NewJob, made: Sequence[str]) -> None:
-    """Wait for the parent; or do at once what its end has decided already."""
+    """Create a continuation, and release or delete it at once if its parent has already ended."""
     parent_id, on = spec.parent_id, spec.on
     if parent_id[0] == "#":
         parent_id = made[int(parent_id[1:])]
@@ -256,7 +258,7 @@ def resolve(tables: Tables, budget: int) -> int:
 
 
 def _decided(tables: Tables, parent_id: str, parent_state: str, limit: int) -> list[Job]:
-    """Children that this end of their parent decides."""
+    """Return up to `limit` continuations that this state of their parent releases or rules out."""
     children = (tables.jobs[child_id] for child_id in tables.index.children.get(parent_id, ()))
     decided = (
         child
@@ -294,7 +296,7 @@ def make_available(tables: Tables, job: Job, reason: str) -> Job:
 
 
 def start_of(tables: Tables, spec: NewJob) -> int:
-    """The wall time (ms) that a job was asked to wait for, or 0 when it may start now."""
+    """Return the wall time (ms) that a job was asked to wait for, or 0 when it may start now."""
     due_wt = tables.wt + spec.delay_ms if spec.at_wt is None else spec.at_wt
     return due_wt if due_wt > tables.wt else 0
 
@@ -305,7 +307,8 @@ def _due_data(tables: Tables, spec: NewJob, due_wt: int) -> StateData:
 
 @handles(EnqueueBatch)
 def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
-    """Value: (batch id, ids of its members, ids of its callbacks). All of it or nothing."""
+    """Create a whole batch or nothing. Reply with its id and the ids of its members and
+    callbacks."""
     refusal = _check_new_batch(tables, command)
     if refusal is not None:
         return refusal

@@ -19,7 +19,8 @@ WAITERS_MAX: Final = 10_000
 
 @handles(AcquireLock)
 def acquire_lock(tables: Tables, command: AcquireLock) -> Reply:
-    """Value: ("granted", token) or ("waiting", ticket). Refused with `lock_held` unless `wait`."""
+    """Take a lock or wait for it. Reply with ("granted", token) or ("waiting", ticket), or refuse
+    with `lock_held`."""
     session = tables.session
     if session is None and (command.wait or not command.ttl_ms):
         return rejected(
@@ -61,7 +62,7 @@ def _hold(tables: Tables, lock: Lock, session: Session | None, ttl_ms: int, tick
 
 
 def current_lock(tables: Tables, resource: str) -> Lock | None:
-    """The lock as it is now: one past its time goes to its next waiter first."""
+    """Return a lock, after passing it to its next waiter if it has expired."""
     lock = tables.locks.get(resource)
     if lock is not None and lock.expires_lt and lock.expires_lt <= tables.lt:
         pass_on(tables, lock)
@@ -71,7 +72,7 @@ def current_lock(tables: Tables, resource: str) -> Lock | None:
 
 @handles(ReleaseLock)
 def release_lock(tables: Tables, command: ReleaseLock) -> Reply:
-    """Value: True. A waiting ticket stops waiting. A stale token is refused with `lease_lost`."""
+    """Release a lock, or stop waiting for it. A stale token is refused with `lease_lost`."""
     lock = tables.locks.get(command.resource)
     if lock is None:
         return rejected("lease_lost", f"nobody holds {command.resource}")
@@ -86,7 +87,7 @@ def release_lock(tables: Tables, command: ReleaseLock) -> Reply:
 
 
 def pass_on(tables: Tables, lock: Lock) -> None:
-    """The lock is let go: to the first waiter, or it is gone."""
+    """Give a lock to its first waiter, or remove it if nobody waits."""
     _unbind(tables, lock)
     if not lock.waiters:
         tables.locks.remove(lock)
@@ -110,7 +111,8 @@ def _unbind(tables: Tables, lock: Lock) -> None:
 
 
 def release_locks(tables: Tables, session: Session) -> None:
-    """Stop waiting first, so that the session gets no lock that it would lose at once."""
+    """End a session's waits and then release its locks, so that it gets no lock that it would lose
+    at once."""
     for ticket, resource in session.waits.items():
         del tables.locks[resource].waiters[ticket]
     session.waits.clear()
@@ -122,7 +124,8 @@ def release_locks(tables: Tables, session: Session) -> None:
 
 
 def try_lock(tables: Tables, command: TryLock) -> int:
-    """The owner's token, or 0. The same owner renews; its time never goes back."""
+    """Take or renew a lock for an owner, and return its token or 0. A renewal never shortens the
+    lock."""
     lock = current_lock(tables, command.resource)
     if lock is None:
         if len(tables.locks) >= tables.limits.max_locks:
@@ -139,7 +142,7 @@ def try_lock(tables: Tables, command: TryLock) -> int:
 
 
 def unlock(tables: Tables, command: Unlock) -> bool:
-    """Was it this owner's."""
+    """Release a lock if this owner holds it, and return whether that was so."""
     lock = tables.locks.get(command.resource)
     if lock is None or lock.owner != command.owner:
         return False

@@ -39,7 +39,7 @@ Fired: TypeAlias = tuple[str, int, str]
 
 @handles(SetRecurring, SetDatedRecurring)
 def set_recurring(tables: Tables, command: SetRecurring) -> Reply:
-    """Value: did it change."""
+    """Create or update a recurring job, and reply whether it changed."""
     if bool(command.cron) == bool(command.every_ms):
         return rejected("bad_schedule", "exactly one of cron and every_ms must be given")
     start_wt, end_wt = dates_of(command)
@@ -70,7 +70,7 @@ def _check_recurring_capacity(tables: Tables, old: Recurring | None) -> Reply | 
 
 
 def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Recurring:
-    """A new revision, to be planned anew; what has happened so far stays."""
+    """Return a new revision of a recurring job, with its past runs but without a plan."""
     entry = old or Recurring(command.recurring_id, command.job, created_wt=tables.wt)
     return entry._replace(
         **_declared(command),
@@ -83,7 +83,7 @@ def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Re
 
 
 def _plan_from(tables: Tables, entry: Recurring) -> int:
-    """Later slots may fire."""
+    """Return the wall time after which the slots of a new plan may fire."""
     return tables.wt if tables.follows_clock else max(tables.wt, entry.last_slot_wt)
 
 
@@ -98,7 +98,7 @@ def remove_recurring(tables: Tables, command: RemoveRecurring) -> Reply:
 
 @handles(PauseRecurring)
 def pause_recurring(tables: Tables, command: PauseRecurring) -> Reply:
-    """Value: did it change. Author, time and reason are kept while it is paused.
+    """Pause or resume a recurring job, and reply whether that changed it.
 
     Both pausing and resuming drop the plan, so slots that pass in between are skipped.
     """
@@ -137,9 +137,9 @@ def _unknown(recurring_id: str) -> Reply:
 
 @handles(AdvanceRecurring)
 def advance_recurring(tables: Tables, command: AdvanceRecurring) -> Reply:
-    """Value: (recurring id, slot, job id) of each slot that fired, in order.
+    """Fire due slots, and reply with (recurring id, slot, job id) for each.
 
-    Steps that do not fit any more, or find no room, are left out.
+    Steps that no longer match the plan, or that exceed the store's capacity, are skipped.
     """
     if tables.session is not None:
         return rejected("leader_only", "only the leader says what is due")
@@ -155,14 +155,14 @@ def advance_recurring(tables: Tables, command: AdvanceRecurring) -> Reply:
 
 
 def has_capacity(tables: Tables, entry: Recurring, jobs: int) -> bool:
-    """May so many jobs of this entry be made now."""
+    """Return whether the store can take this many jobs of a recurring job now."""
     return (
         check_capacity(tables, jobs) is None and check_queue_capacity(tables, {entry.job.queue: None}) is None
     )
 
 
 def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
-    """Was the step found for the present plan, and can it be true at the time of this log entry."""
+    """Return whether a step matches the current plan and is due at the time of this log entry."""
     same = (
         entry.is_live()
         and step.revision == entry.revision
@@ -175,7 +175,7 @@ def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
 
 
 def _goes_forward(entry: Recurring, step: Step) -> bool:
-    """Slots rise from the planned one on; without a plan none is due."""
+    """Return whether a step's slots ascend from the planned one. Without a plan, no slot is due."""
     if step.error:
         return not step.slots and not step.next_wt
     if step.from_wt == NOT_PLANNED:
@@ -188,7 +188,7 @@ def _goes_forward(entry: Recurring, step: Step) -> bool:
 
 
 def _advance(tables: Tables, entry: Recurring, step: Step) -> list[Fired]:
-    """A slot whose unique key is held fires without a new job."""
+    """Fire the slots of a step. A slot whose unique key is held fires without a new job."""
     fired: list[Fired] = []
     for slot in step.slots:
         job_id, entry = _make_job(tables, entry, ((SLOT_HEADER, str(slot)),))
@@ -200,7 +200,8 @@ def _advance(tables: Tables, entry: Recurring, step: Step) -> list[Fired]:
 
 
 def _make_job(tables: Tables, entry: Recurring, headers: Headers) -> tuple[str, Recurring]:
-    """The job, or the one that holds its unique key; and the entry with what has happened."""
+    """Create one job. Return its id, or that of its unique key's holder, and the updated recurring
+    job."""
     own = ((RECURRING_HEADER, entry.id), *headers)
     evict_for(tables, 1)
     count = len(tables.jobs)

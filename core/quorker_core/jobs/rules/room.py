@@ -25,7 +25,7 @@ from quorker_core.jobs.tables.retention import Expiry
 from quorker_core.jobs.tables.tables import Tables
 
 SETTINGS_KEY: Final = "quorker:store"
-"""A hash for operators. Every version can apply commands that change it."""
+"""The key of the hash with the operator's settings. Every level can change a hash."""
 LEAST_RETENTION: Final = "least_retention_ms"
 DIGITS: Final = re.compile("[0-9]{1,15}")
 AGES: Final = 16  # marks of log time in one least retention
@@ -39,14 +39,14 @@ RECENTLY_MS: Final = 3600 * 1000
 
 
 def has_capacity(tables: Tables, jobs: int) -> bool:
-    """Without evicting any."""
+    """Return whether this many new jobs fit without an eviction."""
     limits = tables.limits
     return len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
 
 
 def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
-    """A full store refuses new jobs first; work that finishes jobs continues. `needed`: ids of jobs
-    that the command names."""
+    """Return a refusal if this many new jobs do not fit even after evictions. The jobs in `needed`
+    may not be evicted."""
     if has_capacity(tables, jobs) or _enough(tables, jobs, needed):
         return None
     limits, count, size = tables.limits, len(tables.jobs), tables.state_bytes
@@ -71,7 +71,7 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
 
 
 def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job]:
-    """Ended jobs that make enough room together; empty if there are not enough.
+    """Return ended jobs whose eviction frees enough capacity, or none if there are too few.
 
     If the limits were lowered, one entry cannot evict the whole surplus. Then new jobs are taken
     meanwhile, as the store shrinks with each entry.
@@ -143,19 +143,20 @@ def _surplus_of_failed(tables: Tables, examined: int, needed: Collection[str]) -
 
 
 def _is_old(tables: Tables, state: str, order: int) -> bool:
-    """Whether the least retention of a job is over."""
+    """Return whether the least retention of a job is over."""
     return not tables.ages or order <= tables.ages[0][1] or state == DELETED
 
 
 def least_retention_ms(tables: Tables) -> int:
-    """How long ended jobs are kept at least. 0, the default, also for a senseless setting."""
+    """Return the minimum time for which ended jobs are kept, or 0 if the setting is missing or
+    invalid."""
     setting = tables.collections.hashes.field(SETTINGS_KEY, LEAST_RETENTION)
     return int(setting) if setting and DIGITS.fullmatch(setting) else 0
 
 
 def note_age(tables: Tables, lt: int) -> None:
-    """Log time is about to move to `lt`. `ages` has the running number of earlier instants, the
-    first of which is a least retention ago: so it tells the age of a change of state."""
+    """Note the running number before log time moves to `lt`. The first item of `ages` is one
+    minimum retention old, so jobs that ended up to its number may be evicted."""
     least_ms, ages = least_retention_ms(tables), tables.ages
     if not least_ms:
         ages.clear()
@@ -167,7 +168,8 @@ def note_age(tables: Tables, lt: int) -> None:
 
 
 def begin_ages(tables: Tables) -> None:
-    """Ended jobs make room from now on. Nobody noted when they ended, so all count as young."""
+    """Treat all ended jobs as recent when eviction begins, because level 3 did not note their
+    age."""
     if least_retention_ms(tables):
         tables.ages.append((tables.lt, 0))
 
@@ -187,7 +189,7 @@ def evict(tables: Tables, job: Job) -> int:
 
 
 def check_batch_capacity(tables: Tables, needed: Iterable[str]) -> Reply | None:
-    """May another batch come into being. An ended one that nothing waits for makes room."""
+    """Return a refusal if there are too many batches and none can be evicted."""
     count, limit = len(tables.batches), tables.limits.max_batches
     if count < limit or _ended_batch(tables, needed):
         return None
@@ -209,7 +211,7 @@ def _ended_batch(tables: Tables, needed: Iterable[str]) -> JobBatch | None:
 
 
 def check_queue_capacity(tables: Tables, names: dict[str, None]) -> Reply | None:
-    """May these queues come into being."""
+    """Return a refusal if creating these queues would exceed the limit."""
     limit, count = tables.limits.max_queues, len(tables.queues)
     fresh = sum(name not in tables.queues for name in names)
     if not fresh or count + fresh <= limit:
@@ -220,7 +222,7 @@ def check_queue_capacity(tables: Tables, names: dict[str, None]) -> Reply | None
 
 
 def unused_queues(tables: Tables, needed: Collection[str] = ()) -> list[str]:
-    """Queues without entries, leases, ready sessions and pause."""
+    """Return queues without entries, leases, ready sessions and pause."""
     return [
         name
         for name, queue in tables.queues.items()
@@ -229,7 +231,7 @@ def unused_queues(tables: Tables, needed: Collection[str] = ()) -> list[str]:
 
 
 def drop_unused_queues(tables: Tables) -> int:
-    """Returns how many there were."""
+    """Remove the unused queues, and return how many there were."""
     names = unused_queues(tables)
     for name in names:
         del tables.queues[name]

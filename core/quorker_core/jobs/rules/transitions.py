@@ -64,19 +64,9 @@ def create(
     size = weights.job + (_state_bytes(weights, record) if record else 0)
     orders = tables.next_orders(len(ids), 2 if name == ENQUEUED else 1)
     jobs = [
-        Job(
-            job_id,
-            spec,
-            order,
-            wt,
-            record,
-            history,
-            order,
-            due_wt=due_wt,
-            size=size + _spec_bytes(weights, spec),
-        )
+        Job(job_id, spec, order, wt, record, history, order, due_wt=due_wt, size=size + _spec_bytes(weights, spec))
         for job_id, spec, order in zip(ids, specs, orders, strict=True)
-    ]
+    ]  # fmt: skip
     tables.jobs.add(jobs, is_named=is_named)
     tables.made_in += [specs[0].queue] * len(jobs)
     if (rules := specs[0].start) is not None:
@@ -108,7 +98,8 @@ def _state_bytes(weights: Weights, record: StateRecord) -> int:
 
 
 def set_latest_start(tables: Tables, job: Job, from_wt: int) -> None:
-    """The job may start from now on: set its latest start, unless it has started before."""
+    """Set the start deadline of a job that may start from `from_wt` on, unless it has started
+    before."""
     rules = job.spec.start
     if rules is None or not rules.within_ms or job.deliveries:
         return
@@ -190,7 +181,8 @@ def enter_all(
 
 
 def with_record(tables: Tables, job: Job, record: StateRecord) -> tuple[tuple[StateRecord, ...], int]:
-    """The history with one more record, cut to its limit, and the size of the job with it."""
+    """Return the history with one more record, cut to its limit, and the size of the job with
+    it."""
     return _cut(tables, (*job.history, record), job.size + _state_bytes(tables.jobs.weights, record))
 
 
@@ -203,7 +195,8 @@ def _cut(tables: Tables, history: tuple[StateRecord, ...], size: int) -> tuple[t
 
 
 def expiry_of(tables: Tables, spec: NewJob, name: str) -> int:
-    """When a job that ends now is evicted (log time); 0 for never, as for quarantined jobs."""
+    """Return when a job that ends now is evicted (log time); 0 for never, as for quarantined
+    jobs."""
     own_ms = _own_ttl_ms(spec.retention_ms, name) if spec.retention_ms else 0
     if name == SUCCEEDED:
         ttl = own_ms or tables.limits.succeeded_ttl_ms
@@ -219,15 +212,14 @@ def expiry_of(tables: Tables, spec: NewJob, name: str) -> int:
 
 
 def _own_ttl_ms(retention: int | RetentionByEnd, name: str) -> int:
-    """The job's own retention, 0 for none. A single number does not apply to failures."""
+    """Return the job's own retention, 0 for none. A single number does not apply to failures."""
     if isinstance(retention, int):
         return 0 if name == FAILED else retention
     return {SUCCEEDED: retention.succeeded_ms, DELETED: retention.deleted_ms}.get(name, retention.failed_ms)
 
 
 def set_state(tables: Tables, job: Job, record: StateRecord) -> Job:
-    """A storage API call sets any state, without rules; expiry and statistics are left to the
-    caller.
+    """Set any state for a storage API call. Expiry and statistics are left to the caller.
 
     The job's lease has been revoked unless the new state is Processing.
     """
@@ -250,7 +242,7 @@ def set_state(tables: Tables, job: Job, record: StateRecord) -> Job:
 
 
 def add_record(tables: Tables, job: Job, record: StateRecord) -> Job:
-    """History only: the current state stays what it is."""
+    """Add a record to a job's history without changing its current state."""
     history, size = with_record(tables, job, record)
     new = job._replace(history=history, size=size)
     tables.jobs.change(job, new)
@@ -258,7 +250,7 @@ def add_record(tables: Tables, job: Job, record: StateRecord) -> Job:
 
 
 def forget_records(tables: Tables, job: Job, count: int) -> Job:
-    """Without the last of its history: what comes next stands for them."""
+    """Remove the last `count` records from a job's history."""
     size = job.size - sum(_state_bytes(tables.jobs.weights, old) for old in job.history[-count:])
     new = job._replace(history=job.history[:-count], size=size)
     tables.jobs.change(job, new)
@@ -266,27 +258,23 @@ def forget_records(tables: Tables, job: Job, count: int) -> Job:
 
 
 def after_change(tables: Tables, job_id: str, spec: NewJob, before: str, name: str) -> None:
-    """What follows from leaving one state and being in another."""
+    """Update unique keys, continuations and batches after a job has changed its state."""
     if before in ENDED:
         _on_restarted(tables, job_id, spec)
     if name in ENDED:
-        _ended(tables, job_id, spec)
+        tables.outcome.finished.append(job_id)
+        if spec.unique_key and spec.unique_ms <= 0:
+            release_key(tables, job_id, spec)
+        if job_id in tables.index.children:
+            tables.unresolved[job_id] = None
     elif name == PROCESSING and spec.unique_ms == UNTIL_START:
         release_key(tables, job_id, spec)
     if spec.batch_id:
         recount(tables, spec.batch_id, before, name)
 
 
-def _ended(tables: Tables, job_id: str, spec: NewJob) -> None:
-    tables.outcome.finished.append(job_id)
-    if spec.unique_key and spec.unique_ms <= 0:
-        release_key(tables, job_id, spec)
-    if job_id in tables.index.children:
-        tables.unresolved[job_id] = None
-
-
 def release_key(tables: Tables, job_id: str, spec: NewJob) -> bool:
-    """Its unique key is free, unless another job has it by now. Returns whether this one had it."""
+    """Free a job's unique key if the job still holds it, and return whether it did."""
     unique = tables.unique_keys.get(spec.unique_key)
     if unique is None or unique.job_id != job_id:
         return False
@@ -295,26 +283,27 @@ def release_key(tables: Tables, job_id: str, spec: NewJob) -> bool:
 
 
 def retake_key(tables: Tables, job_id: str, spec: NewJob) -> None:
-    """It has its unique key again, unless another job has it by now."""
+    """Give a job its unique key again, unless another job holds it."""
     if spec.unique_key not in tables.unique_keys:
         tables.unique_keys.add(spec.unique_key, job_id, 0)
 
 
 def _on_restarted(tables: Tables, job_id: str, spec: NewJob) -> None:
-    """It gets its unique key back if that is free, unless the key was held only until the start."""
+    """Give a restarted job its unique key again if it is free, unless the key was held only until
+    the start."""
     tables.unresolved.pop(job_id, None)
     if spec.unique_key and not spec.unique_ms:
         retake_key(tables, job_id, spec)
 
 
 def join_batch(tables: Tables, batch_id: str, count: int) -> None:
-    """Add an unfinished member. The batch exists and has not ended."""
+    """Count new members of a batch that exists and has not ended."""
     batch = tables.batches[batch_id]
     tables.batches.change(batch, batch._replace(pending=batch.pending + count))
 
 
 def recount(tables: Tables, batch_id: str, before: str, after: str) -> None:
-    """A member has gone from one state to another."""
+    """Update the counts of a batch after a member has changed its state."""
     was, now = MEMBER_COUNTS.get(before, "pending"), MEMBER_COUNTS.get(after, "pending")
     batch = tables.batches.get(batch_id)
     if batch is not None and was != now:
@@ -323,13 +312,14 @@ def recount(tables: Tables, batch_id: str, before: str, after: str) -> None:
 
 
 def forget_member(tables: Tables, batch_id: str, state: str) -> None:
-    """A member was evicted. It counts as what it was, or as deleted if it had not ended."""
+    """Count an evicted member as deleted if it had not ended."""
     if state not in MEMBER_COUNTS:
         recount(tables, batch_id, state, DELETED)
 
 
 def settle_batch(tables: Tables, old: JobBatch, new: JobBatch) -> None:
-    """The batch ends with its last pending member, and is pending again if one is restarted."""
+    """Store a changed batch. It ends with its last pending member, and is pending again if a member
+    is restarted."""
     tables.unresolved.pop(new.reference, None)
     if new.pending:
         new = new._replace(completed_wt=0, expires_lt=0)
@@ -353,7 +343,7 @@ COUNTED: Final = {SUCCEEDED: "stats:succeeded", FAILED: "stats:failed", DELETED:
 
 @lru_cache(maxsize=4)
 def bucket_names(hour: int) -> tuple[str, str]:
-    """(`yyyy-MM-dd`, `yyyy-MM-dd-HH`) of an hour since the epoch, UTC."""
+    """Return (`yyyy-MM-dd`, `yyyy-MM-dd-HH`) of an hour since the epoch, UTC."""
     day = EPOCH + timedelta(hours=min(hour, LAST_HOUR))
     return day.strftime("%Y-%m-%d"), day.strftime("%Y-%m-%d-%H")
 
@@ -376,5 +366,5 @@ def count_ended(tables: Tables) -> None:
 
 
 def _whole_hours(lt: int) -> int:
-    """Rounded up, so that a counter's expiry moves once an hour and not with every job."""
+    """Round a log time up to an hour, so that a counter's expiry does not move with every job."""
     return -(-lt // HOUR_MS) * HOUR_MS

@@ -1,1 +1,2 @@
-"""What the store holds: records, their indexes, and the functions that keep both consistent."""
+"""The state of the store. Start with `table.py`, which says what a table owns, and `tables.py`,
+which lists them all."""

@@ -36,7 +36,7 @@ EXPIRY_BYTES: Final = 300
 
 
 class Collections(Table):
-    """What storage API calls 12 to 31 work on."""
+    """The sets, lists, hashes, counters and announced servers of the storage API."""
 
     def __init__(self) -> None:
         self._expiry = ExpiryIndex()
@@ -50,15 +50,15 @@ class Collections(Table):
         self._by_kind: tuple[Any, ...] = (self.sets, self.lists, self.hashes, self.counters)
 
     def size(self) -> int:
-        """An estimate of the memory in use, a function of the content alone."""
+        """Return an estimate of the memory in use, a function of the content alone."""
         return self._usage.bytes + EXPIRY_BYTES * len(self._expiry.instants)
 
     def next_expiry(self) -> int | None:
-        """The earliest expiry (ms of log time), or None."""
+        """Return the earliest expiry (ms of log time), or None."""
         return self._expiry.next_due()
 
     def due(self, lt: int, limit: int) -> list[tuple[int, str]]:
-        """Up to `limit` (kind, key) whose expiry is <= `lt`, earliest first."""
+        """Return up to `limit` (kind, key) whose expiry is <= `lt`, earliest first."""
         return self._expiry.due(lt, limit)
 
     def expire_due(self, lt: int, limit: int) -> int:
@@ -69,7 +69,7 @@ class Collections(Table):
         return len(gone)
 
     def view(self) -> CollectionsView:
-        """An instant copy for a snapshot: costs the number of keys, not what they hold."""
+        """Return an instant copy for a snapshot: costs the number of keys, not what they hold."""
         return CollectionsView(
             self.sets.freeze(),
             self.lists.freeze(),
@@ -130,7 +130,7 @@ class Servers:
         return len(self._rows)
 
     def __iter__(self) -> Iterator[ServerRow]:
-        """Every server in order of id."""
+        """Yield every server in order of id."""
         return iter(sorted(self._rows.values()))
 
     def get(self, server_id: str) -> ServerRow | None:
@@ -167,7 +167,7 @@ class Servers:
         return len(gone)
 
     def freeze(self) -> dict[str, ServerRow]:
-        """An instant copy."""
+        """Return an instant copy."""
         return self._rows.copy()
 
 
@@ -192,7 +192,7 @@ class CollectionsView(NamedTuple):
     expiries: dict[tuple[int, str], int]
 
     def rows(self) -> Iterator[Row]:
-        """Every row in canonical order."""
+        """Yield every row in canonical order."""
         for key in sorted(self.sets):
             ordered = ((value, score) for score, value in self.sets[key].order)
             yield from self._segments(KIND_SET, key, ordered, _pair_chars)
@@ -237,7 +237,7 @@ class LoadedKey(NamedTuple):
 
 
 def read_rows(rows: Iterable[object]) -> Iterator[LoadedKey]:
-    """Canonical rows back into keys, in order. Raises ValueError for damaged rows."""
+    """Yield the keys that canonical rows describe, in order. Raises ValueError for damaged rows."""
     kind, key, expires_lt = -1, "", None
     items: list[Any] = []
     for raw in rows:

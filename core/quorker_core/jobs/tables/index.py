@@ -24,16 +24,19 @@ Listed: TypeAlias = dict[int, str]
 
 
 class JobIndex:
-    """`states`: job ids by name of the current state, in the order they entered it. `tasks`,
-    `tags`, `batches`: in order of creation. `schedule`: (due_wt, order, job id); `retries`: those
-    of them that have failed before; `delays`: (due_lt, order, job id) of those that have one.
-    `retention`: (expires_lt, created, job id) of jobs without a lease. What is not
-    evicted, and how often: `fetched`, jobs that storage API calls hold; with `keeps_parents`,
-    `read_later`, jobs and batches that unfinished continuations may read. `children`: awaiting
-    continuations by parent id, in order.
+    """The indexes over all jobs.
 
-    `changed`: each job that has changed since the lists were updated, as it was then; None if it
-    is new.
+    `states` lists job ids in the order in which they entered each state. `tasks`, `tags` and
+    `batches` list them in order of creation. `changed` has the jobs that have changed since these
+    lists were updated, as they were then, or None for a new job.
+
+    `schedule` has (due_wt, order, job id) of scheduled jobs, and `retries` has those that have
+    failed before. `delays` has (due_lt, order, job id) of jobs that wait for a delay. `children`
+    has the awaiting continuations by parent id.
+
+    `retention` has the jobs that expire. It leaves out leased jobs and pinned ones: `fetched`
+    counts the storage API calls that hold a job, and `read_later` counts the continuations that may
+    read a job or a batch.
     """
 
     def __init__(self, jobs: JobMap) -> None:
@@ -144,8 +147,8 @@ class JobIndex:
                 del self._readers[parent_id]
 
     def pin(self, reference: str, counts: dict[str, int]) -> None:
-        """A job, or the members of a batch, are not evicted until `unpin`. `counts`: `fetched` or
-        `read_later`."""
+        """Protect a job, or the members of a batch, from eviction until `unpin`. `counts` is
+        `fetched` or `read_later`."""
         if reference not in counts:
             for job in self._named(reference):
                 self._expire_no_more(job)
@@ -160,7 +163,7 @@ class JobIndex:
             self._expire(job)
 
     def _named(self, reference: str) -> list[Job]:
-        """The job of this id, or the members of this batch."""
+        """Return the job of this id, or the members of this batch."""
         if not reference.startswith(BATCH_REFERENCE):
             job = self._jobs.get(reference)
             return [] if job is None else [job]
@@ -168,6 +171,8 @@ class JobIndex:
         return [self._jobs[job_id] for _, job_id in members]
 
     def is_pinned(self, job: Job) -> bool:
+        if not self.fetched and not self.read_later:
+            return False
         batch_id = job.spec.batch_id
         is_named = job.id in self.fetched or job.id in self.read_later
         return is_named or (batch_id != "" and BATCH_REFERENCE + batch_id in self.read_later)
@@ -289,8 +294,8 @@ def _is_deleted_with_parent(job: Job) -> bool:
 
 
 def _reads_parent(job: Job) -> bool:
-    """Whether a task may still ask for the result of the parent. A callback that awaits the success
-    of a batch will ask for those of all members, and some have succeeded."""
+    """Return whether a task may still ask for the result of the parent. A callback that awaits the
+    success of a batch will ask for those of all members, and some have succeeded."""
     parent_id = job.spec.parent_id
     if not parent_id:
         return False

@@ -125,7 +125,7 @@ class KeyedTable(Generic[RowT]):
         return len(row) if row else 0
 
     def freeze(self) -> dict[str, RowT]:
-        """An instant copy; its rows never change. Iterate it by sorted key."""
+        """Return an instant copy; its rows never change. Iterate it by sorted key."""
         self._version += 1
         return self._rows.copy()
 
@@ -203,7 +203,7 @@ class Sets(KeyedTable[SetRow]):
         return old is None
 
     def add_range(self, key: str, values: Sequence[str]) -> int:
-        """Every value at score 0, also those that had another; returns how many are new."""
+        """Set the score of each value to 0, and return how many values are new."""
         return sum(self.add(key, value, 0.0) for value in values)
 
     def remove(self, key: str, value: str) -> bool:
@@ -227,7 +227,7 @@ class Sets(KeyedTable[SetRow]):
         return row.scores.get(value) if row else None
 
     def count(self, keys: Iterable[str], limit: int) -> int:
-        """Sum of the sizes, never above `limit`."""
+        """Return sum of the sizes, never above `limit`."""
         total = 0
         for key in keys:
             total += self.size(key)
@@ -236,17 +236,18 @@ class Sets(KeyedTable[SetRow]):
         return total
 
     def page(self, key: str, start: int, stop: int) -> list[tuple[float, str]]:
-        """(score, value) of rank `start` (inclusive) to `stop` (exclusive), in order."""
+        """Return (score, value) of rank `start` (inclusive) to `stop` (exclusive), in order."""
         row = self._rows.get(key)
         return row.order.page(start, stop) if row else []
 
     def each(self, key: str) -> Iterator[tuple[float, str]]:
-        """(score, value), in order."""
+        """Yield (score, value), in order."""
         row = self._rows.get(key)
         return iter(row.order) if row else iter(())
 
     def lowest(self, key: str, low: float, high: float, limit: int) -> list[str]:
-        """Up to `limit` values with a score in [low, high], in order. Costs what it returns."""
+        """Return up to `limit` values with a score in [low, high], in order. Costs what it
+        returns."""
         row = self._rows.get(key)
         if row is None:
             return []
@@ -287,7 +288,7 @@ class Lists(KeyedTable[ListRow]):
         return self._keep(key, found.items[low:high])
 
     def page(self, key: str, start: int, stop: int) -> list[str]:
-        """Ranks `start` (inclusive, >= 0) to `stop` (exclusive), newest first."""
+        """Return ranks `start` (inclusive, >= 0) to `stop` (exclusive), newest first."""
         row = self._rows.get(key)
         if row is None:
             return []
@@ -331,7 +332,7 @@ class Hashes(KeyedTable[HashRow]):
         return row.fields.get(field) if row else None
 
     def entries(self, key: str) -> dict[str, str | None] | None:
-        """Fields in order of name; None when there is no such key."""
+        """Return fields in order of name; None when there is no such key."""
         row = self._rows.get(key)
         return dict(sorted(row.fields.items())) if row else None
 
@@ -385,7 +386,7 @@ class Counters:
             self._expiry.set(KIND_COUNTER, key, expires_lt)
 
     def freeze(self) -> dict[str, int]:
-        """An instant copy."""
+        """Return an instant copy."""
         return self._values.copy()
 
     def _put(self, key: str, value: int) -> None:
@@ -395,6 +396,7 @@ class Counters:
 
 
 def _oldest_first(size: int, start: int, stop: int) -> tuple[int, int]:
-    """A half-open range of the newest-first view as one of the oldest-first list, clamped to it."""
+    """Return a half-open range of the newest-first view as one of the oldest-first list, clamped to
+    it."""
     start, stop = min(start, size), min(max(stop, 0), size)
     return size - stop, max(size - start, size - stop)

@@ -21,7 +21,7 @@ NO_STATE: Final = ""
 STATES: Final = (ENQUEUED, SCHEDULED, PROCESSING, SUCCEEDED, FAILED, DELETED, AWAITING, QUARANTINED)
 
 FINAL: Final = frozenset({SUCCEEDED, DELETED})
-"""Left only by command; such a job expires."""
+"""Only a command takes a job out of these states. Otherwise the job expires."""
 
 ENDED: Final = frozenset({SUCCEEDED, DELETED, FAILED, QUARANTINED})
 """Nothing more happens without a command. Failed and quarantined jobs may be retried, so
@@ -31,13 +31,13 @@ FAILURES: Final = (FAILED, QUARANTINED)
 """A job in one of these states waits for an operator to requeue or delete it."""
 
 UNFINISHED: Final = tuple(state for state in STATES if state not in ENDED)
-"""Something is still to happen by itself."""
+"""A job in one of these states continues without a command."""
 
 WAITING: Final = (ENQUEUED, SCHEDULED, AWAITING)
 """No worker has such a job, unless a storage API call fetched it."""
 
 NO_SERVER: Final = "no server has its task"
-"""Why a job is Scheduled that could run."""
+"""The reason of a job that is Scheduled because no worker has its task."""
 
 POSTPONED: Final = "put off by its worker"
 """The reason of a job that its worker released with a delay."""
@@ -101,16 +101,16 @@ CONDITIONS: Final[dict[str, frozenset[str]]] = {
 
 
 def is_legal(current: str, target: str) -> bool:
-    """May a command take a job there? A state that a storage API call invented may be left for
-    any."""
+    """Return whether a command may make this transition. A state that a storage API call invented
+    may be left for any other."""
     return (current, target) in TRANSITIONS or current not in _KNOWN
 
 
 def is_met(on: str, parent_state: str) -> bool:
-    """Is the condition of a continuation met by its parent's state."""
+    """Return whether the parent's state meets the condition of a continuation."""
     return parent_state in CONDITIONS[on]
 
 
 def is_hopeless(on: str, parent_state: str) -> bool:
-    """Can the condition only be met if a command restarts the parent."""
+    """Return whether a condition can only be met if a command restarts the parent."""
     return parent_state in FINAL and parent_state not in CONDITIONS[on]

@@ -40,16 +40,20 @@ class LimitQueue:
         self.offer: tuple[int, int, str] | None = None
 
     def copy(self) -> LimitQueue:
-        """An instant copy for a snapshot."""
+        """Return an instant copy for a snapshot."""
         other = LimitQueue(self.queue, self.key)
         other.rows, other.entries = self.rows.copy(), self.entries.copy()
         return other
 
 
 class Limiter:
-    """`holders`: leases of jobs with this key. `tat_us`: the theoretical arrival time of the GCRA:
-    when all starts so far would have been due, one interval apart. `closed`: no job with a rate may
-    start now. `due_lt`: when to check this again, 0 for never. `queues`: its jobs, by queue."""
+    """The state of one limit key.
+
+    `holders` counts the leases of its jobs, and `queues` has its waiting jobs. `tat_us` is the
+    theoretical arrival time of the GCRA: when all starts so far would have been due, one interval
+    apart. While the key is `closed`, no job with a rate may start. `due_lt` is when to check that
+    again, or 0.
+    """
 
     __slots__ = ("closed", "due_lt", "holders", "key", "queues", "tat_us")
 
@@ -64,7 +68,7 @@ class Limiter:
         return sum(len(limit_queue.entries) for limit_queue in self.queues.values())
 
     def admits(self, limit: int, rated: bool) -> bool:
-        """May a job with this limit start now. Limits of other jobs of the key do not matter."""
+        """Return whether a job with this limit may start now. Other jobs' limits do not matter."""
         return (not limit or self.holders < limit) and not (rated and self.closed)
 
 
@@ -112,7 +116,7 @@ class Limiters:
         self._offer(limiter, limit_queue)
 
     def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> str:
-        """Returns the job id that stood there."""
+        """Remove an entry from a limit queue, and return its job id."""
         limiter = self.by_key[key]
         limit_queue = limiter.queues[queue.name]
         limit_queue.rows.remove(row)
@@ -127,7 +131,7 @@ class Limiters:
         return job_id
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
-        """Offer the head of the limit_queue, if its key has room for it."""
+        """Offer the head of a limit queue to dispatch, if its key allows a start."""
         head = limit_queue.rows.head
         offer = None
         if head is not None:
@@ -151,7 +155,7 @@ class Limiters:
     # --- holders and starts ---
 
     def acquire(self, key: str) -> None:
-        """A job with this key has a lease."""
+        """Count a new lease under a key."""
         limiter = self.of(key)
         limiter.holders += 1
         self._offer_all(limiter)
@@ -163,7 +167,8 @@ class Limiters:
         self._drop_idle(limiter)
 
     def spend(self, rules: StartRules, lt: int) -> None:
-        """A job with a rate starts: the next one may start when its rate and burst allow it."""
+        """Count a start against a rate, and close the key until rate and burst allow the next
+        start."""
         limiter = self.of(rules.key)
         now_us, interval_us = lt * _US, rules.interval_us
         limiter.tat_us = max(limiter.tat_us, now_us) + interval_us
@@ -173,7 +178,7 @@ class Limiters:
         self._offer_all(limiter)
 
     def check_again_at(self, limiter: Limiter, lt: int) -> None:
-        """0: never."""
+        """Set the log time at which a key is checked again, or 0 for never."""
         self.due.move(limiter.key, limiter.due_lt, lt)
         limiter.due_lt = lt
 

@@ -20,10 +20,13 @@ _DAY: Final = 24 * 3600 * _SECOND
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`reserve_percent`: of `max_state_bytes`, for work that finishes jobs when no new ones fit.
-    `timeout_grace_ms`: how long after its timeout a worker may report a job. `piece`: how many
-    records one maintenance command handles. `untaken_ms`: how long a job waits for a server that
-    has its task, then it is quarantined; 0 at the first level, where any server gets it."""
+    """The limits and default durations of a store.
+
+    Work that finishes jobs may use `reserve_percent` of `max_state_bytes`. A worker may report a
+    job until `timeout_grace_ms` after its timeout. One maintenance command handles `piece` records.
+    A job whose task no worker has is quarantined after `untaken_ms`, which is 0 at the first level,
+    where any worker gets the job.
+    """
 
     max_jobs: int = 1_000_000
     max_state_bytes: int = 3 * 2**29
@@ -46,14 +49,15 @@ class Limits:
     untaken_ms: int = 0
 
     def values(self) -> tuple[int, ...]:
-        """In the order of the fields, as far as the level knows them: what `SetLimits` carries."""
+        """Return the limits that the level knows, in the order in which `SetLimits` carries
+        them."""
         values = _values(self)
         return values if self.untaken_ms else values[:-1]
 
     @classmethod
     def from_values(cls, values: Sequence[int | None], now: Limits | None = None) -> Limits:
-        """Missing values are defaults, None leaves what is `now`. Raises ValueError for a bad
-        value."""
+        """Build limits from values. A missing value is the default, and None keeps that of `now`.
+        Raises ValueError for a bad value."""
         known = fields(cls)
         if len(values) > (len(known) if now is None else len(now.values())):
             raise ValueError("more limits than this version knows")
@@ -68,7 +72,7 @@ class Limits:
 
 
 _values: Callable[[Limits], tuple[int, ...]] = attrgetter(*[each.name for each in fields(Limits)])
-"""All of them, in a hundredth of the time of `dataclasses.astuple`."""
+"""Returns all fields, in a hundredth of the time of `dataclasses.astuple`."""
 _BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "reserve_percent": (100, 1000),
     "history_max": (1, HISTORY_MAX),

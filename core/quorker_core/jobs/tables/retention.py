@@ -39,7 +39,8 @@ class Retention:
             self._sort_in()
 
     def _sort_in(self) -> None:
-        """Rows behind all others cost next to nothing."""
+        """Move the added rows into the buckets. This is fastest for rows that come after all
+        others."""
         rows, self._added = sorted(self._added), []
         start = bisect_right(rows, self._last[-1]) if self._last else 0
         for row in rows[:start]:
@@ -60,24 +61,24 @@ class Retention:
         """Delete a row that is present (the caller knows)."""
         if self._added:
             self._sort_in()
-        at, place = (0, 0) if row == self.head else self._find(row)
+        at, offset = (0, 0) if row == self.head else self._find(row)
         instants, created, ids = self._buckets[at]
-        assert ids[place] == row[2], "a job must expire to be kept after all"
-        del instants[place], created[place], ids[place]
+        assert ids[offset] == row[2], "a job must expire to be kept after all"
+        del instants[offset], created[offset], ids[offset]
         if not ids:
             del self._buckets[at], self._last[at]
         if not self._buckets:
             self.head = None
-        elif not at and not place:
+        elif not at and not offset:
             instants, created, ids = self._buckets[0]
             self.head = instants[0], created[0], ids[0]
 
     def _insert(self, row: Expiry) -> None:
-        at, place = self._find(row)
+        at, offset = self._find(row)
         instants, created, ids = self._buckets[at]
-        instants.insert(place, row[0])
-        created.insert(place, row[1])
-        ids.insert(place, row[2])
+        instants.insert(offset, row[0])
+        created.insert(offset, row[1])
+        ids.insert(offset, row[2])
         if len(ids) > 2 * BUCKET_ROWS_MAX:
             half = BUCKET_ROWS_MAX
             self._buckets.insert(at, (instants[:half], created[:half], ids[:half]))
@@ -85,7 +86,7 @@ class Retention:
             del instants[:half], created[:half], ids[:half]
 
     def _find(self, row: Expiry) -> tuple[int, int]:
-        """Its bucket, and its place there."""
+        """Return the index of a row's bucket, and the row's index in that bucket."""
         at = bisect_left(self._last, row)
         instants, created, _ = self._buckets[at]
         return at, bisect_left(created, row[1], bisect_left(instants, row[0]), bisect_right(instants, row[0]))

@@ -50,7 +50,7 @@ FIRST_WEIGHTS: Final = Weights(
 """The weights of levels 3 and 4, which overestimate a small job about four times."""
 
 MEASURED_WEIGHTS: Final = Weights(
-    job=140, state=35, header=4, tag=20, parameter=10, link=30, schedule_row=120, awaited_parent=250,
+    job=120, state=55, header=4, tag=20, parameter=10, link=30, schedule_row=120, awaited_parent=250,
     queue_entry=16, tracked_job=200, limited_entry=170, lease=1400, unique_key=200,
 )  # fmt: skip
 """What 64-bit CPython needs. A test compares these weights with the allocated memory."""

@@ -299,12 +299,6 @@ class Numbered(Generic[ItemT]):
     def first(self) -> tuple[int, ItemT] | None:
         return (self._numbers[0][0], self._items[0][0]) if self.size else None
 
-    def pop_first(self) -> tuple[int, ItemT]:
-        """Remove and return the first item, which must exist."""
-        first = self._numbers[0][0], self._items[0][0]
-        self._drop(0, 0, 1)
-        return first
-
     def head(self, most: int) -> Iterator[tuple[int, ItemT]]:
         """Yield up to `most` items from the first chunk."""
         return islice(zip(self._numbers[0], self._items[0], strict=False), most)

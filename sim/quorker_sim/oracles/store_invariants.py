@@ -193,6 +193,10 @@ def _recurring(store: Tables) -> Iterator[str]:
 
 
 def _queues(store: Tables) -> Iterator[str]:
+    entries = store.queues.tracked | {job.id: store.queues.entries_of(job) for job in store.jobs.values()}
+    found, queued = sum(map(len, entries.values())), sum(queue.length for queue in store.queues.values())
+    if found != queued:
+        yield f"the queues have {queued} entries, but {found} are found by job id"
     for queue in store.queues.values():
         if queue.has_next and queue.ready and not queue.paused and store.tokens_left:
             yield f"queue {queue.name} has both jobs and ready sessions"

@@ -1,4 +1,4 @@
-"""Room for new jobs and queues, and what makes it.
+"""Checks the store's capacity for new jobs, batches and queues, and evicts records to free it.
 
 From level 4 on, a full store evicts ended jobs before it refuses a new one: first the one whose
 retention would end first. Each job stays for the least retention, unless it was deleted, and as

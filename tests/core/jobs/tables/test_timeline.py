@@ -65,7 +65,8 @@ class TimelineMachine(RuleBasedStateMachine):
     @rule()
     def pop_first(self) -> None:
         number = min(self.model)
-        assert self.real.pop_first() == (number, self.model.pop(number))
+        assert [*self.real.head(1)] == [(number, self.model.pop(number))]
+        self.real.drop_head(1)
 
     @rule(start=st.integers(0, 12), count=st.integers(0, 8), number=st.integers(-1, 40))
     def read(self, start: int, count: int, number: int) -> None:

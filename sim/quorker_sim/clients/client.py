@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
@@ -26,6 +26,7 @@ from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, han
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.stories.story import Kind
 from quorker_sim.stories.storyteller import inbox_for
 from quorker_sim.world.clock import NodeClock
@@ -34,9 +35,6 @@ from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.randomness import Stream, key, mix
 from quorker_sim.world.trace import What
 from quorker_sim.world.world import World
-
-if TYPE_CHECKING:
-    from quorker_sim.runs.replica_node import ReplicaNode
 
 TICK_MS_MIN: Final = 5
 TICK_MS_MAX: Final = 250
@@ -110,6 +108,7 @@ class SimClient:
         self._draw = Stream(world.case.seed, "client", number)
         self._work_key = key(world.case.seed, "work", number)
         self._member = number
+        self._dialed: ReplicaNode | None = None
         self._executing: dict[int, JobGrant] = {}
         self._completed: list[int] = []  # tokens that will be reported together
         self._locks: dict[str, int] = {}  # resource -> token
@@ -232,7 +231,7 @@ class SimClient:
         """Connect to the next member, or to its home."""
         members = self._dialer.members
         self._member += 1
-        member = self.home or members[self._member % len(members)]
+        member = self._dialed = self.home or members[self._member % len(members)]
         self.connection = self._dialer.dial(self, member)
         self._note_received()
         self.session.on_route_changed()
@@ -450,7 +449,7 @@ class SimClient:
         self._send_pending()
 
     def _knows(self, kind: type[c.Command]) -> bool:
-        member = self.connection and self.connection.member
+        member = self.connection and self._dialed
         return bool(member and member.raft and kind.OP in member.replica.store.rules.commands)
 
     def _report_completed(self) -> None:

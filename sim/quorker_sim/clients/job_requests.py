@@ -5,20 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import make_dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.clients.requests import Made, Requests
+from quorker_sim.clients.requests import Made, Requester, Requests
 from quorker_sim.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.oracles.job_checks import EDITED
 from quorker_sim.world.randomness import Stream
-
-if TYPE_CHECKING:
-    from quorker_sim.clients.client import SimClient
 
 OF_CHAINS: Final[tuple[ON, ...]] = ("success", "any", "any", "deleted")
 OF_BATCHES: Final[tuple[ON, ...]] = ("success", "success", "any", "failure")
@@ -41,7 +38,7 @@ JUMPS: Final = (
 class JobRequests(Requests):
     """Creates and changes jobs. `_batches` has the ids of this client's newest batches."""
 
-    def __init__(self, client: SimClient, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
         self._batches: list[str] = []
         self._least_ms = spread_ms(case) // CAUGHT_UP_MAX

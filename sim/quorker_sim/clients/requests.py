@@ -8,19 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.dealt import dealt
-from quorker_sim.oracles.job_checks import Order
-from quorker_sim.world.connection import SimQuery
+from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.world.connection import SimConnection, SimQuery
 from quorker_sim.world.randomness import Stream
-
-if TYPE_CHECKING:
-    from quorker_sim.clients.client import SimClient
 
 PATIENCE_MS: Final = 600
 OUTCOME_MS: Final = 24 * 3600 * 1000  # for answers that a client needs
@@ -37,10 +34,34 @@ Made: TypeAlias = tuple[c.NewJob, Order]
 Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
 
 
+class Requester(Protocol):
+    """Lists what operations need from the client process. `SimClient` documents each part."""
+
+    id: int
+    oracles: JobOracles
+    connection: SimConnection | None
+    store_requests: StoreRequests
+    known_jobs: list[str]
+    seen: int
+    takes_jobs: bool
+    declares_tasks: bool
+
+    @property
+    def in_hand(self) -> Sequence[c.JobGrant]: ...
+    def wall_ms(self) -> int: ...
+    def later(self, wait_ms: int, act: Callable[[], None]) -> None: ...
+    def submit(self, command: Command, patience_ms: int, resolve: Resolve | None = None) -> None: ...
+    def subscribe(self) -> None: ...
+    def new_job(self, op: Op) -> Made: ...
+    def on_enqueued(self, orders: Sequence[Order], value: Any, error: QuorkerError | None) -> None: ...
+    def on_grant(self, grant: c.JobGrant) -> None: ...
+    def note(self, what: str) -> None: ...
+
+
 class Requests:
     """Performs a group of operations for one client."""
 
-    def __init__(self, client: SimClient, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case) -> None:
         self.client = client
         self.case = case
 
@@ -85,7 +106,7 @@ class StoreRequests(Requests):
     """Performs the operations that create no jobs. `_reported` is the last job that wrote to its
     log, and may write again after another worker got it."""
 
-    def __init__(self, client: SimClient, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
         self._reads: dict[int, tuple[SimQuery, int]] = {}  # number -> (query, oldest allowed index)
         self._numbers = 0

@@ -7,16 +7,13 @@ sends random calls.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.clients.requests import Requests
+from quorker_sim.clients.requests import Requester, Requests
 from quorker_sim.world.randomness import Stream
-
-if TYPE_CHECKING:
-    from quorker_sim.clients.client import SimClient
 
 KEPT: Final = 4  # of its newest tokens and ids
 OWN_IDS: Final = ("own-0", "own-1", "own-2")
@@ -32,7 +29,7 @@ OWNERS: Final = ("one", "two")
 class StorageApiRequests(Requests):
     """Sends storage API calls, and remembers its newest lease tokens, lock tokens and job ids."""
 
-    def __init__(self, client: SimClient, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
         self._tokens: list[int] = []
         self._lock_tokens: list[int] = []

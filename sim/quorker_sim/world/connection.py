@@ -9,16 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
+from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.stories.storyteller import across
 from quorker_sim.world.kernel import Call
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 from quorker_sim.world.world import World
-
-if TYPE_CHECKING:
-    from quorker_sim.clients.client import SimClient
-    from quorker_sim.runs.replica_node import ReplicaNode
 
 Act: TypeAlias = Callable[..., None]
 
@@ -38,12 +36,41 @@ class SimQuery:
         return {"key" if self.name == "counter" else "job_id": self.about}
 
 
+class Process(Protocol):
+    """A process at either end can restart, and collects calls in its `inbox` while it is paused."""
+
+    id: int
+    incarnation: int
+    paused: bool
+    inbox: list[Callable[[], None]]
+
+    def on_disconnected(self, connection: SimConnection) -> None: ...
+
+
+class ClientEnd(Process, Protocol):
+    """Receives what a member sends."""
+
+    def on_opened(self, nonce: int, session_id: int) -> None: ...
+    def on_reply(self, session_id: int, seq: int, reply: Any) -> None: ...
+    def on_notice(self, notice: Notice) -> None: ...
+    def on_refused(self, refused: ProposeRefused) -> None: ...
+    def on_route_changed(self) -> None: ...
+    def on_answer(self, number: int, index: int, value: Any) -> None: ...
+
+
+class MemberEnd(Process, Protocol):
+    """Receives what a client sends."""
+
+    def on_submit(self, connection: SimConnection, group: bytes) -> None: ...
+    def on_query(self, connection: SimConnection, query: SimQuery) -> None: ...
+
+
 class SimConnection:
     """A connection between one `client` process and one `member` process. It ends when either
     restarts."""
 
     def __init__(
-        self, world: World, number: int, client: SimClient, member: ReplicaNode, *, near: bool
+        self, world: World, number: int, client: ClientEnd, member: MemberEnd, *, near: bool
     ) -> None:
         """Open the connection. With `near`, both ends are in one process and calls take no time."""
         self.up = True
@@ -60,10 +87,10 @@ class SimConnection:
 
     def to_member(self, act: Act, *arguments: Any) -> None:
         """Calls `act(*arguments)` at the member, if connection and process still exist."""
-        self._say(1, act, arguments)
+        self._send(1, act, arguments)
 
     def to_client(self, act: Act, *arguments: Any) -> None:
-        self._say(0, act, arguments)
+        self._send(0, act, arguments)
 
     def break_now(self) -> None:
         """Break the connection. Nothing more arrives, and each end notices after its own delay."""
@@ -74,7 +101,7 @@ class SimConnection:
         self._world.note("line broken")
         for end, on_disconnected in enumerate((self.client.on_disconnected, self.member.on_disconnected)):
             delay = 0 if self._near else 2 * self._latency_ns()
-            self._world.kernel.after(delay, self._tell_broken, (end, on_disconnected, (self,)))
+            self._world.kernel.after(delay, self._notify_broken, (end, on_disconnected, (self,)))
 
     def stall(self) -> None:
         self.stalled = not self._near
@@ -85,12 +112,12 @@ class SimConnection:
         for each in held:
             self._move(*each)
 
-    def _say(self, end: int, act: Act, arguments: tuple[Any, ...]) -> None:
+    def _send(self, end: int, act: Act, arguments: tuple[Any, ...]) -> None:
         story = self._world.trace.story
         if story is not None and self.up:
             member, client = f"n{self.member.id}", f"c{self.client.id}"
             ends = (client, member) if end else (member, client)
-            across(story, ends, act, arguments, lambda told: self._move(end, told, arguments))
+            across(story, ends, act, arguments, lambda narrated: self._move(end, narrated, arguments))
         else:
             self._move(end, act, arguments)
 
@@ -109,7 +136,7 @@ class SimConnection:
         if not (self.up and self._happen(*call.payload)) and not call.payload[0]:
             self._world.note("answer lost with its line")
 
-    def _tell_broken(self, call: Call) -> None:
+    def _notify_broken(self, call: Call) -> None:
         self._happen(*call.payload)
 
     def _happen(self, end: int, act: Act, arguments: tuple[Any, ...]) -> bool:

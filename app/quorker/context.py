@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.journal import (
     LINES_MAX,
     PROGRESS_CHARS_MAX,
     Amount,
-    Told,
+    ProgressReport,
     amount,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
@@ -268,7 +268,7 @@ class Notes(NamedTuple):
     """New progress and log lines of a job. `progress` is None if it is unchanged. `dropped` counts
     the lines before `lines` that were not kept."""
 
-    progress: Told | None
+    progress: ProgressReport | None
     lines: tuple[str, ...]
     dropped: int
 
@@ -282,7 +282,7 @@ class JobLogWriter:
     def __init__(self, wake: Callable[[], object]) -> None:
         self._wake = wake
         self._lock = threading.Lock()
-        self._progress: Told | None = None
+        self._progress: ProgressReport | None = None
         self._lines: list[str] = []  # an empty deque is ten times as large
         self._chars = 0
         self._dropped = 0

@@ -1,7 +1,9 @@
-"""What the job store does at each level. All members agree on the level through the log.
+"""Defines the levels of the job store's rules. Members agree on the level through the log.
 
-A rule that changes gets a new level: `LEVEL_6 = replace(LEVEL_5, ...)`. The former rule stays until
-no supported version needs it. Only this file knows how levels differ (docs/contributing.md).
+A released level never changes, so a changed rule needs a new one: `LEVEL_6 = replace(LEVEL_5,
+...)`. Commands, fields and handlers name their first level where they are defined. Every other
+difference is a field of `Rules`, which rules test instead of the level's number.
+docs/contributing.md has the steps.
 """
 
 from __future__ import annotations
@@ -40,41 +42,31 @@ HANDLER_MODULES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """Everything in which levels differ.
-
-    `since`: the first version of quorker that supports the level. `mark`: how its snapshots begin.
-    `commands` and `handlers`: by operation number. `decode`: checks the bounds of a command.
-    `untaken_ms`: the limit of this name, until users change it. `rows`: those of its snapshots that
-    level 3 lacks, by name. `follows_clock`: wall time goes back with the leader's clock, and
-    nothing waits for what the clock was (`rules/clocks.py`). `makes_room`: ended jobs make room for
-    new ones (`rules/room.py`). `knows_waits`: the latency of a job counts from when it could start,
-    not from its creation. `keeps_unique_jobs`: the default retention of a job is at least as long
-    as its unique key is held.
-    """
+    """Describes one level. Fields with a default are the differences from level 3."""
 
     level: int
-    since: str
-    mark: tuple[int, ...]
-    commands: Mapping[int, type[commands.Command]]
-    handlers: Mapping[int, Handler]
-    decode: Decode
-    untaken_ms: int = 0
-    rows: frozenset[str] = frozenset()
-    weights: Weights = FIRST_WEIGHTS
-    follows_clock: bool = False
-    makes_room: bool = False
-    knows_waits: bool = False
-    keeps_unique_jobs: bool = False
-    evicts_failed_last: bool = False
-    isolates_suspects: bool = False
-    records_deleted_deadlines: bool = False
+    since: str  # the first version of quorker that supports the level
+    mark: tuple[int, ...]  # how its snapshots begin
+    commands: Mapping[int, type[commands.Command]]  # by wire number
+    handlers: Mapping[int, Handler]  # by wire number
+    decode: Decode  # checks a command against the level's bounds
+    untaken_ms: int = 0  # the default of the limit with this name
+    rows: frozenset[str] = frozenset()  # the kinds of snapshot rows that level 3 lacks
+    weights: Weights = FIRST_WEIGHTS  # the estimated sizes of records
+    follows_clock: bool = False  # wall time goes back with the leader's clock
+    makes_room: bool = False  # a full store evicts ended jobs for new ones
+    knows_waits: bool = False  # latency counts from when a job could start
+    keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
+    evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
+    isolates_suspects: bool = False  # jobs that often lost their worker do not share one
+    records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
 
     def add_limits(self, limits: Limits) -> Limits:
-        """With those that begin with this level."""
+        """Return the limits with defaults for those that this level adds."""
         return limits if limits.untaken_ms else replace(limits, untaken_ms=self.untaken_ms)
 
     def wall_time(self, known: int, latest: int) -> int:
-        """That of the store after an entry, from the store's and the entry's."""
+        """Return the store's wall time after an entry whose wall time is `latest`."""
         return latest if self.follows_clock else max(known, latest)
 
 

@@ -72,24 +72,24 @@ def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
     if first is None or first[0] > wt:
         return ()
     clock, steps = _Clock(), list[Step]()
-    room = _room(tables)
+    budget = _job_budget(tables)
     for next_wt, recurring_id in tables.recurring.plan:
         if next_wt > wt or len(steps) >= STEPS_MAX or clock.spent >= EVALUATIONS_MAX:
             break
         entry = tables.recurring[recurring_id]
         if next_wt != NOT_PLANNED:
-            if room <= 0:
+            if budget <= 0:
                 break
             if not has_capacity(tables, entry, 1):
                 continue
         fired = tables.recurring.fired_slots.get(recurring_id, ())
-        step = _step(entry, wt, min(room, SLOTS_PER_STEP_MAX), clock.of(entry), fired)
-        room -= len(step.slots)
+        step = _step(entry, wt, min(budget, SLOTS_PER_STEP_MAX), clock.of(entry), fired)
+        budget -= len(step.slots)
         steps.append(step)
     return tuple(steps)
 
 
-def _room(tables: Tables) -> int:
+def _job_budget(tables: Tables) -> int:
     """Return how many jobs one command may make now."""
     most = min(tables.limits.piece, SLOTS_MAX)
     free = tables.limits.max_jobs - len(tables.jobs)

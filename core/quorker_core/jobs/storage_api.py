@@ -1,8 +1,8 @@
-"""Hangfire's storage API: what each call does, alone or in a transaction.
+"""Applies the calls of Hangfire's storage API, alone or in a transaction.
 
-Calls return plain values and never refuse: for an unknown job they do nothing. So once a
-transaction has passed its preconditions and there is room, no call in it can fail, and nothing is
-undone. Calls may set any state: `lifecycle.TRANSITIONS` does not apply to them.
+Calls return primitive values and never refuse: for an unknown job they do nothing. So once a
+transaction has passed its preconditions and the capacity check, no call in it can fail, and nothing
+must be undone. Calls may set any state: `lifecycle.TRANSITIONS` does not apply to them.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ GROWING: Final = frozenset(
         calls.AnnounceServer.OP,
     }
 )
-"""Calls that may use the reserve of the store, but not more."""
+"""These calls may use the store's reserve of memory, but not exceed it."""
 
 
 @handles(Transaction)
 def transaction(tables: Tables, command: Transaction) -> Reply:
-    """Value: the value of each call. Refused without any effect, or carried out as a whole."""
+    """Apply all calls and return their values, or refuse them all."""
     for position, precondition in enumerate(command.preconditions):
         if not holds(tables, precondition):
             return rejected("precondition_failed", f"{position}: {precondition}"[:1000])
@@ -61,7 +61,7 @@ def transaction(tables: Tables, command: Transaction) -> Reply:
 
 
 def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Reply | None:
-    """If there is room, it is made."""
+    """Evict what the calls need, or return a refusal if they cannot fit."""
     created = sum(type(op) is calls.CreateJob for op in ops)
     if created and (refusal := check_capacity(tables, created, named)):
         return refusal
@@ -81,7 +81,7 @@ def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Re
 
 
 def _named(*parts: Any) -> set[str]:
-    """Ids of the jobs that calls and preconditions name."""
+    """Return the ids of the jobs that calls and preconditions name."""
     return {getattr(part, "job_id", "") for part in parts}
 
 
@@ -109,7 +109,7 @@ def holds(tables: Tables, precondition: calls.Precondition) -> bool:
 
 
 def create_job(tables: Tables, call: calls.CreateJob) -> str:
-    """Value: the id. The job has no state and expires, so that an unfinished creation vanishes."""
+    """Create a job without a state, and return its id. It expires unless the caller persists it."""
     job_id = call.job_id or tables.new_job_id()
     old = tables.jobs.get(job_id)
     if old is not None:
@@ -128,7 +128,7 @@ def _parameter_bytes(tables: Tables, name: str, value: str | None) -> int:
 
 
 def set_job_parameter(tables: Tables, call: calls.SetJobParameter) -> bool:
-    """Value: is there such a job, with room for it (256 parameters)."""
+    """Set a parameter. Return False if the job is missing or has too many parameters."""
     job = tables.jobs.get(call.job_id)
     if job is None:
         return False
@@ -145,7 +145,7 @@ def set_job_parameter(tables: Tables, call: calls.SetJobParameter) -> bool:
 
 
 def set_job_state(tables: Tables, call: calls.SetJobState) -> bool:
-    """Value: does the job exist. Revokes a dispatched job that leaves Processing this way."""
+    """Set a state, and return whether the job exists. A job that leaves Processing is revoked."""
     job = tables.jobs.get(call.job_id)
     if job is None:
         return False
@@ -157,7 +157,7 @@ def set_job_state(tables: Tables, call: calls.SetJobState) -> bool:
 
 
 def add_job_state(tables: Tables, call: calls.AddJobState) -> bool:
-    """Value: is there such a job."""
+    """Add a state to the history, and return whether the job exists."""
     job = tables.jobs.get(call.job_id)
     if job is None:
         return False
@@ -176,7 +176,7 @@ def _last_wins(data: Pairs) -> Pairs:
 
 
 def expire_job(tables: Tables, call: calls.ExpireJob) -> bool:
-    """Value: is there such a job."""
+    """Set a job's expiry, and return whether the job exists."""
     job = tables.jobs.get(call.job_id)
     if call.expire_in_ms is None:
         return job is not None and _set_expiry(tables, job.id, expiry_of(tables, job.spec, job.state))
@@ -197,8 +197,7 @@ def add_to_queue(tables: Tables, call: calls.AddToQueue) -> None:
 
 
 def fetch_next(tables: Tables, call: calls.FetchNext) -> tuple[str, str, int] | None:
-    """Value: (job id, queue, token), or None. The job's state stays; ids without a job are
-    dropped."""
+    """Lease the next job without changing its state. Return (job id, queue, token), or None."""
     session = tables.session
     if session is not None and len(session.leases) >= tables.limits.max_session_leases:
         return None
@@ -223,13 +222,13 @@ def _fetch(tables: Tables, queue: str, job: Job) -> tuple[str, str, int]:
 
 
 def _fetched(tables: Tables, token: int) -> Lease | None:
-    """Dispatched jobs are reported by compound commands only."""
+    """Return the lease with this token if a storage API call created it."""
     lease = tables.leases.get(token)
     return lease if lease is not None and lease.kind == LeaseKind.FETCHED else None
 
 
 def ack_fetched(tables: Tables, call: calls.AckFetched) -> bool:
-    """Value: was the lease still there."""
+    """End a lease, and return whether it still existed."""
     lease = _fetched(tables, call.token)
     if lease is None:
         return False
@@ -238,8 +237,7 @@ def ack_fetched(tables: Tables, call: calls.AckFetched) -> bool:
 
 
 def requeue_fetched(tables: Tables, call: calls.RequeueFetched) -> bool:
-    """Value: did the lease exist. Back to the head; an ended job is not queued and keeps its
-    expiry."""
+    """Put an unfinished job back at the head of its queue. Return whether it was still leased."""
     lease = _fetched(tables, call.token)
     if lease is None:
         return False
@@ -248,7 +246,7 @@ def requeue_fetched(tables: Tables, call: calls.RequeueFetched) -> bool:
 
 
 def renew_fetched(tables: Tables, call: calls.RenewFetched) -> bool:
-    """Value: is the lease still there."""
+    """Renew a lease, and return whether it still existed."""
     lease = _fetched(tables, call.token)
     if lease is None:
         return False
@@ -260,7 +258,7 @@ def renew_fetched(tables: Tables, call: calls.RenewFetched) -> bool:
 
 
 def _increment(tables: Tables, call: calls.IncrementCounter) -> int:
-    """Value: the new sum; it stops at the bounds of 64 bits."""
+    """Add to a counter and return its new value, which saturates at 64 bits."""
     expires_lt = None if call.expire_in_ms is None else tables.lt + call.expire_in_ms
     return tables.collections.counters.add(call.key, call.delta, expires_lt)
 
@@ -308,7 +306,7 @@ HANDLERS: Final[dict[int, Handler]] = {
         t.lt - call.timeout_ms
     ),
 }
-"""By number. The records of the calls describe their values."""
+"""Maps the wire number of each call to its function."""
 
 
 @handles(*(COMMANDS[op] for op in HANDLERS))

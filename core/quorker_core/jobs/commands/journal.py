@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.bounds import JobId, Token, refuse
 from quorker_core.jobs.commands.declaration import Command, declare
 
 Amount: TypeAlias = int | float
-Told: TypeAlias = tuple[Amount, Amount | None, str]
+ProgressReport: TypeAlias = tuple[Amount, Amount | None, str]
 """Holds the amount done, the total or None if it is unknown, and a message."""
 
 LINES_MAX: Final = 200
@@ -57,7 +57,12 @@ EMPTY: Final = Journal()
 
 
 def written(
-    journal: Journal, report: Told | None, texts: tuple[str, ...], dropped: int, attempt: int, wt: int
+    journal: Journal,
+    report: ProgressReport | None,
+    texts: tuple[str, ...],
+    dropped: int,
+    attempt: int,
+    wt: int,
 ) -> Journal:
     """Return the log with new progress and lines. The worker skipped `dropped` lines before
     them."""
@@ -94,7 +99,7 @@ def amount(value: Any) -> Amount:
 _MAYBE_AMOUNT: Final = bounds.maybe(amount)
 
 
-def progress_from_wire(value: Any) -> Told | None:
+def progress_from_wire(value: Any) -> ProgressReport | None:
     """Return the checked (done, total, message), or None if no progress is reported."""
     if value is None:
         return None
@@ -111,6 +116,6 @@ class WriteJournal(Command):
 
     job_id: JobId
     token: Token
-    progress: Annotated[Told | None, progress_from_wire] = None
+    progress: Annotated[ProgressReport | None, progress_from_wire] = None
     lines: Annotated[tuple[str, ...], bounds.many("lines", LINE, 0, LINES_MAX)] = ()
     dropped: Token = 0

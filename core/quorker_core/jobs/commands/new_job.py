@@ -1,7 +1,7 @@
-"""A job as it is enqueued, and as a worker receives it.
+"""Defines a job as it is enqueued, and as a worker receives it.
 
-Named tuples, because there is one for every job, and these are made and packed fastest. Units:
-`*_ms` is a duration in milliseconds, `*_wt` an instant in milliseconds since the epoch.
+The records are named tuples, which are the fastest to create and to pack. `*_ms` is a duration in
+milliseconds, and `*_wt` an instant in milliseconds since the epoch.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ HIDDEN_HEADER: Final = "quorker-hidden"
 
 
 class RetryPolicy(NamedTuple):
-    """When a failed job runs again: `attempts` times after the first run, then `on_exceed`.
+    """Says when a failed job runs again: `attempts` times after the first run, then `on_exceed`.
 
     `delays_ms` (the last one repeats) wins over `base_ms` (doubled each time, at most `cap_ms`).
     With neither, retry n waits Hangfire's round((n-1)**4 + 15 + r*n) seconds, r in 0..29 drawn from
@@ -51,7 +51,7 @@ class RetryPolicy(NamedTuple):
 
 
 class RetentionByEnd(NamedTuple):
-    """How long a job is kept after it ended so; 0 means the store's default."""
+    """Says how long a job is kept in each final state. 0 means the store's default."""
 
     succeeded_ms: Duration = 0
     deleted_ms: Duration = 0
@@ -59,7 +59,7 @@ class RetentionByEnd(NamedTuple):
 
 
 class StartRules(NamedTuple):
-    """When a job may start. Of jobs with the same `key`, at most `limit` run at a time (0: any
+    """Says when a job may start. Of jobs with the same `key`, at most `limit` run at a time (0: any
     number), and at most `rate` start in `rate_ms` of log time, evenly, with `burst` at once after a
     pause (rate 0: any).
 
@@ -77,24 +77,25 @@ class StartRules(NamedTuple):
 
     @property
     def interval_us(self) -> int:
-        """Between two starts, rounded up, so that no stretch of `rate_ms` has more than `rate`."""
+        """Return the time between two starts, rounded up so that the rate is never exceeded."""
         return -(-self.rate_ms * 1000 // self.rate)
 
 
 def retry_policy_from_wire(value: Any) -> RetryPolicy:
-    """A `RetryPolicy` out of its array. Raises `BadCommand`."""
+    """Decode a `RetryPolicy`, or raise `BadCommand`."""
     return from_wire(RetryPolicy, bounds.array("retry policy", value))
 
 
 def retention_from_wire(value: Any) -> int | RetentionByEnd:
-    """One number for success and deletion, or an array with one for each end."""
+    """Decode a retention: one number for success and deletion, or an array with one for each
+    end."""
     if type(value) is int:
         return bounds.DURATION(value)
     return from_wire(RetentionByEnd, bounds.array("retention", value))
 
 
 def start_rules_from_wire(value: Any) -> StartRules:
-    """A key needs a limit or a rate, and they need a key. Raises `BadCommand`."""
+    """Decode `StartRules`. Raises `BadCommand` unless a key and a limit or rate come together."""
     rules = from_wire(StartRules, bounds.array("start rules", value))
     if bool(rules.key) != bool(rules.limit or rules.rate):
         bounds.refuse("limit key", "goes with a limit or a rate, and they with it")
@@ -104,7 +105,7 @@ def start_rules_from_wire(value: Any) -> StartRules:
 
 
 class NewJob(NamedTuple):
-    """One job to enqueue. The store keeps it unchanged.
+    """Describes one job to enqueue. The store keeps it unchanged.
 
     `at_wt` (not before this instant) wins over `delay_ms`. `unique_key`: while another job holds
     the key, no job is made and the holder's id is returned. The key is held for `unique_ms` of log
@@ -138,9 +139,9 @@ NOTHING_ELSE: Final = tuple(NewJob(""))[3:]
 
 
 class JobGrant(NamedTuple):
-    """A job granted to a worker. Reports need its `token`. `attempt` counts from 1, without lost or
-    released deliveries; `deliveries` counts every grant. `parent_id`: what the job waited for, as
-    in its `NewJob`."""
+    """Describes a job granted to a worker. Reports need its `token`. `attempt` counts from 1,
+    without lost or released deliveries; `deliveries` counts every grant. `parent_id`: what the job
+    waited for, as in its `NewJob`."""
 
     job_id: JobId
     token: Token
@@ -158,7 +159,7 @@ class JobGrant(NamedTuple):
 
 
 def new_job_from_wire(value: Any) -> NewJob:
-    """A `NewJob` out of its array. Raises `BadCommand`."""
+    """Decode a `NewJob`, or raise `BadCommand`."""
     return from_wire(NewJob, bounds.array("job", value))
 
 
@@ -173,23 +174,23 @@ _one_by_one: Final = bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_C
 
 
 def is_plain(job: NewJob) -> bool:
-    """Whether it asks for nothing but a task, its arguments and a queue."""
+    """Return whether a job has no options other than its queue."""
     return job[3:] == NOTHING_ELSE
 
 
 def plain_to_wire(job: NewJob) -> Wire | None:
-    """`to_wire` for a plain job, in a third of the time; None for others."""
+    """Encode a job without options faster than `to_wire` does. Return None for other jobs."""
     if job[3:] != NOTHING_ELSE or not job.args:
         return None
     return [job.task, job.args] if job.queue == DEFAULT_QUEUE else [job.task, job.args, job.queue]
 
 
 def grant_to_wire(grant: JobGrant) -> tuple[Any, ...]:
-    """The fields of a grant, in order, without an empty parent and batch."""
+    """Return the fields of a grant, in order, without an empty parent and batch."""
     left_out = 0 if grant.is_prefetched else 1 if grant.parent_id else 2 if grant.batch_id else 3
     return tuple(grant[: len(grant) - left_out])
 
 
 def grant_from_wire(value: Any) -> JobGrant:
-    """A grant back out of its array, as a client receives it. Raises `BadCommand`."""
+    """Decode a `JobGrant`, or raise `BadCommand`."""
     return from_wire(JobGrant, bounds.array("grant", value))

@@ -31,6 +31,8 @@ def fits_one_command(command: EnqueueJobs | EnqueueBatch) -> bool:
     """Return whether the command is within the limits. One large job always fits."""
     if len(command.jobs) > JOBS_PER_COMMAND_MAX:
         return False
+    if type(command) is EnqueueJobs and len(pack((command.OP, command.jobs))) <= GROUP_BYTES_MAX:
+        return True  # it fits even with the defaults, which `encode` takes long to leave out
     return len(pack(encode(command))) <= max([GROUP_BYTES_MAX, *(2 * len(job.args) for job in command.jobs)])
 
 

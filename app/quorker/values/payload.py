@@ -52,9 +52,9 @@ _ADVICE: Final = {
 def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_max: int) -> bytes:
     """Return the bytes of a call. Raises `BadPayload` with the unsupported value, its place, and
     what to pass instead."""
-    if not kwargs and _SCALARS.issuperset(map(type, args)):
+    if _SCALARS.issuperset(map(type, (*args, *kwargs, *kwargs.values()) if kwargs else args)):
         # Without nesting and floats, everything that can be packed can be unpacked.
-        packed = _packed(_packer.pack, (args, kwargs))
+        packed = _packed(_packer.pack, (args, {**kwargs}))
     else:
         packed = _pack([list(args), dict(kwargs)], "the arguments")
     if packed is None:

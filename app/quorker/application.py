@@ -543,33 +543,38 @@ class App(WorkerHooks):
         shared: bool = True,
         http: str | None = None,
     ) -> ConnectionContext:
-        """Run a member of the cluster in this process: `with` it in sync code, `async with` it on
-        trio and asyncio. Returns an `OpenConnection`.
+        """Run a member of the cluster in this process during a `with` or `async with` block, which
+        receives an `OpenConnection`.
 
-        `data_dir`: where the member stores its log, default `.quorker/n<node_id>`. `listen`:
-        "host:port" for members and clients; port 0 picks a free one. An address beyond this machine
-        needs a `secret` (32 random bytes, or the Path of their file, which may change), `tls` or
-        `insecure_no_auth=True`. `members`: "host:port" by id of all first members, this one
-        included; by default, this node is the whole cluster. `join`: "host:port" of members of a
-        running cluster; this node starts empty and waits for `quorker member add`. `cluster`: a
-        name that all members share, default that of the app. `profile`: "fast" detects dead members
-        sooner, on quiet machines. `election_timeout`: the time without a leader until an election.
-        `snapshot_mib`: of log between two snapshots, default their size, at least 16. `rejoin`,
-        `record`: see `quorker node --help`.
+        The member stores its log in `data_dir`, by default `.quorker/n<node_id>`. Members and
+        clients reach it at `listen`, which is "host:port"; port 0 picks a free port. An address
+        beyond this machine needs a `secret` (32 random bytes, or the Path of their file, which may
+        change), `tls` or `insecure_no_auth=True`.
 
-        `workers`: how many jobs to run at a time, default min(5 * CPUs, 20), 0 for none; or a
-        number for each queue, `{"mail": 4, "default": 16}`. `queues`: the most urgent first,
-        default all queues that the code names; or weights, `{"mail": 3, "default": 1}`.
-        `shutdown_timeout`: the time for running jobs to end. `preload`: fork worker processes from
-        a process that has imported the app, so that they start faster and share memory.
+        `members` maps the id of each first member, including this one, to its "host:port". By
+        default, this member is the whole cluster. To enter a running cluster, give addresses of its
+        members as `join`: this member then starts empty and waits for `quorker member add`. All
+        members share the name `cluster`, which defaults to the name of the app.
 
-        `shared`: if another process of the app runs a member in this directory with the same
-        settings, use that one, and take over when it exits. With False, opening raises
-        `ConfigurationError` then. Opening also raises `IdentityMismatch` for the directory of
-        another member, and `CorruptionError`.
+        `profile="fast"` detects dead members sooner, and needs quiet machines. `election_timeout`
+        is the time without a leader until an election. `snapshot_mib` is how much log is written
+        between two snapshots; the default is the size of a snapshot, but at least 16. `quorker node
+        --help` explains `rejoin` and `record`.
 
-        `http`: "host:port" for /livez, /readyz and /metrics, without a secret; needs
-        `quorker[metrics]`. Of processes that share a member, the one that runs it answers.
+        `workers` is how many jobs run at a time: by default min(5 * CPUs, 20), and 0 for none. It
+        can also be a number for each queue, as in `{"mail": 4, "default": 16}`. `queues` lists the
+        most urgent queue first, or gives weights as in `{"mail": 3, "default": 1}`; the default is
+        all queues that the code names. Running jobs get `shutdown_timeout` to end. With `preload`,
+        worker processes are forked from a process that has imported the app, so that they start
+        faster and share memory.
+
+        If another process of the app runs a member in this directory with the same settings, this
+        process shares that member, and takes over when the other one exits. With `shared=False`,
+        opening raises `ConfigurationError` instead. Opening also raises `IdentityMismatch` for the
+        directory of another member, and `CorruptionError`.
+
+        `http` is a "host:port" that serves /livez, /readyz and /metrics without a secret. It needs
+        `quorker[metrics]`. If processes share a member, the process that runs it answers.
         """
         import_the_rest()
         from pathlib import Path
@@ -598,8 +603,8 @@ class App(WorkerHooks):
             rejoin=rejoin,
             shared=shared,
         )
-        operation = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
-        return ConnectionContext(lambda: open_member(self, config, operation, http))
+        settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
+        return ConnectionContext(lambda: open_member(self, config, settings, http))
 
     def connect(
         self,
@@ -615,19 +620,23 @@ class App(WorkerHooks):
         wait: bool = True,
         http: str | None = None,
     ) -> ConnectionContext:
-        """Connect to the cluster as a client: `with` it in sync code, `async with` it on trio and
-        asyncio. Returns an `OpenConnection`.
+        """Connect to the cluster as a client during a `with` or `async with` block, which receives
+        an `OpenConnection`.
 
-        `addresses`: "host:port" of one or more members, or "unix:PATH"; those that do not answer
-        are skipped. Without any, QUORKER_ADDRESS, QUORKER_CLUSTER, QUORKER_SECRET_FILE and
-        QUORKER_TLS_* describe the cluster, as they do for the commands. `cluster`, `secret`, `tls`,
-        `workers`, `queues`, `shutdown_timeout`, `http`: as for `node`, but a client runs no jobs by
-        default. `timeout`: how long to wait for the first connection, and for each call without its
-        own timeout; then `NotApplied` is raised. `wait`: with False, it opens at once and connects
-        in the background, also if no member runs yet. `preload`: as for `node`.
+        Each address is the "host:port" of a member, or "unix:PATH". Members that do not answer are
+        skipped, and the leader is preferred if it is listed. Without addresses, QUORKER_ADDRESS,
+        QUORKER_CLUSTER, QUORKER_SECRET_FILE and QUORKER_TLS_* describe the cluster, as they do for
+        the commands.
+
+        `timeout` is how long to wait for the first connection, and for each call without its own
+        timeout, before `NotApplied` or `Unknown` is raised. With `wait=False`, the block starts at
+        once and the client connects in the background, even if no member runs yet.
+
+        `cluster`, `secret`, `tls`, `workers`, `queues`, `shutdown_timeout`, `preload` and `http`
+        work as for `node`, but a client runs no jobs by default.
         """
         import_the_rest()
-        operation = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
+        settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
         from quorker.runtime.environment import ClientSettings, client_settings
 
         if not addresses:
@@ -636,9 +645,7 @@ class App(WorkerHooks):
             secret, tls = secret or found.secret, tls or found.tls
         name = self.name if cluster is None else cluster
         seconds = read_waiting_time(timeout, "timeout")
-        opening = partial(
-            open_client_connection, self, addresses, name, secret, tls, operation, seconds, http
-        )
+        opening = partial(open_client_connection, self, addresses, name, secret, tls, settings, seconds, http)
         at_once = partial(opening, wait=False, enqueue_seconds=min(seconds, ENQUEUE_SECONDS))
         return ConnectionContext(
             opening if wait else at_once,

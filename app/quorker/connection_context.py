@@ -15,11 +15,10 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from quorker.client.declared_schedules import declaring
 from quorker.client.gateway import (
-    Gateway,
     LoopGateway,
     OpensClients,
     StatusRequest,
@@ -27,16 +26,13 @@ from quorker.client.gateway import (
     inherited_gateways,
     refuse_blocking,
 )
-from quorker.hooks import RunOnAsyncio
 from quorker.options import WorkerSettings
-from quorker.runtime.app_origin import AppOrigin
 from quorker.runtime.importing import OpenedDuringImport, locate_function
 from quorker.runtime.late_imports import platform, trio
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.runtime.task_logging import enable_own_loggers
 from quorker.runtime.unsupported import refuse_green_threads, refuse_system
-from quorker.schedules import ScheduleHost
-from quorker.tasks import Registry
+from quorker.tasks import AppHost
 from quorker.values.failure import error_line, sole_member, type_names
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
@@ -57,23 +53,6 @@ if TYPE_CHECKING:  # clients and worker processes do not need these
 logger = logging.getLogger("quorker.worker")
 
 THREAD_NAME: Final = "quorker"
-
-
-class Attachable(ScheduleHost, Registry, AppOrigin, Protocol):
-    """The parts of an app that connections need."""
-
-    @property
-    def task_queues(self) -> tuple[str, ...]: ...
-    @property
-    def payload_bytes_max(self) -> int: ...
-    @property
-    def enqueue_seconds(self) -> float | None: ...
-    def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AbstractAsyncContextManager[None]: ...
-    @property
-    def is_connected(self) -> bool: ...
-    def load_imports(self) -> None: ...
-    def add_gateway(self, gateway: Gateway) -> None: ...
-    def remove_gateway(self, gateway: Gateway) -> None: ...
 
 
 class OpenConnection:
@@ -164,7 +143,7 @@ NO_MEMBERS: Final = SameCluster("", None, None)
 
 @asynccontextmanager
 async def open_member(
-    app: Attachable, config: NodeConfig, settings: WorkerSettings, http: str | None = None
+    app: AppHost, config: NodeConfig, settings: WorkerSettings, http: str | None = None
 ) -> AsyncGenerator[OpenConnection]:
     """Open a member in this event loop, or share the member of another process on this host.
 
@@ -202,7 +181,7 @@ async def open_member(
 
 @asynccontextmanager
 async def open_client_connection(
-    app: Attachable,
+    app: AppHost,
     addresses: Sequence[str],
     cluster: str,
     secret: bytes | str | Path | None,
@@ -212,7 +191,7 @@ async def open_client_connection(
     http: str | None = None,
     *,
     wait: bool = True,
-    tells: bool = True,
+    warns: bool = True,
     shares_http: bool = False,
     enqueue_seconds: float | None = None,
 ) -> AsyncGenerator[OpenConnection]:
@@ -238,7 +217,7 @@ async def open_client_connection(
         name=client_name(),
         default_timeout=timeout,
         wait=wait,
-        tells=tells,
+        warns=warns,
         follows_leader=True,
     )
     pages = None if http is None else _monitor(http)
@@ -307,7 +286,7 @@ def client_name() -> str:
 
 @asynccontextmanager
 async def attach(
-    app: Attachable,
+    app: AppHost,
     connection: Connection,
     settings: WorkerSettings,
     address: str = "",
@@ -345,7 +324,7 @@ async def attach(
 
 
 def _worker(
-    gateway: LoopGateway, app: Attachable, settings: WorkerSettings
+    gateway: LoopGateway, app: AppHost, settings: WorkerSettings
 ) -> AbstractAsyncContextManager[Worker | None]:
     if not settings.slots:
         return nullcontext()
@@ -369,7 +348,7 @@ def _refuse_in_worker_process(*, only_connects: bool) -> None:
         )
 
 
-def _require_importable_tasks(app: Attachable, settings: WorkerSettings) -> None:
+def _require_importable_tasks(app: AppHost, settings: WorkerSettings) -> None:
     """Find out before any job arrives whether worker processes can import the tasks."""
     for task in app.tasks.values() if settings.slots else ():
         if task.runs_in == "process":
@@ -590,7 +569,7 @@ Lifespan: TypeAlias = Callable[[Any], AbstractAsyncContextManager[Any]]
 
 
 def lifespan(
-    app: Attachable, connection: ConnectionContext, inner: Lifespan | None, outer: Lifespan | None
+    app: AppHost, connection: ConnectionContext, inner: Lifespan | None, outer: Lifespan | None
 ) -> Lifespan:
     """See `App.lifespan`. If a test has opened the app already, that connection is used."""
     connection = connection.without_waiting()

@@ -42,7 +42,7 @@ from quorker.client.gateway import StatusRequest
 from quorker.client.operations import Operation, run_async, run_sync
 from quorker.limits import positional
 from quorker.options import known_options
-from quorker.tasks import Registry
+from quorker.tasks import AppHost
 from quorker.values.checks import Duration, JobState, checked_option, checked_states, instant_ms, milliseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
@@ -94,7 +94,7 @@ class Monitoring:
     meanwhile can be missed.
     """
 
-    def __init__(self, host: Registry) -> None:
+    def __init__(self, host: AppHost) -> None:
         self._host = host
 
     def jobs(

@@ -8,12 +8,11 @@ from __future__ import annotations
 import builtins
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Final, Protocol, TypeAlias, Unpack
+from typing import Any, Final, TypeAlias, Unpack
 
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import (
     PAGE_ROWS,
-    Host,
     Operation,
     read_anywhere,
     run_async,
@@ -32,6 +31,7 @@ from quorker.recurring import (
     read_timing,
     recurring_job,
 )
+from quorker.tasks import AppHost
 from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
@@ -52,17 +52,6 @@ NEXT_SLOTS: Final = 5
 _SLOTS: Final = bounds.whole("slots", 1, 10_000)
 
 
-class ScheduleHost(Host, Protocol):
-    """The parts of an app that its recurring jobs need."""
-
-    name: str
-
-    @property
-    def tasks(self) -> Mapping[str, Any]: ...
-    @property
-    def declared(self) -> Mapping[str, Declaration]: ...
-
-
 class Schedules:
     """Lists and changes the recurring jobs of the cluster. Methods that begin with `a` are for
     async code.
@@ -71,7 +60,7 @@ class Schedules:
     know.
     """
 
-    def __init__(self, host: ScheduleHost) -> None:
+    def __init__(self, host: AppHost) -> None:
         self._host = host
 
     def set(

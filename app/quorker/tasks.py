@@ -4,7 +4,8 @@ job for a worker."""
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import (
     TYPE_CHECKING,
@@ -20,15 +21,16 @@ from typing import (
     overload,
 )
 
-from quorker.client.gateway import Submit
+from quorker.client.gateway import Gateway, Submit
 from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Host, Operation, make_jobs, run_async, run_sync, why_not_made
 from quorker.filters import Filter, RetryDelays
-from quorker.hooks import with_job_hooks
+from quorker.hooks import RunOnAsyncio, with_job_hooks
 from quorker.jobs import Call, JobHandle
 from quorker.options import JobSettings, RunsIn, known_options, read_options
+from quorker.recurring import Declaration
 from quorker.retry import Retry, require_own
-from quorker.runtime.app_origin import require_same_cluster
+from quorker.runtime.app_origin import AppIdentity, require_same_cluster
 from quorker.runtime.hints import no_attribute
 from quorker.runtime.loop_choice import Loop
 from quorker.task_options import UsingOptions
@@ -41,12 +43,34 @@ COPIES_MAX: Final = 64  # that `using` remembers
 _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
-class TaskHost(Host, Protocol):
-    """The parts of an app that its tasks need."""
+class AppHost(Host, Protocol):
+    """Describes an `App` to its tasks, schedules, connections and workers, which cannot import it
+    because it imports them."""
+
+    name: str
+    payload_bytes_max: int
+    enqueue_seconds: float | None
+    # From these, a worker process learns how to build the same App:
+    identity: AppIdentity
+    imports: Sequence[str]
+    setup_modules: list[str]
+    is_made_after_django: bool
+    process_hooks: list[Any]
+    job_hooks: list[Any]
 
     @property
-    def payload_bytes_max(self) -> int: ...
+    def tasks(self) -> Mapping[str, RegisteredTask]: ...
+    @property
+    def task_queues(self) -> tuple[str, ...]: ...
+    @property
+    def declared(self) -> Mapping[str, Declaration]: ...
+    @property
+    def is_connected(self) -> bool: ...
     def loop_of(self, function: Callable[..., Any]) -> Loop: ...
+    def load_imports(self) -> None: ...
+    def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AbstractAsyncContextManager[None]: ...
+    def add_gateway(self, gateway: Gateway) -> None: ...
+    def remove_gateway(self, gateway: Gateway) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, eq=False, init=False)
@@ -56,7 +80,7 @@ class Task(Generic[P, R]):
     Methods that begin with `a` are for async code.
     """
 
-    host: TaskHost = field(repr=False)
+    host: AppHost = field(repr=False)
     name: str
     function: Callable[..., Any] = field(repr=False)
     _runs_in: RunsIn | None = field(repr=False)  # None if the app chooses the event loop
@@ -68,7 +92,7 @@ class Task(Generic[P, R]):
 
     def __init__(
         self,
-        host: TaskHost,
+        host: AppHost,
         name: str,
         function: Callable[..., Any],
         runs_in: RunsIn | None,
@@ -221,14 +245,6 @@ class Task(Generic[P, R]):
 
 
 RegisteredTask: TypeAlias = Task[..., Any]
-
-
-class Registry(Host, Protocol):
-    """The parts of an app that its worker and its monitoring need."""
-
-    @property
-    def tasks(self) -> Mapping[str, RegisteredTask]: ...
-    def loop_of(self, function: Callable[..., Any]) -> Loop: ...
 
 
 class SyncTask(Task[P, R]):

@@ -129,7 +129,7 @@ async def test_log_says_why_a_client_is_not_connected(address, app, caplog):
 @pytest.mark.trio
 async def test_client_whose_owner_waits_says_nothing_twice(address, caplog):
     """`quorker worker` logs itself why it is not connected."""
-    async with open_client([address], default_timeout=0.05, wait=False, tells=False) as client:
+    async with open_client([address], default_timeout=0.05, wait=False, warns=False) as client:
         for _ in range(2):
             with pytest.raises(NotApplied, match=f"{address}: connection refused"):
                 await client.wait_connected("the worker")

@@ -131,7 +131,7 @@ class ClientOptions:
             observer=not writes,
             no_listener_seconds=DESERTED_SECONDS if self.timeout is None else math.inf,
             wait=wait,
-            tells=wait,  # else `keep_connecting` does
+            warns=wait,  # else `keep_connecting` does
         )
 
 

@@ -148,7 +148,7 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         CALL_SECONDS,
         options.http,
         wait=False,
-        tells=False,  # `keep_connecting` does
+        warns=False,  # `keep_connecting` does
     )
     async with (
         until_stopped("the worker", at_eof=options.stop_at_eof) as stop,

@@ -35,7 +35,8 @@ from quorker.client.lock_requests import submit_release
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.recurring import managing_app
 from quorker.runtime.late_imports import trio
-from quorker.schedules import Row, ScheduleHost, list_recurring, store_recurring
+from quorker.schedules import Row, list_recurring, store_recurring
+from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, AddToSet, RemoveFromSet, encode
 from quorker_transport.connection import Connection, Consistency
@@ -48,7 +49,7 @@ VERSIONS_KEPT: Final = 20
 
 
 @asynccontextmanager
-async def declaring(app: ScheduleHost, connection: Connection) -> AsyncGenerator[None]:
+async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None]:
     """Keep the recurring jobs of the app stored while the block runs, and publish its tasks. The
     block starts at once, because the cluster may not have a leader yet."""
     async with trio.open_nursery() as nursery:
@@ -60,12 +61,12 @@ async def declaring(app: ScheduleHost, connection: Connection) -> AsyncGenerator
         nursery.cancel_scope.cancel()
 
 
-def vanished(rows: Iterable[Row], app: ScheduleHost) -> list[str]:
+def vanished(rows: Iterable[Row], app: AppHost) -> list[str]:
     """Return the ids of the recurring jobs that the code of this app no longer declares."""
     return [row["id"] for row in rows if managing_app(row) == app.name and row["id"] not in app.declared]
 
 
-async def _declare(app: ScheduleHost, connection: Connection) -> None:
+async def _declare(app: AppHost, connection: Connection) -> None:
     declarer = Declarer(app, connection)
     try:
         if app.declared:
@@ -97,7 +98,7 @@ def _fingerprint(value: object) -> str:
 class Version:
     """The version of this process, and its place among the versions that the cluster has seen."""
 
-    def __init__(self, app: ScheduleHost, connection: Connection) -> None:
+    def __init__(self, app: AppHost, connection: Connection) -> None:
         self._connection = connection
         self._key = f"quorker:schedules:{app.name}"
         self._ids = sorted(app.declared)
@@ -174,7 +175,7 @@ class Version:
 class Declarer:
     """Stores the recurring jobs of one process."""
 
-    def __init__(self, app: ScheduleHost, connection: Connection) -> None:
+    def __init__(self, app: AppHost, connection: Connection) -> None:
         self.version = Version(app, connection)
         self._app = app
         self._connection = connection
@@ -235,9 +236,9 @@ class Declarer:
 
     async def _store(self, recurring_id: str, revision: int) -> None:
         """Store one recurring job, whose `revision` was read before; 0 if none was read."""
-        plan = store_recurring(self._app.declared[recurring_id].command)
+        operation = store_recurring(self._app.declared[recurring_id].command)
         try:
-            has_changed = await run_operation(plan, ConnectionHost(self._connection))
+            has_changed = await run_operation(operation, ConnectionHost(self._connection))
         except Rejected as refused:
             if recurring_id not in self._refused:
                 logger.error("recurring job %s is not stored: %s", recurring_id, refused)

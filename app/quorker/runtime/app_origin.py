@@ -10,9 +10,8 @@ from __future__ import annotations
 import os
 import sys
 import weakref
-from collections.abc import Sequence
 from types import FrameType
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 from quorker.runtime.importing import MAIN, MAIN_IN_CHILD
 from quorker_core.errors import InvalidInput
@@ -25,19 +24,6 @@ class AppIdentity(NamedTuple):
     name: str
     file: str
     number: int
-
-
-class AppOrigin(Protocol):
-    """What a worker needs to know about how its App was built."""
-
-    identity: AppIdentity
-    setup_modules: list[str]
-    is_made_after_django: bool
-    process_hooks: list[Any]
-    job_hooks: list[Any]
-
-    @property
-    def imports(self) -> Sequence[str]: ...
 
 
 _apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()

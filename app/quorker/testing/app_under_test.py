@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 from quorker.admin.records import from_reply
 from quorker.client.gateway import async_library, refuse_blocking
-from quorker.connection_context import Attachable
 from quorker.options import known_options
 from quorker.retry import own_headers
+from quorker.tasks import AppHost
 from quorker.testing.draining import Draining, DrainPlan
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState, checked_states, milliseconds
@@ -51,7 +51,7 @@ class AppUnderTest:
     Methods that begin with `a` are for async code.
     """
 
-    def __init__(self, app: Attachable, memory: MemoryStore, queues: tuple[str, ...] | None) -> None:
+    def __init__(self, app: AppHost, memory: MemoryStore, queues: tuple[str, ...] | None) -> None:
         self._app = app
         self._memory = memory
         self._queues = queues
@@ -193,7 +193,7 @@ def job_rows(
     return [_job_row(connection.query_now("job_details", {"job_id": job.id})) for job in found]
 
 
-def declare(app: Attachable, connection: MemoryConnection, stored: dict[str, SetRecurring]) -> None:
+def declare(app: AppHost, connection: MemoryConnection, stored: dict[str, SetRecurring]) -> None:
     """Store the recurring jobs that the code declares, like a member, unless they are `stored`."""
     for recurring_id, declaration in app.declared.items():
         if stored.get(recurring_id) != declaration.command:

@@ -18,11 +18,10 @@ from typing import Any, Final
 import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
-from quorker.connection_context import Attachable
 from quorker.context import enter_job
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
-from quorker.tasks import RegisteredTask
+from quorker.tasks import AppHost, RegisteredTask
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker.testing.stepped_loop import (
     SteppedAsyncioLoop,
@@ -74,7 +73,7 @@ class Draining:
         self._naps = 0
         self._patient_lt = memory.lt + DAY_MS
 
-    async def run(self, app: Attachable) -> int:
+    async def run(self, app: AppHost) -> int:
         """Returns the number of attempts. Raises `TestingStopped`."""
         if self._clock is not None:
             enter_internal_loop()
@@ -84,7 +83,7 @@ class Draining:
             )
             return await self._serve(app)
 
-    async def _serve(self, app: Attachable) -> int:
+    async def _serve(self, app: AppHost) -> int:
         with self._scope:
             plan = WorkerSettings(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)

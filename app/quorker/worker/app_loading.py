@@ -19,20 +19,16 @@ import os
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from quorker.hooks import WorkerHooks, hook_name
-from quorker.runtime.app_origin import AppIdentity, AppOrigin, django_settings_module, find_app
+from quorker.runtime.app_origin import AppIdentity, django_settings_module, find_app
 from quorker.runtime.importing import MAIN, ModuleLocation, OpenedDuringImport, import_located, locate_module
-from quorker.tasks import Registry
+from quorker.tasks import AppHost
 from quorker.worker.log_forwarding import describe_loggers
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
-
-
-class DescribedApp(AppOrigin, Registry, Protocol):
-    """The parts of an App that its worker processes are told about."""
 
 
 class AppSetup(NamedTuple):
@@ -49,7 +45,7 @@ class AppSetup(NamedTuple):
     loggers: Sequence[Sequence[Any]]  # each is a `LoggerSetup`
 
 
-def describe_app(app: DescribedApp) -> AppSetup:
+def describe_app(app: AppHost) -> AppSetup:
     """In the worker: return how a worker process loads this app."""
     modules = [locate_module(name) for name in app.setup_modules] + _main_script(app)
     return AppSetup(
@@ -65,7 +61,7 @@ def describe_app(app: DescribedApp) -> AppSetup:
     )
 
 
-def _main_script(app: DescribedApp) -> list[ModuleLocation]:
+def _main_script(app: AppHost) -> list[ModuleLocation]:
     """Return the main script if it defines something that runs in worker processes. Other scripts
     need no `if __name__ == "__main__":`, so it is not safe to import them."""
     tasks = [task.function for task in app.tasks.values() if task.runs_in == "process"]

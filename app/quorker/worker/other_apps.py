@@ -25,7 +25,7 @@ from quorker.client.operations import Operation, all_rows, run_operation
 from quorker.errors import NotConnected
 from quorker.runtime.app_origin import AppIdentity, find_app
 from quorker.runtime.importing import whereabouts
-from quorker.worker.app_loading import DescribedApp
+from quorker.tasks import AppHost
 from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_of, answer_request, request_from_wire
 from quorker.worker.reloaders import WorkerGateway
 
@@ -42,7 +42,7 @@ class ConnectableApp(Protocol):
 class RequestRouter:
     """Answers the requests of the worker processes of `app`, whose worker uses `gateway`."""
 
-    def __init__(self, app: DescribedApp, gateway: WorkerGateway) -> None:
+    def __init__(self, app: AppHost, gateway: WorkerGateway) -> None:
         self._app = app
         self._gateway = gateway
         self._in_this_cluster: set[AppIdentity] = set()

@@ -12,25 +12,24 @@ import threading
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from quorker.context import JobContext, JobLogs, job_context, timeout_seconds
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
-from quorker.hooks import RunOnAsyncio
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
 from quorker.runtime.importing import ModuleLocation, Postponed, locate_function
-from quorker.tasks import RegisteredTask
+from quorker.tasks import AppHost, RegisteredTask
 from quorker.telemetry import sentry
 from quorker.values.failure import Failure, raised_failure, timed_out
 from quorker.values.printable import printable
-from quorker.worker.app_loading import DescribedApp, describe_app
+from quorker.worker.app_loading import describe_app
 from quorker.worker.asyncio_filters import with_asyncio_hooks
 from quorker.worker.attempts import (
     Executor,
@@ -76,19 +75,9 @@ _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by 
 """Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
 
 
-class WorkerApp(DescribedApp, Protocol):
-    """The parts of an app that its worker needs."""
-
-    @property
-    def task_queues(self) -> tuple[str, ...]: ...
-    @property
-    def payload_bytes_max(self) -> int: ...
-    def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AbstractAsyncContextManager[None]: ...
-
-
 @asynccontextmanager
 async def open_worker(
-    gateway: WorkerGateway, app: WorkerApp, settings: WorkerSettings
+    gateway: WorkerGateway, app: AppHost, settings: WorkerSettings
 ) -> AsyncGenerator[Worker]:
     """Run jobs while the body runs, with worker processes and an asyncio loop."""
     answer = RequestRouter(app, gateway).answer
@@ -108,7 +97,7 @@ async def open_worker(
 
 @asynccontextmanager
 async def serve_jobs(
-    gateway: WorkerGateway, app: WorkerApp, executor: RunsAttempts, settings: WorkerSettings
+    gateway: WorkerGateway, app: AppHost, executor: RunsAttempts, settings: WorkerSettings
 ) -> AsyncGenerator[Worker]:
     """Run jobs while the block runs, then shut down gracefully.
 
@@ -135,7 +124,7 @@ async def serve_jobs(
             raise
 
 
-def _sync_modules(app: WorkerApp) -> list[ModuleLocation]:
+def _sync_modules(app: AppHost) -> list[ModuleLocation]:
     """Return the modules of the tasks that run in worker processes."""
     tasks = [task for task in app.tasks.values() if task.runs_in == "process"]
     return list(dict.fromkeys(locate_function(task.function, task.name) for task in tasks))
@@ -182,7 +171,7 @@ class Worker:
     def __init__(
         self,
         gateway: WorkerGateway,
-        app: WorkerApp,
+        app: AppHost,
         executor: RunsAttempts,
         job_logs: JobLogs,
         settings: WorkerSettings,

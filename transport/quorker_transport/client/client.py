@@ -86,7 +86,7 @@ TICK_MS_MAX: Final = 250
 RETRY_TICK_MS: Final = 20
 VALUE_ELEMENTS_MAX: Final = requests.REPLY_ELEMENTS_MAX
 
-Hear: TypeAlias = Callable[[str, bytes], None]
+OnBroadcast: TypeAlias = Callable[[str, bytes], None]
 """Gets the topic and the data of a broadcast. It must not block."""
 
 
@@ -123,7 +123,7 @@ class Client:
         self._rearmed = trio.Event()  # a deadline moved forward
         self._next_request = 1
         self._requests: dict[int, _OpenRequest] = {}
-        self._listening: dict[Hear, tuple[str, ...]] = {}  # to these prefixes of topics
+        self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # to these prefixes of topics
         self._received_ms = 0
         self._is_timer_paused = False  # nothing is due until somebody asks
 
@@ -280,7 +280,7 @@ class Client:
         share_ms = int(self.default_timeout * MEMBER_SHARE_MS)
         await self._read(lambda number: Broadcast(number, topic, data, share_ms), self.default_timeout)
 
-    async def listen(self, listener: Hear, prefixes: Sequence[str]) -> None:
+    async def listen(self, listener: OnBroadcast, prefixes: Sequence[str]) -> None:
         """From now on `listener` gets the broadcasts whose topic starts with one of `prefixes`, and
         no others. Waits for the member only if there are new ones."""
         before = self._listening.pop(listener, ())
@@ -573,7 +573,7 @@ async def open_client(
     observer: bool = False,
     no_listener_seconds: float = math.inf,
     wait: bool = True,
-    tells: bool = True,
+    warns: bool = True,
     follows_leader: bool = False,
 ) -> AsyncGenerator[Client]:
     """Connect to a member at one of these addresses: "host:port", or "unix:PATH" on this machine.
@@ -581,7 +581,7 @@ async def open_client(
     `cluster`: refuse members of another cluster. `session_ttl`: seconds after which the cluster
     releases what a silent client holds. The first command opens the session, also after idle times.
     `observer`: only read; opens no session and needs no leader. `wait`: return once it is
-    connected; otherwise calls wait for that, at most as long as they may. `tells`: then log why it
+    connected; otherwise calls wait for that, at most as long as they may. `warns`: then log why it
     is not connected after `default_timeout`. `follows_leader`: see `Client`.
 
     Raises `InvalidInput` or `ConfigurationError` for wrong arguments, the members' reason if all of
@@ -605,7 +605,7 @@ async def open_client(
             connecting = partial(client.wait_connected, f"cluster '{cluster}'", no_listener_seconds)
             if wait:
                 await connecting()
-            elif tells:
+            elif warns:
                 nursery.start_soon(_warn_if_it_fails, connecting)
             yield client
             await client.close()

@@ -42,7 +42,7 @@ _TOKEN: Final = attrgetter("token")
 class Sender(Protocol):
     """The parts of a session that coalescing needs."""
 
-    def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = ...) -> object: ...
+    def submit_nowait(self, command: Command, resolve: Resolve) -> object: ...
 
     def before_next(self, send: Callable[[], None]) -> None:
         """Call `send` before another command is submitted, at the latest in the next turn."""
@@ -51,6 +51,12 @@ class Sender(Protocol):
     def knows(self, kind: type[Command]) -> bool:
         """Return whether the cluster is known to be at a level with this command."""
         ...
+
+
+class TimedSender(Sender, Protocol):
+    """A session whose commands can have their own timeouts."""
+
+    def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = ...) -> object: ...
 
 
 class SendCounts:
@@ -102,7 +108,7 @@ class _Calls:
 class Enqueues:
     """Joins consecutive calls that each enqueue one job, and have the same timeout."""
 
-    def __init__(self, sender: Sender, sent: SendCounts) -> None:
+    def __init__(self, sender: TimedSender, sent: SendCounts) -> None:
         self._sender = sender
         self._sent = sent
         self._open: _Calls | None = None

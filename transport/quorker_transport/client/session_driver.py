@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from secrets import randbits
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 from outcome import Error, Outcome, Value
@@ -36,7 +36,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.worker import Worker
-from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts
+from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts, Sender
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
 from quorker_transport.network.reachability import explained
@@ -287,12 +287,18 @@ def lend_slot(worker: JobReceiver | None, queue: str) -> Generator[None]:
             worker.take_back(queue)
 
 
+class WorkerSession(Sender, Protocol):
+    """Sends a worker's commands. It is a `SessionDriver`, or a connection to an in-memory store."""
+
+    async def submit(self, command: Command) -> Any: ...
+
+
 class JobReceiver:
     """A `WorkerHandle`: runs `quorker_core.worker.Worker` on trio."""
 
     def __init__(
         self,
-        driver: SessionDriver,
+        driver: WorkerSession,
         queues: tuple[str, ...],
         slots: int,
         on_cancel: OnCancel,
@@ -318,16 +324,16 @@ class JobReceiver:
 
     @property
     def takes_jobs(self) -> bool:
-        """The cluster knows it, and it has not been stopped."""
+        """Return whether the cluster knows this worker, and it has not been stopped."""
         return self._subscribed and not self._worker.stopped
 
     # called by the driver
 
     def subscribe(self) -> None:
         self._subscribed = False
-        self._ask_for_slots()
+        self._request_slots()
 
-    def _ask_for_slots(self) -> None:
+    def _request_slots(self) -> None:
         weights, own_slots = self._division
         slots = min(self._slots + self._lent.total(), SESSION_SLOTS_MAX)
         by_queue = [own + self._lent[name] for name, own in zip(self._queues, own_slots, strict=False)]
@@ -339,7 +345,7 @@ class JobReceiver:
     def change(self, queues: tuple[str, ...], slots: int, division: SlotAllocation = STRICT_ORDER) -> None:
         """Take jobs from these queues instead. Jobs that it has are kept."""
         self._queues, self._slots, self._division = queues, slots, division
-        self._ask_for_slots()
+        self._request_slots()
 
     def lend(self, queue: str) -> bool:
         """Take one more job from this queue. False if too many slots are lent."""
@@ -347,13 +353,13 @@ class JobReceiver:
             return False
         log.info("a job waits for another one: this worker takes one more job from queue %s", queue)
         self._lent[queue] += 1
-        self._ask_for_slots()
+        self._request_slots()
         return True
 
     def take_back(self, queue: str) -> None:
         self._lent[queue] -= 1
         if not self._worker.stopped:
-            self._ask_for_slots()
+            self._request_slots()
 
     def _on_subscribed(self, _: Any, error: QuorkerError | None) -> None:
         """The worker stays idle, unless its session expired: the next one subscribes."""
@@ -398,7 +404,7 @@ class JobReceiver:
 
     @property
     def held(self) -> int:
-        """Slots that the store counts as taken."""
+        """Return the number of slots that the store counts as taken."""
         return self.running + self._unreported
 
     async def receive(self) -> list[JobGrant]:

@@ -6,10 +6,10 @@ leader. There is no replication and no disk. Only timeouts of waiting calls use 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import asdict
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import trio
@@ -36,7 +36,7 @@ from quorker_core.member.findings import FINDINGS_QUERY
 from quorker_core.member.store_health import store_findings
 from quorker_core.session import check_size
 from quorker_core.session_terms import LEASE_SHARE, Resolve
-from quorker_transport.client.session_driver import JobReceiver, OnCancel, SessionDriver, lend_slot
+from quorker_transport.client.session_driver import JobReceiver, OnCancel, lend_slot
 from quorker_transport.connection import Consistency, QueryResult, Status
 
 FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC
@@ -199,6 +199,9 @@ class MemoryConnection:
         else:
             resolve(None, Rejected(reply[1], reply[2]))
 
+    def before_next(self, send: Callable[[], None]) -> None:
+        send()
+
     def knows(self, kind: type[Command]) -> bool:
         """Return False: each command is applied at once, so none are coalesced."""
         return False
@@ -255,9 +258,7 @@ class MemoryConnection:
         """See `Connection`. After the block, the session still holds unfinished jobs."""
         if self._receiver is not None:
             raise ConfigurationError("this connection already works on queues: connect another one")
-        # A receiver only uses `submit`, `submit_nowait` and `knows`.
-        driver = cast("SessionDriver", self)
-        self._receiver = JobReceiver(driver, tuple(queues), slots, on_cancel, division, tuple(tasks))
+        self._receiver = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks))
         try:
             self._receiver.subscribe()
             yield self._receiver

@@ -20,7 +20,7 @@ from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, c
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default
-from quorker_core.errors import NotApplied, Rejected
+from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, NewJob
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
@@ -49,9 +49,9 @@ async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncG
         default_timeout=CALL_SECONDS,
         no_listener_seconds=NO_LISTENER_SECONDS,
         wait=wait,
-        tells=False,
+        warns=False,
+        follows_leader=True,
     ) as client:
-        client.follows_leader = True
         yield client
 
 
@@ -63,18 +63,19 @@ class ClusterClient:
         refuse_green_threads()
         self.waits = trio.Semaphore(WAITS_MAX)
         self._gateway: LoopGateway
-        self._direct: DirectSender
         self._thread = LoopThread(partial(self._open, settings))
         self._thread.start()
 
     @asynccontextmanager
     async def _open(self, settings: ClientSettings) -> AsyncGenerator[OpenConnection]:
         async with open_session(settings, wait=False) as self._client, trio.open_nursery() as nursery:
-            self._gateway = LoopGateway(self._client, nursery, NO_MEMBERS)
-            self._direct = DirectSender(self._client)
+            direct = DirectSender(self._client)
+            self._gateway = LoopGateway(
+                self._client, nursery, NO_MEMBERS, driver=self._client.driver, direct=direct
+            )
             self.is_open = True
             try:
-                with self._direct.opened():
+                with direct.opened():
                     yield OpenConnection(self._gateway, "", 0)
             finally:
                 self.is_open = False
@@ -100,17 +101,7 @@ class ClusterClient:
         return result
 
     def submit(self, command: Command, timeout: float | None = None) -> Any:
-        answer = self._direct.submit(command, timeout)
-        if answer is None:
-            return self._gateway.request_blocking(Submit(command, timeout))
-        value, error = answer
-        if isinstance(error, NotApplied | Rejected):
-            error = self._gateway.request_blocking(
-                RunThere(partial(self._client.driver.explain, command, error))
-            )
-        if error is not None:
-            raise error
-        return value
+        return self._gateway.request_blocking(Submit(command, timeout))
 
     def submit_patiently(self, command: Command) -> Any:
         """Submit what a running task has produced. The work is done, so this waits up to a minute

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import chain, takewhile
 from typing import Any, Final, TypeAlias, overload
 
-from quorker.connection_context import Attachable
+from quorker.tasks import AppHost
 from quorker.testing.faults.event_loops import NO_LOOP, seeming
 from quorker.testing.faults.plan import FAULTS, LOST_PROCESS, Plan, Point, from_replay, to_replay
 from quorker.testing.faults.simulation import Simulation
@@ -54,7 +54,7 @@ class Ran:
 
 
 def try_faults(
-    app: Attachable,
+    app: AppHost,
     scenario: Scenario,
     *,
     runs: int = RUNS,
@@ -83,7 +83,7 @@ def try_faults(
 class Explorer:
     """Runs one scenario under one plan after the other."""
 
-    def __init__(self, app: Attachable, scenario: Scenario, workers: int) -> None:
+    def __init__(self, app: AppHost, scenario: Scenario, workers: int) -> None:
         if workers < 1:
             raise InvalidInput(f"workers is {workers}: jobs need at least one")
         self._app = app
@@ -243,7 +243,7 @@ APP = "quorker_app"
 def survives(test: Callable[..., object], /) -> Callable[..., None]: ...
 @overload
 def survives(
-    app: Attachable | None = None,
+    app: AppHost | None = None,
     *,
     runs: int = RUNS,
     seconds: float = SECONDS,
@@ -251,7 +251,7 @@ def survives(
     replay: str | Sequence[str] = "",
 ) -> Callable[[Callable[..., object]], Callable[..., None]]: ...
 def survives(
-    app: Attachable | Callable[..., object] | None = None,
+    app: AppHost | Callable[..., object] | None = None,
     *,
     runs: int = RUNS,
     seconds: float = SECONDS,

@@ -16,9 +16,9 @@ from typing import Any, Final, NoReturn
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from quorker.connection_context import Attachable
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
+from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.attempts import GreenletExecutor
 from quorker.testing.faults.caller import Caller, Died, Process, here
@@ -75,7 +75,7 @@ class Request:
 class Simulation:
     """Runs jobs and requests. `plan`: the faults; `workers`: how many processes run jobs."""
 
-    def __init__(self, app: Attachable, plan: Plan, workers: int) -> None:
+    def __init__(self, app: AppHost, plan: Plan, workers: int) -> None:
         self.memory = MemoryStore()
         self.story = Story(lambda: self._ms)
         self.points: list[Point] = []

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar, Unpack
 
 from quorker.client.gateway import refuse_blocking
-from quorker.connection_context import Attachable
+from quorker.tasks import AppHost
 from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span_ms
 from quorker.testing.faults.event_loops import replaced
 from quorker.testing.faults.plan import Plan
@@ -32,7 +32,7 @@ class World:
 
     def __init__(
         self,
-        app: Attachable,
+        app: AppHost,
         simulation: Simulation,
         connection: MemoryConnection,
         places: ExitStack,
@@ -125,7 +125,7 @@ class World:
 
 @contextmanager
 def open_world(
-    app: Attachable, plan: Plan, workers: int, seen: list[object]
+    app: AppHost, plan: Plan, workers: int, seen: list[object]
 ) -> Generator[tuple[World, Simulation]]:
     """A new world, to which the app is connected while the block runs. `seen`: the fakes of earlier
     runs."""

@@ -160,8 +160,8 @@ def print_details(found: JobDetailRow) -> None:
     trace = next((entry.data["trace"] for entry in found.history if entry.data.get("trace")), "")
     if trace:
         print("last error")
-        for line in str(trace).rstrip().split("\n"):
-            print_line(f"  {line}")
+        for text in str(trace).rstrip().split("\n"):
+            print_line(f"  {text}")
     if found.log:
         print(f"log (all of it: `quorker job log {found.id}`)")
     for line in found.log[-LOG_LINES_SHOWN:]:

@@ -19,7 +19,8 @@ Consistency: TypeAlias = Literal["local", "linearizable"]
 
 @dataclass(frozen=True, slots=True)
 class QueryResult:
-    """`value`, as of log index `applied_index`, lacks nothing older than `age_ms`; -1: unknown."""
+    """The `value` of a query as of log index `applied_index`. It includes all writes older than
+    `age_ms`, which is -1 if unknown."""
 
     value: Any
     applied_index: int
@@ -81,7 +82,7 @@ class WorkerHandle(Protocol):
         ...
 
     def complete_nowait(self, grant: JobGrant, result: bytes, on_refused: OnRefused | None = None) -> None:
-        """`on_refused` is called with the same two and the error, if there is one."""
+        """Report a success. If the store refuses it, call `on_refused(grant, result, error)`."""
         ...
 
     def fail_nowait(self, grant: JobGrant, error_type: str, message: str, trace: str) -> None: ...
@@ -129,7 +130,7 @@ class Connection(Protocol):
 
     @property
     def lease_seconds(self) -> float:
-        """How long the session certainly lives, by this process's clock (guarantee T3)."""
+        """Return how long the session certainly lives, by this process's clock (guarantee T3)."""
         ...
 
     async def query(

@@ -18,7 +18,7 @@ from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
 REASONS: Final = {"JobTimeout": "timeout", "WorkerProcessDied": "died", "lost": "lost"}
-"""By the type of the error. All others are errors of the task."""
+"""Maps error types to the label `reason`. All other types are errors of the task."""
 
 
 class JobCounts:
@@ -34,7 +34,7 @@ class JobCounts:
         self._tasks = Labels()
 
     def on_applied(self, store: JobStore) -> None:
-        """One entry was applied. Few calls for each job, as `bench/metrics_cost.py` counts them."""
+        """Count the jobs of the entry just applied. `bench/metrics_cost.py` measures the cost."""
         jobs, queues, tasks = store.jobs, self._queues, self._tasks
         for queue in store.made_in:
             self.enqueued[queues[queue]] += 1
@@ -57,7 +57,7 @@ class JobCounts:
 
 
 def _end_of(job: Job) -> str:
-    """The state in which it ended, although the same entry has restarted it."""
+    """Return the state in which the job ended, even if the same entry has restarted it."""
     if job.state in ENDED:
         return job.state
     return next((each.name for each in reversed(job.history) if each.name in ENDED), job.state)

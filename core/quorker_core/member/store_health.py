@@ -13,7 +13,12 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.queries.monitoring import waiting_since_wt
-from quorker_core.jobs.rules.room import check_capacity, least_retention_ms, unused_queues
+from quorker_core.jobs.rules.room import (
+    FAILED_EVICTED_RECENTLY,
+    check_capacity,
+    least_retention_ms,
+    unused_queues,
+)
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import DELETED, NO_SERVER, QUARANTINED, SCHEDULED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job, Queue
@@ -73,7 +78,7 @@ def sample_jobs(store: JobStore, state: str) -> Iterator[tuple[Job, int]]:
 
 def _capacity(store: JobStore) -> Iterator[Finding]:
     of_jobs = list(_job_usage(store))
-    evicted = store.collections.counters.value("stats:failed-evicted:recently")
+    evicted = store.collections.counters.value(FAILED_EVICTED_RECENTLY)
     if evicted and any(usage.is_nearly_full for usage in of_jobs):
         yield kinds.FAILED_JOBS_EVICTED.found(
             f"the full store has recently evicted {_counted(evicted, 'failed job')}"

@@ -73,7 +73,8 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: "1", memory: 512Mi}
-            limits: {memory: 2Gi}  # no limit of the processor: it delays heartbeats
+            # A member that catches up holds the store twice: see docs/operations.md#memory.
+            limits: {memory: 4Gi}  # no limit of the processor: it delays heartbeats
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -28,7 +28,8 @@ PATIENT: Final = (Reason.UNKNOWN_MEMBER, Reason.TOO_MANY_CONNECTIONS)  # tempora
 
 
 class Joining:
-    """`address`: where others reach this node. `is_over`: whether a leader has contacted it."""
+    """Waits until the cluster accepts this node. `address` is where others reach it, and `is_over`
+    returns whether a leader has contacted it."""
 
     def __init__(
         self,
@@ -54,7 +55,7 @@ class Joining:
             await trio.sleep(KNOCK_SECONDS)
 
     async def _try_join(self, address: Endpoint) -> bool:
-        """Whether a member accepted this node."""
+        """Return whether a member accepted this node."""
         try:
             node = await self._ask(address)
         except ConnectionRefused as error:

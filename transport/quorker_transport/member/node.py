@@ -63,7 +63,7 @@ _KIND, _PAYLOAD = itemgetter(1), itemgetter(2)
 
 
 class Node:
-    """Created by `open_node`, which sets its parts before it runs."""
+    """A running member. `open_node` creates it, and sets its parts before it runs."""
 
     def __init__(self, config: NodeConfig, replica: Replica) -> None:
         self.config = config
@@ -92,6 +92,7 @@ class Node:
         self._kept: list[tuple[Client, bytes]] = []
         self.silence = Silence(replica.raft)
         self._status_log = StatusLog(config.node_id)
+        self._has_failed_check = False
         self._findings_at_ms = self._contradicted_ms = 0
 
     def wake(self) -> None:
@@ -120,6 +121,7 @@ class Node:
     async def query(
         self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
     ) -> QueryResult:
+        await trio.lowlevel.cancel_shielded_checkpoint()  # a series of queries must not stall the member
         if consistency == "linearizable":
             await self.wait_linearizable()
         return self.query_now(name, args)
@@ -235,12 +237,23 @@ class Node:
         """
         found = [*member_findings(self.member, self.status_now(), self.config.low_bytes)]
         if of_jobs and self.replica.raft.leader != NOBODY:
-            found += store_findings(self.replica.store, wall_ms())
+            found += self._store_findings()
         return merge_findings(found)
 
+    def _store_findings(self) -> list[Finding]:
+        """Check the store. A bug in a check must not end this leader, and then each successor."""
+        try:
+            return list(store_findings(self.replica.store, wall_ms()))
+        except Exception:
+            if not self._has_failed_check:
+                log.exception("node %s cannot check its jobs: please report this bug", self.node_id)
+            self._has_failed_check = True
+            return []
+
     def _history(self) -> dict[str, Any]:
-        """`round_trip_ms`: (node, ms) of the members that this one reaches. `session`: that of
-        this process. `workers`: (session, version, MiB) of this and of connected processes."""
+        """Return the answer to the history query. `round_trip_ms` has (node, ms) for each connected
+        member, and `workers` has (session, version, MiB) for this process and the connected ones.
+        """
         trips = [(peer, self.links.rtt_ms(peer)) for peer in self.driver.connected]
         return {
             **self.driver.history.read(self.driver.fsync_seconds),
@@ -264,21 +277,21 @@ class Node:
         )
 
     def is_connected(self, peer: NodeId) -> bool:
-        """Whether this node can reach that member."""
+        """Return whether this node can reach that member."""
         return self.links.is_up(peer)
 
     def trouble_with(self, peer: NodeId) -> str:
-        """Why this node cannot reach that member."""
+        """Return why this node cannot reach that member."""
         return self.links.trouble_with(peer)
 
     async def out_of_reach(self) -> str:
-        """The voters that this node cannot reach, with reasons; "" if there are none."""
+        """Return the voters that this node cannot reach, with reasons; "" if there are none."""
         return out_of_reach(self.status_now())
 
     # ------------------------------------------------------------------ commands of clients
 
     def submit_group(self, client: Client, group: bytes, *, may_wait: bool) -> None:
-        """`may_wait`: it needs no entry of its own."""
+        """Submit a client's commands. With `may_wait`, they may wait to share a later entry."""
         self._kept.append((client, group))
         if not may_wait or not self.is_leader or len(self._kept) > KEPT_MAX:
             self.submit_kept()
@@ -344,7 +357,8 @@ class Node:
                 (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)  # a refusal may end it
 
     def _on_notices(self, notices: list[Notice]) -> None:
-        """Of one session. The task that waits for a lock polls its ticket."""
+        """Handle the notices of one session, except lock grants: a task that waits polls its
+        ticket."""
         for kind, alike in groupby(notices, _KIND):
             if notices[0].session != self.session_id:
                 return

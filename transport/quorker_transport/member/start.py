@@ -120,7 +120,7 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
 async def _observed_disk(
     config: NodeConfig, book: AddressBook
 ) -> AsyncGenerator[tuple[Disk, Found, Callable[[Node], object]]]:
-    """The disk and what was found there. `config.observe` is open while its lock is held."""
+    """Yield the disk and what was found there. `config.observe` is open while its lock is held."""
     files = lock_directory(os.fspath(config.data_dir), write_terms(config))
     disk: Disk | None = None
     try:
@@ -183,7 +183,8 @@ def _own_name(config: NodeConfig) -> str:
 
 
 def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
-    """The log, and the store of its newest snapshot. A new directory gets the first members."""
+    """Return the log, and the store of its newest snapshot. A new directory gets the first
+    members."""
     if disk.fresh and not config.join:
         voters = tuple(sorted(config.members)) or (config.node_id,)
         disk.bootstrap(SnapshotMeta(BOOTSTRAP_INDEX, BOOTSTRAP_INDEX, ConfState(voters)))
@@ -436,7 +437,8 @@ async def _run_parts(
 
 
 def _sole(error: BaseException) -> BaseException:
-    """The error inside trio's groups, if there is only one. All users of a failed disk fail."""
+    """Return the error inside trio's groups, if there is only one. All users of a failed disk
+    fail."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown

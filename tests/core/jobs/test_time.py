@@ -213,7 +213,7 @@ def test_empty_store_is_never_due(lone: LoneStore) -> None:
     assert lone.store.due(2**50, 2**50) == []
 
 
-def test_jobs_are_evicted_in_pieces() -> None:
+def test_jobs_are_evicted_in_chunks() -> None:
     lone = LoneStore(Limits(piece=10))
     for job_id in lone.enqueue(*[NewJob("t")] * 35):
         lone.do(DeleteJob(job_id))
@@ -228,7 +228,7 @@ def test_jobs_are_evicted_in_pieces() -> None:
     assert sum(sizes) == 35
 
 
-def test_scheduled_jobs_are_released_in_order_and_in_pieces() -> None:
+def test_scheduled_jobs_are_released_in_order_and_in_chunks() -> None:
     lone = LoneStore(Limits(piece=10), careful=False)
     ids = lone.enqueue(*[NewJob("t", delay_ms=1000 - number) for number in range(35)])
     lone.advance(1000)
@@ -240,7 +240,7 @@ def test_scheduled_jobs_are_released_in_order_and_in_pieces() -> None:
     assert [grant.job_id for grant in lone.take_grants()] == list(reversed(ids))
 
 
-def test_sessions_expire_in_pieces() -> None:
+def test_sessions_expire_in_chunks() -> None:
     lone = LoneStore(Limits(piece=4), careful=False)
     for number in range(10):
         lone.worker(slots=2, name=f"w{number}", ttl_ms=1000)

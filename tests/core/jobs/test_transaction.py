@@ -151,14 +151,14 @@ def test_invalid_call_refuses_the_whole_transaction(lone: LoneStore) -> None:
     assert lone.store.jobs == {}
 
 
-def test_transaction_without_room_for_all_jobs_creates_none() -> None:
+def test_transaction_without_capacity_for_all_jobs_creates_none() -> None:
     lone = LoneStore(Limits(max_jobs=1))
     assert batch(lone, AddToSet("s", "v"), create("a"), create("b"))[1] == "store_full"
     assert lone.store.jobs == {}
     assert lone.store.collections.sets.size("s") == 0
 
 
-def test_transaction_without_room_for_its_queues_does_nothing() -> None:
+def test_transaction_without_capacity_for_its_queues_does_nothing() -> None:
     lone = LoneStore(Limits(max_queues=1))
     assert batch(lone, create("a"), AddToQueue("one", "a"), AddToQueue("two", "a"))[1] == "store_full"
     assert lone.store.jobs == {}

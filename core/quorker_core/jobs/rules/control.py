@@ -92,7 +92,7 @@ def edit_waiting_or_failed_job(tables: Tables, command: EditJob) -> Reply:
 
 
 def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
-    """Longer arguments need room, like a new job."""
+    """Replace the arguments of a job. Longer arguments need capacity, like a new job."""
     job = tables.jobs.get(command.job_id)
     if job is None:
         return rejected("not_found", f"there is no job {command.job_id}")
@@ -123,7 +123,7 @@ def withdraw(tables: Tables, job: Job, reason: str) -> Job:
     """End a job's lease, remove the job from all queues, and return it."""
     revoke(tables, job, reason)
     tables.queues.remove_job(job)
-    return tables.jobs[job.id]
+    return job
 
 
 def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (), due_wt: int = 0) -> Job:

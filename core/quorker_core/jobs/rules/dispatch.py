@@ -38,7 +38,7 @@ OFFERED_AGAIN_MS_MAX: Final = 30_000
 
 
 def offer_slots(tables: Tables, session: Session) -> None:
-    """The session has a free slot: it joins the end of the lines it is not in."""
+    """Mark a session as ready in its queues, if it has a free slot."""
     if session.busy >= session.slots or (session.turn and not (session.shares and session.shares.slots)):
         return
     _take_turn(tables, session)
@@ -48,7 +48,7 @@ def offer_slots(tables: Tables, session: Session) -> None:
 
 
 def withdraw_slots(tables: Tables, session: Session) -> None:
-    """The session takes nothing more."""
+    """Remove a session from the ready sessions of its queues."""
     if session.turn:
         session.turn = 0
         for name in session.queues:
@@ -56,7 +56,7 @@ def withdraw_slots(tables: Tables, session: Session) -> None:
 
 
 def _take_turn(tables: Tables, session: Session) -> None:
-    """To the end of all its lines."""
+    """Move a session behind all other ready sessions of its queues."""
     session.turn = tables.order = tables.order + 1
     queues, shares = tables.queues, session.shares
     for name in session.queues:
@@ -91,7 +91,7 @@ def _can_give(queue: Queue) -> bool:
 
 
 def _drain(tables: Tables, queue: Queue) -> None:
-    """Only this queue has something for a ready session, so none of them prefers another."""
+    """Grant jobs from the only queue that has both jobs and ready sessions."""
     sessions, ready = tables.sessions, queue.ready
     while (
         ready
@@ -102,7 +102,7 @@ def _drain(tables: Tables, queue: Queue) -> None:
 
 
 def _give_once(tables: Tables, able: list[Queue]) -> None:
-    """One grant, to the session whose turn it is, from the non-empty queue that it prefers."""
+    """Grant one job to the session whose turn it is, from the queue that the session prefers."""
     first_in_line = [tables.sessions[next(iter(queue.ready))] for queue in able]
     session = min(first_in_line, key=lambda each: each.turn)
     _give(tables, session, _preferred(tables, session), may_prefer_another=True)
@@ -117,7 +117,8 @@ def _preferred(tables: Tables, session: Session) -> Queue:
 
 
 def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another: bool) -> bool:
-    """False if there is nothing to give."""
+    """Grant the next job of a queue, or several if nothing competes. Return False if there is no
+    job."""
     job = take_next(tables, queue)
     if job is None:
         return False
@@ -173,9 +174,12 @@ def is_takeable(job: Job) -> bool:
 
 
 def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) -> Session | None:
-    """Instead of this session, which lacks the task and keeps its turn: the next ready one that has
-    it. If only busy ones may have it, this one gets the job, and its worker puts it off. None if no
-    server of the queue can have it."""
+    """Choose who gets a job whose task this session lacks, or return None if no worker of the queue
+    has the task.
+
+    The next ready session with the task is preferred. If only busy ones may have it, this session
+    gets the job, and its worker postpones it.
+    """
     in_line = (tables.sessions[session_id] for session_id in queue.ready)
     able = next((each for each in in_line if task in each.task_set), None)
     if able is not None or not tables.limits.untaken_ms:
@@ -185,8 +189,8 @@ def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) ->
 
 
 def defer(tables: Tables, job: Job) -> None:
-    """No server has its task, as during a deployment: it is offered again after as long as it has
-    waited, at most half a minute, and quarantined in the end."""
+    """Postpone a job whose task no worker has, as during a deployment. The delay doubles up to half
+    a minute, and after `untaken_ms` the job is quarantined."""
     tables.next_token()  # so that one entry does not put aside more than it could grant
     since_lt = next((value for name, value in _data_before(job) if name == "since_lt"), None)
     if type(since_lt) is int:  # it was only offered again meanwhile
@@ -205,7 +209,7 @@ def defer(tables: Tables, job: Job) -> None:
 
 
 def _data_before(job: Job) -> StateData:
-    """Of the state that it had before its present one."""
+    """Return the data of the job's previous state."""
     return job.history[-2].data if len(job.history) > 1 else ()
 
 
@@ -259,7 +263,8 @@ def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: i
 
 
 def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
-    """The jobs dispatched to this session, oldest first: for a client that may have missed some."""
+    """Return the jobs dispatched to this session, oldest first: for a client that may have missed
+    some."""
     leases = [tables.leases[token] for token in sorted(session.leases)]
     return [
         _granted(tables.jobs[lease.job_id], lease.token, lease.queue, lease.kind)
@@ -277,7 +282,8 @@ def _granted(job: Job, token: int, queue_name: str, kind: LeaseKind) -> JobGrant
 
 
 def may_start(tables: Tables, queue: Queue, job: Job, rules: StartRules) -> bool:
-    """For a job just taken out of its queue. If it may not start, it is deleted or waits again."""
+    """Return whether a job that was just taken from its queue may start. If not, delete it or queue
+    it again."""
     start_by_wt = tables.start_by.get(job.id, 0)
     if 0 < start_by_wt <= tables.wt:
         tables.next_token()  # so that one entry does not end more than it could grant
@@ -290,7 +296,8 @@ def may_start(tables: Tables, queue: Queue, job: Job, rules: StartRules) -> bool
 
 
 def started_under(tables: Tables, job: Job) -> str:
-    """The job starts: it uses its rate and can no longer be late. Returns its limit key or ""."""
+    """Count a start against the job's rate and clear its start deadline. Return its limit key, if
+    any."""
     rules = job.spec.start
     if rules is None:
         return ""
@@ -301,7 +308,7 @@ def started_under(tables: Tables, job: Job) -> str:
 
 
 def undo_start(tables: Tables, job: Job, lease: Lease) -> None:
-    """Its worker postponed it: it can be late again, and has its unique key again if that is
+    """Restore the start deadline of a job that its worker postponed, and its unique key if that is
     free."""
     tables.start_by.put(job.id, lease.start_by_wt)
     if lease.had_key:
@@ -309,7 +316,7 @@ def undo_start(tables: Tables, job: Job, lease: Lease) -> None:
 
 
 def expire(tables: Tables, job: Job) -> None:
-    """Too late: deleted, whatever its state."""
+    """Delete a job that has not started in time."""
     data = (("start_by_wt", tables.start_by[job.id]),)
     tables.queues.remove_job(job)
     enter(tables, job, DELETED, "expired: not started in time", data)
@@ -324,6 +331,6 @@ def expire_late(tables: Tables, limit: int) -> int:
 
 
 def open_due(tables: Tables) -> None:
-    """Open keys whose rate allows another start, a piece at a time."""
+    """Open a bounded number of the keys whose rate allows another start."""
     tables.queues.limiters.open_due(tables.lt, tables.limits.piece)
     tables.queues.dispatch_opened()

@@ -40,7 +40,7 @@ from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
 
 def free(tables: Tables, lease: Lease) -> None:
-    """The lease ends; its slot, if it took one, is offered again."""
+    """End a lease, and offer its slot again if it took one."""
     tables.leases.remove(lease)
     if lease.kind not in BUSY_KINDS:
         return
@@ -74,7 +74,7 @@ def release(tables: Tables, lease: Lease, reason: str) -> None:
 
 
 def _return_fetched(tables: Tables, lease: Lease, job: Job) -> None:
-    """Its state stays, and a job that is worked on again does not expire."""
+    """Queue a fetched job again unless it has ended. It keeps its state and no longer expires."""
     if job.state in ENDED:
         return
     if job.expires_lt:
@@ -83,7 +83,8 @@ def _return_fetched(tables: Tables, lease: Lease, job: Job) -> None:
 
 
 def lose(tables: Tables, lease: Lease, reason: str) -> None:
-    """The worker vanished. After too many losses the job is quarantined, as it may crash workers.
+    """Requeue a job whose worker vanished. After too many losses, quarantine it, as it may crash
+    workers.
 
     It returns to the head of its queue the first time, later to the tail, so that others get a
     turn.
@@ -164,7 +165,7 @@ def _complete(tables: Tables, tokens: Iterable[int], results: Iterable[bytes]) -
 
 @handles(FailJob)
 def fail_job(tables: Tables, command: FailJob) -> Reply:
-    """Value: the state that the job's policy puts it in."""
+    """Record a failed attempt, and reply with the state that the job's retry policy leads to."""
     held = _held(tables, command)
     if held is None:
         return _stale(tables, command.job_id, command.token)
@@ -198,7 +199,7 @@ def release_job(tables: Tables, command: ReleaseJob) -> Reply:
 
 @handles(WriteJournal)
 def write_journal(tables: Tables, command: WriteJournal) -> Reply:
-    """Kept with the job until its eviction. A store that takes no new jobs takes no new lines."""
+    """Add progress and lines to the log of a running job. A full store refuses them."""
     held = _held(tables, command)
     if held is None:
         return _stale(tables, command.job_id, command.token)
@@ -214,7 +215,8 @@ def write_journal(tables: Tables, command: WriteJournal) -> Reply:
 
 
 def _held(tables: Tables, command: FailJob | ReleaseJob | WriteJournal) -> tuple[Lease, Job] | None:
-    """A job fetched by a storage API call is reported by such calls only."""
+    """Return the lease and the job of a report, or None if its token is stale or is that of a
+    storage API fetch."""
     lease, job = tables.leases.get(command.token), tables.jobs.get(command.job_id)
     return None if lease is None or job is None or job.token != command.token else (lease, job)
 
@@ -259,7 +261,7 @@ def fail(
 
 
 def time_out(tables: Tables, token: int) -> None:
-    """The worker did not report in time, although its session lives: the attempt has failed."""
+    """Fail an attempt that was not reported in time, although the worker's session lives."""
     lease = tables.leases[token]
     job = tables.jobs[lease.job_id]
     revoke(tables, job, "timeout")
@@ -275,7 +277,7 @@ _DOUBLINGS_MAX: Final = 40  # 2**40 ms is the longest duration there is
 
 
 def retry_delay_ms(policy: RetryPolicy | None, job_id: str, failures: int) -> int | None:
-    """The delay after the `failures`-th failure (from 1), or None if no attempt is left."""
+    """Return the delay after the `failures`-th failure (from 1), or None if no attempt is left."""
     policy = policy or DEFAULT_POLICY
     if failures > policy.attempts:
         return None
@@ -290,11 +292,11 @@ def retry_delay_ms(policy: RetryPolicy | None, job_id: str, failures: int) -> in
 
 
 def hangfire_delay_s(job_id: str, failures: int) -> int:
-    """round((n-1)**4 + 15 + r*n) seconds, r from 0 to 29: 15 to 44 s first, 2 hours the tenth
-    time."""
+    """Return round((n-1)**4 + 15 + r*n) seconds, r from 0 to 29: 15 to 44 s first, 2 hours the
+    tenth time."""
     return (failures - 1) ** 4 + 15 + _drawn(job_id, failures) % JITTER_STEPS * failures
 
 
 def _drawn(job_id: str, failures: int) -> int:
-    """64 bits that look like chance, the same on every member."""
+    """Return 64 pseudo-random bits that are the same on every member."""
     return int.from_bytes(blake2b(f"{job_id}:{failures}".encode(), digest_size=8).digest(), "big")

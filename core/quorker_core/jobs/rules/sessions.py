@@ -35,7 +35,8 @@ NEEDS_SESSION: Final = rejected("no_session", "this command belongs to a session
 
 @handles(OpenSession)
 def open_session(tables: Tables, command: OpenSession) -> Reply:
-    """Value: the id. The same nonce finds the session that it opened, while that lives."""
+    """Open a session and reply with its id. A repeated nonce gets the same session while that
+    lives."""
     nonce = tables.sequence
     opened = tables.sessions.by_nonce.get(nonce)
     if opened is not None:
@@ -49,7 +50,7 @@ def open_session(tables: Tables, command: OpenSession) -> Reply:
 
 @handles(ReplaceSessions)
 def replace_sessions(tables: Tables, command: ReplaceSessions) -> Reply:
-    """Value: how many ended. Ids grow with the log, so older sessions have smaller ids."""
+    """End the older sessions with the caller's name, and reply with their number."""
     own = tables.session
     if own is None:
         return NEEDS_SESSION
@@ -75,7 +76,7 @@ def keep_alive(tables: Tables, command: KeepAlive) -> Reply:
 
 @handles(KeepAlive, from_level=4)
 def keep_alive_saying_if_used(tables: Tables, command: KeepAlive) -> Reply:
-    """Value: whether the session has, awaits or wants anything that would end with it."""
+    """Reply whether the session holds, awaits or wants anything that would end with it."""
     session = tables.session
     if session is None:
         return NEEDS_SESSION
@@ -84,7 +85,8 @@ def keep_alive_saying_if_used(tables: Tables, command: KeepAlive) -> Reply:
 
 @handles(ExpireSessions)
 def expire_sessions(tables: Tables, command: ExpireSessions) -> Reply:
-    """Value: how many ended. A session that was renewed since the proposal lives on."""
+    """End the named sessions unless they were renewed since the proposal. Reply with how many
+    ended."""
     ended = 0
     for session_id in command.session_ids:
         session = tables.sessions.get(session_id)
@@ -95,7 +97,8 @@ def expire_sessions(tables: Tables, command: ExpireSessions) -> Reply:
 
 
 def end_session(tables: Tables, session: Session, reason: str, *, lost: bool) -> None:
-    """Its jobs return to their queues, newest first, so that the oldest ends at the very head."""
+    """End a session and release what it holds. Its jobs are requeued newest first, so that the
+    oldest ends up at the head."""
     session.slots = 0
     withdraw_slots(tables, session)
     why = f"its session {session.name} {reason}" if lost else f"session {session.name} closed"
@@ -109,7 +112,8 @@ def end_session(tables: Tables, session: Session, reason: str, *, lost: bool) ->
 
 @handles(SuspendSessions)
 def suspend_sessions(tables: Tables, command: SuspendSessions) -> Reply:
-    """Value: how many took jobs until now. They keep what they have, for their time to live."""
+    """Stop granting jobs to disconnected sessions, which keep what they hold. Reply with their
+    number."""
     found = [tables.sessions[each] for each in command.session_ids if each in tables.sessions]
     taking = [session for session in found if session.slots]
     for session in taking:
@@ -119,7 +123,7 @@ def suspend_sessions(tables: Tables, command: SuspendSessions) -> Reply:
 
 
 def resume(tables: Tables, session: Session) -> None:
-    """It has sent a command, so it is connected."""
+    """End the suspension of a session that has sent a command."""
     session.suspended = False
     _give_slots(tables, session)
 
@@ -152,7 +156,8 @@ def subscribe(tables: Tables, command: Subscribe) -> Reply:
 
 @handles(SetServerPaused)
 def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
-    """Of one that is paused already, reason and author are replaced."""
+    """Pause or resume a worker, and reply whether that changed it. Pausing again replaces reason
+    and author."""
     name, pauses = command.name, tables.paused_workers
     before = pauses.get(name)
     if not command.paused:
@@ -170,7 +175,7 @@ def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
 
 
 def _forget_pauses(tables: Tables) -> None:
-    """Drop the oldest pauses of servers that are gone, so that they do not pile up."""
+    """Drop the oldest pauses of workers that are gone, so that they do not pile up."""
     gone = [name for name in tables.paused_workers if name not in tables.sessions.by_name]
     for name in gone[: max(0, len(tables.paused_workers) - PAUSES_MAX)]:
         del tables.paused_workers[name]
@@ -182,7 +187,7 @@ def _give_slots_to_all(tables: Tables, name: str) -> None:
 
 
 def _give_slots(tables: Tables, session: Session) -> None:
-    """None while the server is paused or suspended, else as many as it asked for."""
+    """Give a session the slots that it requested, or none while it is paused or suspended."""
     is_idle = session.suspended or session.name in tables.paused_workers
     session.slots = 0 if is_idle else session.asked
     withdraw_slots(tables, session)
@@ -190,7 +195,8 @@ def _give_slots(tables: Tables, session: Session) -> None:
 
 
 def _shares(tables: Tables, session: Session, command: Subscribe) -> Shares | None:
-    """What it runs already counts, also out of queues that it takes nothing more from."""
+    """Return the shares of a subscription. Running jobs count, even those of queues that it has
+    left."""
     if not command.weights and not command.slots_by_queue:
         return None
     shares = Shares(session.queues, command.weights, command.slots_by_queue)
@@ -202,8 +208,8 @@ def _shares(tables: Tables, session: Session, command: Subscribe) -> Shares | No
 
 @handles(FetchJobs)
 def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
-    """Value: at most `limit` grants in wire form, from the first queues first. They take no
-    slot."""
+    """Grant up to `limit` jobs that take no slot, trying the queues in order. Reply with the
+    grants."""
     session = tables.session
     if session is None:
         return NEEDS_SESSION
@@ -221,8 +227,8 @@ def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
 
 
 def missed_by(tables: Tables, session_id: int) -> ApplyResult:
-    """What a client may have missed: replies that it has not confirmed and its jobs, or that its
-    session has ended. Empty for a session that is opened further on in the log: treating it as
+    """Return what a client may have missed: replies that it has not confirmed and its jobs, or that
+    its session has ended. Empty for a session that is opened further on in the log: treating it as
     ended would let the client open a new one, which takes everything from the one that lives."""
     session = tables.sessions.get(session_id)
     if session is not None:

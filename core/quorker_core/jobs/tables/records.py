@@ -143,10 +143,13 @@ class PriorityLevel:
 
 
 class Queue:
-    """`levels` by priority, `priorities`: the non-empty ones, most urgent first. `fetched`: leased
-    jobs by token. `ready`: sessions with a free slot for it, in their turn. `length` includes
-    `limited`, the jobs in limit queues; `open_limits`: (-priority, position, key) of the first job
-    of each limit queue that may start."""
+    """One queue of job ids.
+
+    `levels` has its entries by priority, and `priorities` lists these, most urgent first. `fetched`
+    has its leased jobs by token, and `ready` the sessions with a free slot, in turn. `length`
+    includes the `limited` jobs, which wait in limit queues. `open_limits` has (-priority, position,
+    key) of the first job of each limit queue that may start.
+    """
 
     __slots__ = (
         "author",
@@ -177,12 +180,12 @@ class Queue:
 
     @property
     def has_next(self) -> bool:
-        """Is there anything to take out of it now."""
+        """Whether an entry can be taken from the queue now."""
         return self.length > self.limited or self.open_limits.head is not None
 
 
 class Waiter(NamedTuple):
-    """A place in the line for a lock."""
+    """A session that waits for a lock."""
 
     ticket: int
     session: int
@@ -190,8 +193,8 @@ class Waiter(NamedTuple):
 
 
 class Lock:
-    """`owner` is "" unless a storage API call took it; `expires_lt` is 0 when it is bound to the
-    session; `ticket`: of the waiter that got it, or 0."""
+    """A lock that is held. `owner` is empty unless a storage API call took it. `expires_lt` is 0 if
+    the lock ends with its session. `ticket` is that of the waiter that got it, or 0."""
 
     __slots__ = ("expires_lt", "granted_wt", "owner", "resource", "session", "ticket", "token", "waiters")
 
@@ -278,7 +281,7 @@ class JobBatch(NamedTuple):
 
     @property
     def reference(self) -> str:
-        """How a job that waits for its end names it as its parent; no job has such an id."""
+        """The parent id of jobs that wait for this batch. No job has such an id."""
         return BATCH_REFERENCE + self.id
 
     @property
@@ -373,12 +376,12 @@ _DIGITS: Final = bytes(b"0123456789abcdefghijklmnopqrstuv?"[ALPHABET.find(chr(co
 
 
 def job_id_of(token: int) -> str:
-    """The id of the job created under this token (0 <= token < 2**65)."""
+    """Return the id of the job created under this token (0 <= token < 2**65)."""
     return _head(token >> 15) + ALPHABET[token >> 10 & 31] + _PAIRS[token & 1023]
 
 
 def job_ids_of(tokens: range) -> list[str]:
-    """`job_id_of` for each, in a fifth of the time."""
+    """Return the ids for a range of tokens, five times faster than `job_id_of`."""
     ids: list[str] = []
     while tokens:
         first = tokens[0]
@@ -389,7 +392,7 @@ def job_ids_of(tokens: range) -> list[str]:
 
 
 def number_of(job_id: str) -> int:
-    """The token of which `job_id_of` makes this id; 0 if there is none."""
+    """Return the token of which `job_id_of` makes this id; 0 if there is none."""
     try:
         return int(job_id.encode().translate(_DIGITS), 32) if len(job_id) == ID_CHARS else 0
     except ValueError:
@@ -397,13 +400,13 @@ def number_of(job_id: str) -> int:
 
 
 def index_of(token: int) -> int:
-    """The index of the log entry that made this token."""
+    """Return the index of the log entry that made this token."""
     return token >> 16 & (1 << 39) - 1
 
 
 @lru_cache(maxsize=16)
 def _head(high: int) -> str:
-    """The first ten characters, which all ids of one log entry share."""
+    """Return the first ten characters, which all ids of one log entry share."""
     pairs = _PAIRS
     first = pairs[high >> 40 & 1023] + pairs[high >> 30 & 1023] + pairs[high >> 20 & 1023]
     return first + pairs[high >> 10 & 1023] + pairs[high & 1023]
@@ -426,7 +429,7 @@ class Shares:
         return not self.slots or self.busy.get(queue, 0) < self.slots[queue]
 
     def count(self, queue: str, change: int) -> None:
-        """A job from this queue was dispatched (1), or its lease ended (-1)."""
+        """Count that a job of this queue was dispatched (1), or that its lease ended (-1)."""
         busy = self.busy.get(queue, 0) + change
         if busy:
             self.busy[queue] = busy
@@ -434,7 +437,8 @@ class Shares:
             del self.busy[queue]
 
     def choose(self, queues: Sequence[str]) -> str:
-        """One of these non-empty queues: the first, or by weight, as evenly as whole jobs can be.
+        """Return one of these non-empty queues: the first, or by weight, as evenly as whole jobs
+        can be.
 
         Smooth weighted round robin: each queue gets its weight as credit, the one with the most is
         chosen and pays for all. Empty queues neither get nor pay, so they cannot save up.

@@ -300,7 +300,7 @@ def test_batch_may_wait_for_a_batch(lone: LoneStore) -> None:
     assert second.batch.state == "Succeeded"
 
 
-def test_callbacks_are_resolved_in_pieces() -> None:
+def test_callbacks_are_resolved_in_chunks() -> None:
     lone = LoneStore(Limits(piece=2))
     made = Made(lone, MEMBER, conditions=("success",) * 5)
     session = lone.worker("members")
@@ -383,7 +383,7 @@ def test_grant_of_a_callback_names_the_batch_it_follows(lone: LoneStore) -> None
 # --- cancelling ---
 
 
-def test_batch_is_cancelled_in_pieces() -> None:
+def test_batch_is_cancelled_in_chunks() -> None:
     lone = LoneStore(Limits(piece=2))
     made = Made(lone, MEMBER, MEMBER, MEMBER, MEMBER, MEMBER)
     run(lone)

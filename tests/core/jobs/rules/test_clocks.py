@@ -161,7 +161,7 @@ def test_wall_clock_decides_as_long_as_it_is_right(lone: LoneStore) -> None:
     assert lone.store.next_due() == (None, None)
 
 
-def test_delayed_jobs_become_due_in_pieces() -> None:
+def test_delayed_jobs_become_due_in_chunks() -> None:
     lone = LoneStore(Limits(piece=10), level=NEWEST, careful=False)
     ids = lone.do(EnqueueJobs((NewJob("t", delay_ms=MINUTE),) * 35))
     lone.wt -= HOUR

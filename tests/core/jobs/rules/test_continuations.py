@@ -176,7 +176,7 @@ def test_waiting_child_can_be_requeued_or_deleted(lone: LoneStore) -> None:
     assert lone.store.queues["default"].length == 1
 
 
-def test_many_continuations_are_released_in_pieces() -> None:
+def test_many_continuations_are_released_in_chunks() -> None:
     lone = LoneStore(Limits(piece=10))
     parent, *children = lone.enqueue(NewJob("p", queue="parents"), *[NewJob("c", parent_id="#0")] * 35)
     succeed(lone, parent)
@@ -187,7 +187,7 @@ def test_many_continuations_are_released_in_pieces() -> None:
     assert lone.store.unresolved == {}
 
 
-def test_long_chain_is_deleted_in_pieces_without_recursion() -> None:
+def test_long_chain_is_deleted_in_chunks_without_recursion() -> None:
     lone = LoneStore(Limits(piece=7), careful=False)
     ids = lone.enqueue(NewJob("a"), *[NewJob("b", parent_id=f"#{number}") for number in range(900)])
     lone.do(DeleteJob(ids[0]))

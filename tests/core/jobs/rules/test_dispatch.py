@@ -322,7 +322,7 @@ def patient() -> LoneStore:
     return LoneStore()
 
 
-def test_job_whose_task_no_server_has_is_put_aside_without_an_attempt(patient: LoneStore) -> None:
+def test_job_whose_task_no_worker_has_is_deferred_without_an_attempt(patient: LoneStore) -> None:
     old = able(patient, "old", slots=5)
     able(patient, "new", queues=("other",))
     new, known = patient.enqueue(NewJob("new", retry=RetryPolicy(attempts=0)), NewJob("old"))
@@ -338,7 +338,7 @@ def test_job_whose_task_no_server_has_is_put_aside_without_an_attempt(patient: L
     assert whose(patient) == [with_task]
 
 
-def test_latency_includes_the_wait_for_a_server_with_the_task(patient: LoneStore) -> None:
+def test_latency_includes_the_wait_for_a_worker_with_the_task(patient: LoneStore) -> None:
     able(patient, "old")
     (new,) = patient.enqueue(NewJob("new"))
     for _ in range(4):
@@ -349,7 +349,7 @@ def test_latency_includes_the_wait_for_a_server_with_the_task(patient: LoneStore
     assert patient.job(new).history[-1].data[0] == ("latency_ms", 150_000)
 
 
-def test_offers_of_a_job_without_a_server_become_rarer(patient: LoneStore) -> None:
+def test_offers_of_a_job_without_a_worker_become_rarer(patient: LoneStore) -> None:
     able(patient, "old")
     (new,) = patient.enqueue(NewJob("new"))
     waits: list[int] = []
@@ -359,7 +359,7 @@ def test_offers_of_a_job_without_a_server_become_rarer(patient: LoneStore) -> No
     assert waits == [1_000, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]
 
 
-def test_job_is_quarantined_after_no_server_has_had_its_task_for_a_day(patient: LoneStore) -> None:
+def test_job_is_quarantined_after_no_worker_has_had_its_task_for_a_day(patient: LoneStore) -> None:
     old = able(patient, "old")
     (new,) = patient.enqueue(NewJob("new"))
     patient.pass_time(DAY_MS - 60_000)
@@ -399,13 +399,13 @@ def test_leader_of_a_store_with_limits_proposes_them_once(patient: LoneStore) ->
         assert store.store.limits.max_jobs == 3
 
 
-def test_job_for_a_busy_server_goes_to_one_that_puts_it_off(patient: LoneStore) -> None:
+def test_job_for_a_busy_worker_goes_to_one_that_postpones_it(patient: LoneStore) -> None:
     busy, old = able(patient, "new"), able(patient, "old")
     patient.enqueue(NewJob("new"), NewJob("new"))
     assert whose(patient) == [busy, old]
 
 
-def test_server_that_tells_no_tasks_may_have_each(patient: LoneStore) -> None:
+def test_worker_that_declares_no_tasks_may_have_each(patient: LoneStore) -> None:
     silent = patient.worker()
     patient.enqueue(NewJob("new"))
     assert whose(patient) == [silent]

@@ -66,7 +66,7 @@ def test_job_that_a_worker_has_or_had_keeps_its_arguments(lone: LoneStore) -> No
     assert {job.spec.args for job in lone.store.jobs.values()} == {b"old"}
 
 
-def test_longer_arguments_need_room() -> None:
+def test_longer_arguments_need_capacity() -> None:
     lone = LoneStore(replace(DEFAULT_LIMITS, max_state_bytes=4500), level=NEWEST)
     job_id, *_ = lone.enqueue(NewJob("t", b"x" * 1000), NewJob("t", b"x" * 1000))
     before = lone.store.state_bytes

@@ -31,7 +31,7 @@ def pause_of(lone: LoneStore, session: int) -> Any:
     return found["pause"]
 
 
-def test_paused_server_finishes_its_jobs_and_takes_no_new_ones(lone: LoneStore) -> None:
+def test_paused_worker_finishes_its_jobs_and_takes_no_new_ones(lone: LoneStore) -> None:
     session = lone.worker(slots=2, name="node-1")
     first, _ = lone.enqueue(NewJob("a"), NewJob("b"))
     grant, _ = lone.take_grants()
@@ -46,7 +46,7 @@ def test_paused_server_finishes_its_jobs_and_takes_no_new_ones(lone: LoneStore) 
     assert lone.do(SetServerPaused("node-1", False)) is False
 
 
-def test_other_servers_continue(lone: LoneStore) -> None:
+def test_other_workers_continue(lone: LoneStore) -> None:
     lone.worker(name="node-1")
     other = lone.worker(name="node-2")
     lone.do(SetServerPaused("node-1", True))
@@ -54,7 +54,7 @@ def test_other_servers_continue(lone: LoneStore) -> None:
     assert [notice.session for notice in lone.outcome.notices] == [other]
 
 
-def test_paused_server_cannot_pull_jobs(lone: LoneStore) -> None:
+def test_paused_worker_cannot_pull_jobs(lone: LoneStore) -> None:
     session = lone.open("node-1")
     lone.do(SetServerPaused("node-1", True), session)
     lone.enqueue()
@@ -78,12 +78,12 @@ def test_pause_survives_a_restart_and_a_new_subscription(lone: LoneStore) -> Non
     assert len(lone.take_grants()) == 2
 
 
-def test_unknown_server_cannot_be_paused(lone: LoneStore) -> None:
+def test_unknown_worker_cannot_be_paused(lone: LoneStore) -> None:
     with pytest.raises(Rejected, match="no server node-9 is connected"):
         lone.do(SetServerPaused("node-9", True))
 
 
-def test_pauses_of_absent_servers_are_dropped_at_a_limit(
+def test_pauses_of_absent_workers_are_dropped_at_a_limit(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sessions, "PAUSES_MAX", 2)

@@ -183,7 +183,7 @@ def test_trigger_enqueues_a_job_and_keeps_the_plan(lone: LoneStore) -> None:
     assert slots(lone) == [1000]
 
 
-def test_trigger_works_while_paused_and_needs_room(lone: LoneStore) -> None:
+def test_trigger_works_while_paused_and_needs_capacity(lone: LoneStore) -> None:
     declare(lone, every())
     lone.do(PauseRecurring("r", True))
     assert lone.do(TriggerRecurring("r")) in lone.store.jobs
@@ -346,7 +346,7 @@ def finish_all(lone: LoneStore) -> None:
     lone.advance(1)
 
 
-def test_full_store_plans_new_schedules_and_fires_those_with_room() -> None:
+def test_full_store_plans_new_schedules_and_fires_those_with_capacity() -> None:
     lone = LoneStore(Limits(max_queues=1))
     lone.enqueue()
     declare(lone, every(job=NewJob("t", queue="other")))

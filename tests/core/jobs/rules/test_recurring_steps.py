@@ -175,7 +175,7 @@ def test_one_command_enqueues_a_limited_number_of_jobs() -> None:
     assert len(lone.do(AdvanceRecurring(tuple(steps)))) == 0
 
 
-def test_step_without_room_is_skipped_and_the_next_applied() -> None:
+def test_step_without_capacity_is_skipped_and_the_next_applied() -> None:
     lone = LoneStore(Limits(max_jobs=1))
     declare(lone, every(misfire="all"))
     lone.do(SetRecurring("s", TICK, every_ms=1000))

@@ -62,7 +62,7 @@ def test_store_for_50_jobs_runs_10_000_one_after_the_other() -> None:
     assert list(lone.store.jobs) == done[-50:]
 
 
-def test_ended_jobs_make_no_room_at_level_3() -> None:
+def test_ended_jobs_free_no_capacity_at_level_3() -> None:
     lone = LoneStore(Limits(max_jobs=1), level=3)
     lone.worker()
     run(lone)
@@ -106,7 +106,7 @@ def test_jobs_that_have_not_ended_make_no_room() -> None:
     assert running in lone.store.jobs
 
 
-def test_deleting_makes_room_at_once() -> None:
+def test_deleting_frees_capacity_at_once() -> None:
     lone = store_for(2)
     keep_at_least(lone, HOUR)
     lone.pass_time(1)
@@ -204,7 +204,7 @@ def test_job_stays_while_its_continuation_may_read_its_result() -> None:
     assert parent not in lone.store.jobs
 
 
-def test_ended_job_that_a_command_names_does_not_make_room_for_it() -> None:
+def test_ended_job_that_a_command_names_does_not_free_capacity_for_it() -> None:
     lone = store_for(2)
     lone.worker()
     first, second = run(lone), run(lone)
@@ -259,7 +259,7 @@ def test_fetched_and_queued_ended_jobs_stay() -> None:
     assert lone.reply(ONE_MORE)[:2] == FULL
 
 
-def test_full_memory_makes_room_too() -> None:
+def test_full_memory_frees_capacity_too() -> None:
     lone = store_for(1000, max_state_bytes=40_000)
     lone.worker()
     for _ in range(50):
@@ -290,7 +290,7 @@ def test_jobs_that_must_stay_hide_no_others() -> None:
     assert set(parents[:900]) < set(lone.store.jobs)
 
 
-def test_recurring_jobs_find_room() -> None:
+def test_recurring_jobs_find_capacity() -> None:
     lone = store_for(2)
     lone.worker()
     run(lone)
@@ -312,7 +312,7 @@ def test_recurring_jobs_wait_while_nothing_can_go() -> None:
     assert lone.store.due(lone.lt, lone.wt) == []
 
 
-def test_ended_batches_make_room() -> None:
+def test_ended_batches_free_capacity() -> None:
     lone = store_for(100, max_batches=1)
     first = lone.do(EnqueueBatch("a", (), ()))[0]
     second = lone.do(EnqueueBatch("b", (NewJob("task"),), ()))[0]
@@ -320,7 +320,7 @@ def test_ended_batches_make_room() -> None:
     assert lone.reply(EnqueueBatch("c", (), ()))[:2] == FULL
 
 
-def test_names_of_unused_queues_make_room() -> None:
+def test_names_of_unused_queues_free_capacity() -> None:
     lone = store_for(100, max_queues=3)
     for number in range(20):
         worker = lone.open(f"worker {number}", ttl_ms=1000)
@@ -362,7 +362,7 @@ def replace_names(job: NewJob, number: int) -> NewJob:
 
 
 @pytest.mark.parametrize("level", RULES)
-def test_frequent_commands_make_room_as_single_ones_do(level: int) -> None:
+def test_frequent_commands_free_capacity_as_single_ones_do(level: int) -> None:
     stores = []
     for size in (4, 1):
         lone = LoneStore(Limits(max_jobs=6), careful=False, level=level)
@@ -375,7 +375,7 @@ def test_frequent_commands_make_room_as_single_ones_do(level: int) -> None:
     assert stores[0] == stores[1]
 
 
-def test_batch_that_a_new_member_waits_for_makes_no_room() -> None:
+def test_batch_that_a_new_member_waits_for_frees_no_capacity() -> None:
     lone = store_for(100, max_batches=2)
     first, second = (lone.do(EnqueueBatch(name, (), ()))[0] for name in ("a", "b"))
     member = NewJob("task", parent_id=f"batch#{first}")

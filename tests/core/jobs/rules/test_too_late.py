@@ -212,7 +212,7 @@ def test_retry_released_without_running_never_expires(lone: LoneStore) -> None:
     assert lone.state(job_id) == "Processing"
 
 
-def test_overdue_jobs_are_deleted_in_pieces_earliest_first() -> None:
+def test_overdue_jobs_are_deleted_in_chunks_earliest_first() -> None:
     lone = LoneStore(Limits(piece=2))
     ids = lone.enqueue(*[NewJob("t", start=StartRules(within_ms=100 - at)) for at in range(5)])
     lone.advance(100)

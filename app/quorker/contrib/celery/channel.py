@@ -20,7 +20,7 @@ from quorker.contrib.broker.messages import failed, stored_queue
 from quorker.contrib.broker.reader import Lease, Prefetch, QueueReader
 from quorker.contrib.celery import deliveries, messages
 from quorker.contrib.celery.deliveries import Delivery
-from quorker.contrib.celery.options import warn_about_queue_arguments
+from quorker.contrib.celery.options import warn_about_expiration, warn_about_queue_arguments
 from quorker.contrib.celery.routing import (
     REMOTE_CONTROL_SUFFIX,
     Mailboxes,
@@ -118,6 +118,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
                 f"no queue is bound to exchange {exchange!r} with routing key {routing_key!r}, so the task was "
                 "not sent: name its queue, as in apply_async(queue=...)"
             )
+        if queues and not is_task and message["properties"].get("expiration"):
+            warn_about_expiration()
         jobs = tuple([messages.job_of(message, self._stored(queue)) for queue in queues])
         for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
             self._enqueue(jobs[start : start + JOBS_PER_COMMAND_MAX])

@@ -108,6 +108,11 @@ def warn_about_queue_arguments(arguments: Mapping[str, Any]) -> None:
         )
 
 
+def warn_about_expiration() -> None:
+    """Log that a message which is not a task does not expire. Workers expire tasks themselves."""
+    _warn_once("the message property expiration", "as on Redis, only tasks expire, with `expires`")
+
+
 @cache
 def _warn_once(setting: str, remedy: str) -> None:
     log.warning("%s has no effect with quorker://: %s", setting, remedy)

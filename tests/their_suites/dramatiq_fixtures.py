@@ -8,6 +8,8 @@ from contextlib import closing, contextmanager
 from uuid import uuid4
 
 import dramatiq
+import dramatiq.rate_limits.backends
+import dramatiq.results.backends
 import pytest
 from dramatiq import rate_limits, results
 from dramatiq.brokers.redis import RedisBroker

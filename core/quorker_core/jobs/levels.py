@@ -57,6 +57,7 @@ class Rules:
     makes_room: bool = False  # a full store evicts ended jobs for new ones
     knows_waits: bool = False  # latency counts from when a job could start
     keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
+    evicts_results: bool = False
     evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
     isolates_suspects: bool = False  # jobs that often lost their worker do not share one
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
@@ -106,6 +107,7 @@ LEVEL_5: Final = replace(
     weights=MEASURED_WEIGHTS,
     keeps_unique_jobs=True,
     evicts_failed_last=True,
+    evicts_results=True,
     isolates_suspects=True,
     records_deleted_deadlines=True,
 )

@@ -101,6 +101,7 @@ class JobStore(Tables):
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
         self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
+        self.evicts_results = self.rules.evicts_results
         self.evicts_failed_last = self.rules.evicts_failed_last
         self.isolates_suspects = self.rules.isolates_suspects
         self.records_deleted_deadlines = self.rules.records_deleted_deadlines

@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import Final
 
 from quorker_core.counts import SLOW, Histograms, Labels
-from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, JobGrant
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.records import Job
@@ -40,7 +40,11 @@ class JobCounts:
             self.enqueued[queues[queue]] += 1
         if store.outcome.finished:
             ended = filter(None, map(jobs.get, store.outcome.finished))
-            ends = [(job.spec.queue, job.spec.task, _end_of(job)) for job in ended]
+            ends = [
+                (job.spec.queue, job.spec.task, _end_of(job))
+                for job in ended
+                if job.spec.task != PLACEHOLDER_TASK
+            ]
             for (queue, task, state), alike in groupby(ends):
                 self.ended[queues[queue], tasks[task], state] += len([*alike])
         for job, error_type in store.failed_attempts:

@@ -498,9 +498,10 @@ class SimClient:
         job, order = self.new_job(op)
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
-            self.on_enqueued((order,), value[0] if op.asks_existed and value else value, error)
+            self.on_enqueued((order,), value[0] if kind is c.EnqueueUnique and value else value, error)
 
-        kind = c.EnqueueUnique if op.asks_existed else c.EnqueueJobs
+        of_level_5 = c.EnqueueFollowUps if self._ordered % 4 == 3 else c.EnqueueUnique
+        kind = of_level_5 if op.asks_existed else c.EnqueueJobs
         self.submit(kind((job,)), op.patience_ms, on_answer)
         return order
 

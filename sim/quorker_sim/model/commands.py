@@ -82,6 +82,7 @@ class ModelCommands:
             c.FetchJobs: self._fetch,
             c.PrefetchJobs: self._prefetch,
             c.EnqueueJobs: self._enqueue,
+            c.EnqueueFollowUps: self._enqueue_follow_ups,
             c.EnqueueUnique: self._enqueue_unique,
             c.CompleteJob: self._complete,
             c.CompleteJobs: self._complete_all,
@@ -327,6 +328,13 @@ class ModelCommands:
             self.state.note("more than 256 queues")
         return (0, made)
 
+    def _enqueue_follow_ups(self, command: c.EnqueueFollowUps) -> Reply:
+        usual = self.state.jobs_max
+        self.state.jobs_max = (usual * self.state.reserve_percent + 99) // 100
+        reply = self._enqueue(command)
+        self.state.jobs_max = usual
+        return reply
+
     def _enqueue_unique(self, command: c.EnqueueUnique) -> Reply:
         """From level 5 on, the reply also says which of the jobs were not created."""
         actual, known = self.actual, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
@@ -548,6 +556,7 @@ class ModelCommands:
         limits = self.limits = Limits.from_values(command.values, self.limits)
         state = self.state
         state.chunk_size, state.history_max = limits.piece, limits.history_max
+        state.reserve_percent = limits.reserve_percent
         state.grace_ms, state.jobs_max = limits.timeout_grace_ms, limits.max_jobs
         state.locks_max, state.lost_max = limits.max_locks, limits.max_lost_deliveries
         state.untaken_ms = limits.untaken_ms or state.untaken_ms

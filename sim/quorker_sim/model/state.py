@@ -175,6 +175,7 @@ class ModelState:
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
         self.too_late: set[str] = set()  # jobs that ended unstarted
         self.evicts = False
+        self.reserve_percent = DEFAULT_LIMITS.reserve_percent
         self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
         self.least_ms = self.least_since = 0  # the minimum retention, and since when it applies
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry

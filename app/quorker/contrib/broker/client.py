@@ -21,7 +21,7 @@ from quorker.runtime.environment import ClientSettings
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default
 from quorker_core.errors import Rejected
-from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, NewJob
+from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, NewJob
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
@@ -130,7 +130,12 @@ class ClusterClient:
 
     def enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
         """Enqueue follow-ups into the reserve of a full store. Below level 5, they only wait."""
-        self.submit_patiently(EnqueueJobs(jobs))
+        try:
+            self.submit_patiently(EnqueueFollowUps(jobs))
+        except Rejected as error:
+            if error.reason != "bad_command":
+                raise
+            self.submit_patiently(EnqueueJobs(jobs))
 
     def purge(self, queue: str, states: Sequence[str]) -> int:
         """Delete the jobs of a queue that wait in these states, and return their number."""

@@ -29,14 +29,13 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     Transaction,
 )
-from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE
+from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE, PLACEHOLDER_TASK
+from quorker_core.jobs.tables.keyed import EVICTABLE_FIELD
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 
 Stored: TypeAlias = Mapping[str, str | None]
 """A stored result is a hash. Its field `value` has the serialized result."""
 
-EVICTABLE_FIELD: Final = "quorker:evictable"
-PLACEHOLDER_TASK: Final = "quorker.result"
 VALUE: Final = "value"
 BYTES_AS_TEXT: Final = "latin-1"  # one character for each byte
 WAIT_SECONDS: Final = 3600.0

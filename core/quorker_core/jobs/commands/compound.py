@@ -171,6 +171,12 @@ class EnqueueUnique(EnqueueJobs):
     was taken, so that the id is that of an existing job."""
 
 
+@declare(112, level=5, makes_tokens=True)
+class EnqueueFollowUps(EnqueueJobs):
+    """Enqueue jobs that continue a running job, like `EnqueueJobs`. They may use the reserve of a
+    full store, because the running job cannot end and free its capacity without them."""
+
+
 @declare(71, urgency=Urgency.REPORT)
 class CompleteJob(Command):
     job_id: JobId

@@ -28,6 +28,8 @@ from quorker_core.jobs.commands.bounds import (
 from quorker_core.jobs.commands.wire_form import FromLevel, Wire, all_from_wire, from_wire
 
 DEFAULT_QUEUE: Final = "default"
+PLACEHOLDER_TASK: Final = "quorker.result"
+"""A job of this task only wakes the callers that wait for a result. Statistics leave it out."""
 BATCH_REFERENCE: Final = "batch#"
 HIDDEN_HEADER: Final = "quorker-hidden"
 """Names the arguments that people do not see."""

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import StateName, Token
+from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
 from quorker_core.jobs.queries.form import Count, Fields, Start, page_end, query
 from quorker_core.jobs.queries.jobs import summary
 from quorker_core.jobs.tables.tables import Tables
@@ -44,7 +45,8 @@ def activity(
         if examined == EXAMINED_MAX:
             following, reached_wt = number + 1, at_wt
             break
-        counts[at_wt - at_wt % step_ms, job.spec.task, job.spec.queue] += 1
+        if job.spec.task != PLACEHOLDER_TASK:
+            counts[at_wt - at_wt % step_ms, job.spec.task, job.spec.queue] += 1
     rows = [(*key, jobs) for key, jobs in counts.items()]
     return {"counts": rows, "newest": newest, "next": following, "reached_wt": reached_wt}
 

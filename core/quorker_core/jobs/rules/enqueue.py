@@ -8,11 +8,12 @@ and deleted when that has become impossible. One entry resolves a bounded number
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final
 
-from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, EnqueueUnique
+from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueFollowUps, EnqueueJobs, EnqueueUnique
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.rules.clocks import due_data
@@ -65,6 +66,20 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     refusal = check_capacity(tables, len(jobs), _parents(jobs)) or refusal  # a full store comes first
     assert refusal is not None
     return refusal
+
+
+@handles(EnqueueFollowUps)
+def enqueue_follow_ups(tables: Tables, command: EnqueueFollowUps) -> Reply:
+    """Enqueue jobs under limits that include the reserve, and return their ids."""
+    limits = tables.limits
+    jobs, size = (
+        -(-each * limits.reserve_percent // 100) for each in (limits.max_jobs, limits.max_state_bytes)
+    )
+    tables.limits = replace(limits, max_jobs=jobs, max_state_bytes=size)
+    try:
+        return enqueue_jobs(tables, command)
+    finally:
+        tables.limits = limits
 
 
 @handles(EnqueueUnique)

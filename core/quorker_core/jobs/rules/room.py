@@ -6,19 +6,21 @@ long as a continuation or a callback may read it (`JobIndex.read_later`). Names 
 not count.
 
 From level 5 on, failed jobs are evicted last, and only while they fill more than half of the store
-(decision 26).
+(decision 26). A store that is over its size also evicts the results of Celery and Dramatiq
+(decision 34).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from heapq import merge
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.rules.transitions import forget_member
+from quorker_core.jobs.tables.collections import EXPIRY_BYTES
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, FAILED
 from quorker_core.jobs.tables.records import Job, JobBatch
 from quorker_core.jobs.tables.retention import Expiry
@@ -36,6 +38,12 @@ FAILED_EVICTED: Final = "stats:failed-evicted"
 FAILED_EVICTED_RECENTLY: Final = "stats:failed-evicted:recently"
 """This counter grows likewise, but is removed after `RECENTLY_MS` without such an eviction."""
 RECENTLY_MS: Final = 3600 * 1000
+OLD_RESULT_MS: Final = 600 * 1000  # results of this age are evicted before succeeded jobs
+
+
+class _Result(NamedTuple):
+    key: str
+    size: int
 
 
 def has_capacity(tables: Tables, jobs: int) -> bool:
@@ -62,6 +70,9 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
         return True
     found = _enough(tables, jobs, needed)
     for job in found:
+        if isinstance(job, _Result):
+            tables.collections.hashes.drop(job.key)
+            continue
         evict(tables, job)
         tables.outcome.evicted.append(job.id)
         if tables.evicts_failed_last and job.state == FAILED:
@@ -70,7 +81,7 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
     return bool(found)
 
 
-def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job]:
+def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Result]:
     """Return ended jobs whose eviction frees enough capacity, or none if there are too few.
 
     If the limits were lowered, one entry cannot evict the whole surplus. Then new jobs are taken
@@ -82,23 +93,43 @@ def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job]:
     too_many = len(tables.jobs) + jobs - limits.max_jobs
     too_large = tables.state_bytes - limits.max_state_bytes + 1
     most = jobs + max(0, SURPLUS_MAX - len(tables.outcome.evicted))
-    found: list[Job] = []
-    for job in _ended(tables, most, set(needed)):
-        found.append(job)
-        too_large -= job.size
-        if (len(found) >= too_many and too_large <= 0) or len(found) >= most:
+    found: list[Job | _Result] = []
+
+    def wants_bytes() -> bool:
+        return too_large > 0
+
+    for each in _candidates(tables, most, set(needed), wants_bytes):
+        found.append(each)
+        too_many -= not isinstance(each, _Result)
+        too_large -= each.size
+        if (too_many <= 0 and too_large <= 0) or len(found) >= most:
             return found
     return []
 
 
-def _ended(tables: Tables, most: int, needed: Collection[str]) -> Iterator[Job]:
-    """Yield the jobs that may be evicted, in the order of eviction."""
+def _candidates(
+    tables: Tables, most: int, needed: Collection[str], wants_bytes: Callable[[], bool]
+) -> Iterator[Job | _Result]:
+    """Yield what may be evicted, in the order of eviction. Results free only bytes."""
+    yield from _results(tables, wants_bytes, old=True)
     index, examined = tables.index, most + PASSED_OVER_MAX
     rows = index.retention if tables.evicts_failed_last else index.expiring()
     yield from _removable(tables, islice(rows, examined), needed)
     if tables.evicts_failed_last:
         yield from _removable(tables, _deleted_behind(tables, examined), needed)
+        yield from _results(tables, wants_bytes, old=False)
         yield from _surplus_of_failed(tables, examined, needed)
+
+
+def _results(tables: Tables, wants_bytes: Callable[[], bool], *, old: bool) -> Iterator[_Result]:
+    """Yield the old or the recent results whose minimum retention is over, oldest first."""
+    hashes = tables.collections.hashes
+    for stored_lt, key in hashes.evictable if tables.evicts_results else ():
+        age_ms = tables.lt - stored_lt
+        if not wants_bytes() or age_ms < max(least_retention_ms(tables), OLD_RESULT_MS if old else 0):
+            return
+        if old or age_ms < OLD_RESULT_MS:
+            yield _Result(key, hashes.bytes_of(key) + EXPIRY_BYTES)
 
 
 def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) -> Iterator[Job]:

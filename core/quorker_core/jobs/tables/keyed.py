@@ -7,6 +7,7 @@ evicts it. Frozen copies share the rows, which are copied before they change.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
@@ -17,6 +18,11 @@ from quorker_core.jobs.ordered import ExpiryIndex, OrderedRows
 KEY_BYTES: Final = 300  # estimates of what a key, an item and an item of a set need beside text
 ITEM_BYTES: Final = 120
 SCORED_BYTES: Final = 250
+
+EVICTABLE_FIELD: Final = "quorker:evictable"
+"""A hash with an expiry and this field is a result that a full store may evict. The field holds the
+hash's lifetime in ms, from which its age follows."""
+_LIFETIME: Final = re.compile("[0-9]{1,15}")
 
 COUNTER_MAX: Final = 2**63 - 1
 COUNTER_MIN: Final = -(2**63)
@@ -136,6 +142,7 @@ class KeyedTable(Generic[RowT]):
         if row is None:
             return False
         self._usage.bytes -= row.size + KEY_BYTES + len(key)
+        self._on_changed(key)
         return True
 
     def expire(self, key: str, at_lt: int) -> bool:
@@ -143,11 +150,13 @@ class KeyedTable(Generic[RowT]):
         if key not in self._rows:
             return False
         self._expiry.set(self.kind, key, at_lt)
+        self._on_changed(key)
         return True
 
     def persist(self, key: str) -> bool:
         """Remove a key's expiry; False when there is no such key."""
         self._expiry.clear(self.kind, key)
+        self._on_changed(key)
         return key in self._rows
 
     def expires_at(self, key: str) -> int | None:
@@ -159,6 +168,10 @@ class KeyedTable(Generic[RowT]):
         self._put(key, row)
         if expires_lt is not None:
             self._expiry.set(self.kind, key, expires_lt)
+        self._on_changed(key)
+
+    def _on_changed(self, key: str) -> None:
+        """Update the indexes of a subclass after a key or its expiry has changed."""
 
     def _put(self, key: str, row: RowT) -> RowT:
         self._rows[key] = row
@@ -312,7 +325,24 @@ class Hashes(KeyedTable[HashRow]):
 
     kind = KIND_HASH
     row_type = HashRow
-    __slots__ = ()
+    __slots__ = ("_stored_lt", "evictable")
+
+    def __init__(self, expiry: ExpiryIndex, usage: Usage) -> None:
+        super().__init__(expiry, usage)
+        self.evictable = OrderedRows[tuple[int, str]]()  # when each result was stored, and its key
+        self._stored_lt: dict[str, int] = {}
+
+    def _on_changed(self, key: str) -> None:
+        if key in self._stored_lt:
+            self.evictable.remove((self._stored_lt.pop(key), key))
+        lifetime, expires_lt = self.field(key, EVICTABLE_FIELD), self.expires_at(key)
+        if lifetime and expires_lt is not None and _LIFETIME.fullmatch(lifetime):
+            self._stored_lt[key] = expires_lt - int(lifetime)
+            self.evictable.add((self._stored_lt[key], key))
+
+    def bytes_of(self, key: str) -> int:
+        """Return the estimated memory of an existing hash, without its expiry."""
+        return self._rows[key].size + KEY_BYTES + len(key)
 
     def merge(self, key: str, pairs: Mapping[str, str | None]) -> int:
         """Upsert fields; no pairs make no key. Returns how many fields are new."""
@@ -325,6 +355,7 @@ class Hashes(KeyedTable[HashRow]):
                 self._grow(row, ITEM_BYTES + len(name))
             self._grow(row, len(value or "") - len(row.fields.get(name) or ""))
             row.fields[name] = value
+        self._on_changed(key)
         return len(row.fields) - before
 
     def field(self, key: str, field: str) -> str | None:

@@ -33,7 +33,7 @@ class Tables:
 
     # Copied from the `Rules` of the level, which describe them.
     follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
-    evicts_failed_last = isolates_suspects = records_deleted_deadlines = False
+    evicts_failed_last = evicts_results = isolates_suspects = records_deleted_deadlines = False
 
     def __init__(self, limits: Limits, epoch: int) -> None:
         self.limits = limits

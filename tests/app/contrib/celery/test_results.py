@@ -196,3 +196,11 @@ def test_results_are_read_singly_from_older_members(app, monkeypatch):
     )
     app.backend.set("old", "1")
     assert app.backend.mget(["missing"] * 120 + ["old"]) == [None] * 120 + ["1"]
+
+
+def test_full_store_evicts_the_oldest_results(app, store_limits):
+    store_limits(max_state_bytes=2**21)
+    for number in range(8):
+        app.backend.store_result(f"unread-{number}", "a" * 500_000, "SUCCESS")
+        app.send_task("shop.render", queue="unread")
+    assert [app.AsyncResult(f"unread-{number}").state for number in (0, 7)] == ["PENDING", "SUCCESS"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import dramatiq
 import pytest
 from dramatiq import Message, QueueJoinTimeout
-from dramatiq.errors import ConnectionClosed
+from dramatiq.errors import BrokerError, ConnectionClosed
 from dramatiq.middleware import CurrentMessage, SkipMessage
 from dramatiq.results import ResultFailure, ResultMissing, ResultTimeout
 
@@ -297,3 +297,14 @@ def test_cancel_stops_running_and_prefetched_actors(broker, working):
             running.get_result(block=True, timeout=MS)
         endless.send("next").get_result(block=True, timeout=MS)
     assert runs == ["running", "next"]
+
+
+def test_pipeline_continues_in_a_full_store(broker, working, store_limits):
+    runs = []
+    step = dramatiq.actor(lambda name, *_: runs.append(name), actor_name="step", queue_name="full")
+    (step.message("charge") | step.message("pack") | step.message("ship")).run()
+    store_limits(max_jobs=broker.client.query("statistics")["jobs"] + 8)
+    with pytest.raises(BrokerError, match="the store holds"):
+        [broker.enqueue(Message("filler", "filler", (), {}, {})) for _ in range(1000)]
+    run_all(broker, working, step)
+    assert runs == ["charge", "pack", "ship"]

@@ -46,12 +46,16 @@ def pages(address: str) -> Iterator[tuple[str, str]]:
     """The name of each picture, and its page."""
 
     def first(what: str, **query: str) -> Any:
-        asked = "&".join(f"{name}={quote(value)}" for name, value in query.items())
-        return json.loads(read(f"{address}/api/v1/{what}?{asked}"))[what][0]["id"]
+        parameters = "&".join(f"{name}={quote(value)}" for name, value in query.items())
+        return json.loads(read(f"{address}/api/v1/{what}?{parameters}"))[what][0]["id"]
 
     yield "overview", "/"
     yield "jobs", "/jobs?q=" + quote("state:failed queue:payments")
     yield "failed-job", "/jobs/" + first("jobs", q="state:failed task:charge_card")
+    yield "tasks", "/tasks"
+    yield "task", "/tasks?name=charge_card&by=hour"
+    yield "queue", "/queues?name=catalogue"
+    yield "retries", "/retries"
     yield "members", "/cluster"
     yield "timeline", "/timeline?last=10m"
     yield "recurring", "/recurring?name=" + quote(first("recurring"))

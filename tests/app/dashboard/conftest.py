@@ -19,6 +19,7 @@ import trio
 
 from quorker import NO_RETRY, App, current_job
 from quorker.cli.options import ClientOptions
+from quorker.dashboard import asgi
 from quorker.dashboard.guard import Access
 from quorker.dashboard.serving import serve
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
@@ -234,5 +235,25 @@ def open_dashboard(shop: App, tmp_path: Path) -> Open:
         node = shop.node(tmp_path / "data", listen="127.0.0.1:0", profile="fast", workers=workers)
         async with node as opened, dashboard_of(opened.address, token=token, prefix=prefix) as browser:
             yield browser
+
+    return opening
+
+
+@pytest.fixture
+def open_embedded(shop: App, tmp_path: Path):
+    """`async with open_embedded() as (browser, connection):` serves the dashboard from the event
+    loop of a member, without sockets."""
+
+    @asynccontextmanager
+    async def opening(workers: int = 0, root: str = ""):
+        transport = httpx2.ASGITransport(asgi(shop), root_path=root)
+        headers = {"Sec-Fetch-Site": "same-origin"}
+        async with (
+            shop.node(tmp_path / "data", profile="fast", workers=workers) as node,
+            httpx2.AsyncClient(
+                transport=transport, base_url=f"http://127.0.0.1{root}", headers=headers
+            ) as browser,
+        ):
+            yield browser, node.connection
 
     return opening

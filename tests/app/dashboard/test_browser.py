@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
+
 import pytest
 
-from quorker import JobFailed
+from quorker import JobFailed, Retry
 from quorker.admin import bulk
 from quorker.dashboard.pages import jobs as job_pages
 from quorker_jepsen_like.processes import process_cluster
@@ -161,4 +164,57 @@ async def test_long_search_continues_by_itself(shop, open_dashboard, open_chromi
         await page.visit(f"{browser.base_url}/jobs?q=queue:mail")
         await page.wait_for("document.querySelectorAll('.jobs tbody tr').length == 2")
         await page.wait_for("!document.querySelector('[data-older]')")
+        assert page.errors == []
+
+
+@pytest.mark.trio
+async def test_chart_follows_a_retry_that_is_run_now(shop, open_dashboard, open_chromium):
+    errors = [TimeoutError("no answer")]
+
+    @shop.task(retry=Retry(max=1, delays=[3600]))
+    async def notify():
+        if errors:
+            raise errors.pop()
+
+    async with open_dashboard() as browser, open_chromium() as page:
+        await notify.using(delay=60_000).aenqueue()  # is delayed, but is not a retry
+        job = await notify.aenqueue()
+        await page.visit(f"{browser.base_url}/retries")
+        await page.wait_for("document.body.innerText.includes('TimeoutError: no answer')")
+        assert await page.run("[...document.querySelectorAll('[name=id]')].map(box => box.value)") == [job.id]
+        await page.run(
+            "document.querySelector('[name=id]').click(); document.querySelector('.bar button').click()"
+        )
+        await page.wait_for("document.querySelector('.ask button')?.innerText == 'Run now 1 job'")
+        await page.run("document.querySelector('.ask button').click()")
+        await page.wait_for("document.querySelector('h1')?.innerText == 'Enqueued 1 job'")
+        await page.visit(f"{browser.base_url}/tasks?name=notify")
+        await notify.aenqueue()
+        await page.wait_for(
+            "document.querySelector('#live-chart small').innerText == '2 succeeded, 0 failed'"
+        )
+        assert await page.run("document.querySelector('#live-chart rect.succeeded').getBBox().height") >= 60
+        assert await page.run("[...document.querySelectorAll('#live-chart .y')].map(y => y.textContent)") == [
+            "0",
+            "1",
+            "2",
+        ]
+        assert page.errors == []
+
+
+@pytest.mark.trio
+async def test_pages_and_searches_use_the_zone_of_the_browser(shop, open_dashboard, open_chromium):
+    async with open_dashboard(workers=0) as browser, open_chromium() as page:
+        await page.call("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+        due = datetime(datetime.now(UTC).year + 2, 1, 1, 3, 4, 5, tzinfo=UTC)
+        job = await shop.tasks["welcome"].using(at=due).aenqueue(1)
+        await page.visit(f"{browser.base_url}/jobs/{job.id}")
+        assert "12:04:05" in await page.run("document.querySelector('.fields').innerText")
+        assert "UTC" not in await page.run("document.body.innerText")
+        created = (await shop.monitoring.ajob(job.id)).summary.created.astimezone(ZoneInfo("Asia/Tokyo"))
+        search = f"after:{created:%Y-%m-%dT%H:%M}"
+        await page.run(
+            f"box = document.querySelector('[name=q]'); box.value = '{search}'; box.form.requestSubmit()"
+        )
+        await page.wait_for(f"document.querySelector('h1')?.innerText == '1 job {search} tz:Asia/Tokyo'")
         assert page.errors == []

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 import trio
 
-from quorker import JobFailed
+from quorker import JobFailed, Retry
 
 AXE = Path(sys.prefix) / "node_modules/axe-core/axe.min.js"
 """The checks of https://github.com/dequelabs/axe-core, which `make test` installs."""
@@ -40,6 +40,7 @@ def add_export(shop):
 async def fill(shop, export, started):
     """One of each thing that pages show, with hostile texts. Returns pages that no link names."""
     welcome, receipt = shop.tasks["welcome"], shop.tasks["receipt"]
+    await receipt.using(retry=Retry(max=1, delays=[3600])).aenqueue(0, to=HOSTILE)
     failed = await receipt.aenqueue(1, to=HOSTILE)
     await welcome.aenqueue(2, name=HOSTILE)
     with pytest.raises(JobFailed):
@@ -65,7 +66,9 @@ async def fill(shop, export, started):
 def kind(address):
     """The same for pages that differ only in what they show."""
     parts = urlsplit(address)
-    return re.sub(r"(jobs|batches)/[^/*]+", r"\1/ID", parts.path), *sorted(parse_qs(parts.query))
+    return re.sub(r"(jobs|batches)/[^/*]+", r"\1/ID", parts.path), *sorted(
+        parse_qs(parts.query).keys() - {"by"}
+    )
 
 
 async def pages_of(page, root, seeds):

@@ -22,7 +22,7 @@ def test_demo_has_a_day_of_history():
         with urllib.request.urlopen(address, timeout=60) as answer:
             page = answer.read().decode()
         assert "3 of 3 members up" in page
-        hours = re.findall(r"(\d+) succeeded, \d+ failed</title>", page)
+        hours = re.findall(r"one hour: (\d+) succeeded, \d+ failed</title>", page)
         assert len([hour for hour in hours if int(hour)]) >= 20
         demo.terminate()
         assert "the demo stops on SIGTERM" in demo.stdout.read()

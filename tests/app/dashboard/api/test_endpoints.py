@@ -73,3 +73,11 @@ def test_every_route_is_described():
     for route in make_api(None).routes:
         routes.setdefault(route.path_format, set()).update(name.lower() for name in route.methods & METHODS)
     assert routes == paths
+
+
+@pytest.mark.trio
+async def test_every_operation_refuses_an_unknown_parameter(open_embedded):
+    async with open_embedded() as (browser, _):
+        for method, path, _ in operations(description("")):
+            answer = await browser.request(method, f"/api/v1{path}?colour=red")
+            assert (answer.status_code, "no parameter 'colour'" in answer.text) == (400, True), path

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 import pytest
 
 from quorker.admin import bulk
@@ -158,3 +160,33 @@ async def test_wrong_requests_are_explained(open_dashboard):
             ("GET", "/jobs/nothing/result?wait=nan", 400, "invalid"),
         ):
             assert (await refused(browser, method, path))[:2] == (status, code), path
+
+
+@pytest.mark.trio
+async def test_many_jobs_are_enqueued_once_or_not_at_all(shop, open_embedded):
+    jobs = [{"task": "welcome", "args": [number], "headers": {"tenant": "eu"}} for number in range(3)]
+    async with open_embedded() as (browser, _):
+
+        async def send(items):
+            return await browser.post(
+                "/api/v1/jobs/bulk", json={"jobs": items}, headers={"Idempotency-Key": "import"}
+            )
+
+        for wrong, text in (
+            ([], "send 1 to 1000"),
+            (jobs * 400, "jobs has 1200 items"),
+            ([*jobs, 7], "jobs[3]: the item is no JSON object"),
+            ([*jobs, {**jobs[0], "priority": 999}], "jobs[3]: priority"),
+            ([*jobs, {**jobs[0], "headers": ["a"]}], "jobs[3]: headers"),
+            ([{**jobs[0], "queu": "mail"}], "jobs[0]: a job has no field 'queu'"),
+        ):
+            answer = await send(wrong)
+            assert (answer.status_code, text in answer.text) == (400, True), answer.text
+        assert not await shop.monitoring.ajobs()
+        first = await send(jobs)
+        assert (first.status_code, first.json()) == (201, (await send(jobs)).json())
+        assert (await send([jobs[2], *jobs])).json()["error"]["code"] == "key_taken"
+        assert len(await shop.monitoring.ajobs()) == 3
+        last = (await browser.get(f"/api/v1/jobs/{first.json()['ids'][2]}")).json()
+        assert (last["args"], last["headers"]["tenant"], last["due_at"]) == ([2], "eu", None)
+        assert round(datetime.fromisoformat(last["created_at"]).timestamp() * 1000) == last["created_wt"]

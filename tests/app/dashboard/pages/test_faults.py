@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.reading import read_story
@@ -92,7 +93,10 @@ async def test_bad_recordings_are_refused_in_one_sentence(open_dashboard, see):
     content = json.loads(json.dumps({"lanes": ["n1"], "kinds": ["start"], "events": {}}))
     async with open_dashboard(workers=0) as browser:
         for files, text in (
-            ({"x.html": b"<html>"}, "cannot read x.html: it holds no story"),
+            (
+                {"x.html": b'<script type="application/json" id="story">' * 100_000},
+                "cannot read x.html: it holds no story",
+            ),
             ({"x.json": json.dumps(content).encode()}, "cannot read x.json: it holds no story"),
             ({"deep": b"[" * 100_000}, "cannot read deep: it holds no story"),
             ({"a": b"{}", "b": b"{}"}, "cannot join a, b"),
@@ -121,3 +125,13 @@ async def test_recording_is_dropped_onto_the_page(open_dashboard, open_chromium)
         )
         await page.wait_for("document.querySelector('h1')?.innerText.includes('Check failed: fencing')")
         assert page.errors == []
+
+
+def test_picture_of_a_large_story_is_bounded():
+    story = small_story()
+    assert not picture_of(story, 0, 10**9).is_cut
+    for number in range(BARS_MAX + 1):
+        story.begin(NEMESIS, Kind.FAULT, "cut", for_ns=1)
+        story.begin(f"n{number}", Kind.START, "starts", term=1)
+    picture = picture_of(story, 0, 10**9)
+    assert (picture.is_cut, len(picture.lanes), len(picture.lanes[0].bars)) == (True, LANES_MAX, BARS_MAX)

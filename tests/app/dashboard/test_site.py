@@ -1,10 +1,13 @@
 """Properties of all pages together: unusual requests, unusual data, and long lists."""
 
+import os
 from itertools import product
 from urllib.parse import quote
 
 import pytest
 
+from quorker.admin.changes import set_store_limits
+from quorker.admin.reads import run
 from quorker.dashboard.pages import overview, rendering, workers
 from quorker.values.payload import encode_call
 from quorker_core.jobs.commands.bounds import INSTANT_MAX
@@ -19,6 +22,7 @@ from quorker_core.jobs.commands.catalogue import (
     WriteJournal,
 )
 from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_jepsen_like.waiting import poll
 
 NESTED = b"\x91" * 1000 + b"\x01"
 
@@ -108,3 +112,29 @@ async def test_lists_are_paged(shop, open_embedded, see, monkeypatch):
             page = (await browser.get(f"/api/v1/{name}?limit=2")).json()
             rest = (await browser.get(f"/api/v1/{name}?limit=2&after={page['next']}")).json()
             assert (len(page[name]), len(rest[name]), rest["next"]) == (2, 1, "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("finding", ["store_full", "disk_full"])
+@pytest.mark.trio
+async def test_remedies_work_while_new_jobs_are_refused(shop, open_embedded, monkeypatch, finding):
+    async with open_embedded() as (browser, connection):
+        jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(1, "x" * 60_000)] * 30)
+        if finding == "store_full":
+            await run(connection, set_store_limits("ada", {"max_state_bytes": 1 << 20}))
+        else:
+            real = os.statvfs(".")
+            full = os.statvfs_result([*real[:4], (10 << 20) // real.f_frsize, *real[5:]])
+            monkeypatch.setattr(os, "statvfs", lambda path: full)
+
+        async def is_reported():
+            return finding in (await browser.get("/api/v1/health")).text or None
+
+        await poll(is_reported, finding)
+        assert (await browser.post("/queues/pause", data={"name": "default"})).status_code == 303
+        assert (await browser.post(f"/jobs/{jobs[0].id}/cancel")).status_code == 303
+        assert (await browser.delete(f"/api/v1/jobs/{jobs[1].id}")).json()["changed"]
+        rest = await browser.post("/api/v1/jobs/cancel", json={"q": "queue:default", "at_most": 28})
+        assert rest.json()["changed"] == 28
+        audit = (await browser.get("/api/v1/audit?limit=4")).json()["entries"]
+        assert [entry["what"].partition(":")[0] for entry in audit] == ["Cancel", "Delete", "Cancel", "Pause"]

@@ -33,9 +33,10 @@ from quorker.dashboard.api.schemas import (
 from quorker.dashboard.job_actions import Action
 from quorker.dashboard.proxies import root_of
 from quorker.dashboard.routing import Quota, SiteRequest
-from quorker.errors import JobCancelled, JobFailed, JobPending
+from quorker.errors import BadPayload, JobCancelled, JobFailed, JobPending
 from quorker.jobs import JobHandle
 from quorker.values.checks import parse_duration
+from quorker.values.payload import DEPTH_MAX, measure_depth
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.queries.search import COUNTED_BY
@@ -142,14 +143,12 @@ async def result(request: SiteRequest) -> object:
     handle: JobHandle[Any] = JobHandle(job_id, ConnectionHost(request.connection))
     try:
         with WAITING_CALLERS.held_by(request) if seconds else nullcontext():
-            return {
-                "id": job_id,
-                "outcome": "succeeded",
-                "result": await handle.aresult(seconds),
-                "message": "",
-            }
+            value = await handle.aresult(seconds)
     except (JobPending, JobFailed, JobCancelled) as why:
         return {"id": job_id, "outcome": ENDINGS[type(why)], "result": None, "message": str(why)}
+    if measure_depth(value, "result") > DEPTH_MAX + 2:
+        raise BadPayload(f"the result is nested too deeply for JSON: read its bytes from /jobs/{job_id}")
+    return {"id": job_id, "outcome": "succeeded", "result": value, "message": ""}
 
 
 # Changing ---------------------------------------------------------------------------------------

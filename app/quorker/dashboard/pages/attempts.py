@@ -39,7 +39,7 @@ def steps_of(history: Sequence[HistoryRow], deliveries: int) -> list[HistoryStep
     """Return the steps of a job, the newest first. `deliveries` counts all attempts, including
     those that the history no longer has."""
     steps: list[HistoryStep] = []
-    attempt = deliveries
+    attempt = max(deliveries, sum(each.name == PROCESSING for each in history))  # for the storage API
     for index, entry in enumerate(history):
         # Other records, such as "Acknowledged" of the Celery broker, do not end an attempt.
         after = next((each for each in reversed(history[:index]) if each.name in STATES), None)

@@ -118,12 +118,17 @@ async def show(request: SiteRequest) -> Response:
     )
 
 
+def is_searchable(error_type: str) -> bool:
+    """Return whether a type of error can be written as a search term."""
+    return 0 < len(error_type) <= ERROR_TYPE_CHARS_MAX and '"' not in error_type
+
+
 async def _same_failures(request: SiteRequest, job: JobRow) -> tuple[str, int | None]:
     """Return the search for jobs of the same task that failed with the same type of error, and the
     number of other such jobs, which is None if there are too many to count."""
-    if not job.error or not job.error[0]:
+    if not job.error or not is_searchable(job.error[0]):
         return "", None
-    alike = with_term(f"state:failed task:{job.task}", "error", job.error[0][:ERROR_TYPE_CHARS_MAX])
+    alike = with_term(f"state:failed task:{job.task}", "error", job.error[0])
     found = await request.sources.counts.get(alike)
     others = max(0, found.total - (job.state == FAILED))  # the count may be older than the job
     return alike, others if found.is_complete else None

@@ -15,6 +15,7 @@ from quorker.admin.rows import QueueRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import with_term
 from quorker.dashboard.pages.charts import BY_MINUTE, Chart, read_chart, read_charts
+from quorker.dashboard.pages.jobs import is_searchable
 from quorker.dashboard.pages.pausing import QUEUE_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
 from quorker.dashboard.routing import SiteRequest, route
@@ -136,7 +137,7 @@ async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGrou
         groups += [
             FailureGroup(task, error, jobs, found.is_complete, with_term(of_task, "error", error))
             for error, jobs in found.by["error"].items()
-            if error
+            if is_searchable(error)
         ]
     return sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN]
 

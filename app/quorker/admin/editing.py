@@ -5,7 +5,7 @@ is shown as `<hidden>`. Bytes, infinite floats and dictionary keys that are not 
 form, so they are shown as something similar. Storing such a stand-in would silently corrupt the
 argument.
 
-The rule is therefore that a stand-in which comes back unchanged and in its place keeps the stored
+The rule is therefore that a stand-in which comes back unchanged and in place keeps the stored
 value, and that a stand-in which was moved or modified is refused.
 """
 
@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import submit_audited
+from quorker.admin.declared_tasks import check_arguments
 from quorker.admin.rows import JobDetailRow
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
@@ -24,10 +25,10 @@ from quorker.values.hidden import SHOWN, without_hidden
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
-from quorker_core.jobs.tables.lifecycle import WAITING
+from quorker_core.jobs.tables.lifecycle import FAILED, QUARANTINED, WAITING
 from quorker_transport.client.session_driver import LEVEL_HINT
 
-Place: TypeAlias = int | str
+Position: TypeAlias = int | str
 """The index of a positional argument, or the name of a keyword argument."""
 
 
@@ -42,15 +43,15 @@ class StoredArguments:
     def __init__(self, job: JobDetailRow) -> None:
         self._args, self._kwargs = readable_call(job.args)
         self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, job.hidden_arguments)
-        self._values = _by_place(self._args, self._kwargs)
-        shown = _by_place(self.shown_args, self.shown_kwargs)
-        self._hidden = {place for place, value in shown.items() if value is SHOWN}
-        self._inexact = [place for place, value in shown.items() if jsonable(value) != value]
-        self._shown_texts = {place: _text(jsonable(value)) for place, value in shown.items()}
+        self._values = _by_position(self._args, self._kwargs)
+        shown = _by_position(self.shown_args, self.shown_kwargs)
+        self._hidden = {position for position, value in shown.items() if value is SHOWN}
+        self._inexact = [position for position, value in shown.items() if jsonable(value) != value]
+        self._shown_texts = {position: _text(jsonable(value)) for position, value in shown.items()}
 
     def inexact_names(self) -> list[str]:
         """Return the names of the arguments that JSON cannot express."""
-        return [_name(place) for place in self._inexact]
+        return [_name(position) for position in self._inexact]
 
     def edited(
         self, args: list[Any] | None, kwargs: dict[str, Any] | None
@@ -69,37 +70,37 @@ class StoredArguments:
                     f"send the {field} that the job should have, or {empty} to remove them"
                 )
         args, kwargs = args or [], kwargs or {}
-        places = _by_place(args, kwargs)
-        for place in self._inexact:
-            if place not in places:
-                raise _inexact_error(place)
+        positions = _by_position(args, kwargs)
+        for position in self._inexact:
+            if position not in positions:
+                raise _inexact_error(position)
         return (
-            [self._value_to_store(place, value) for place, value in enumerate(args)],
+            [self._value_to_store(position, value) for position, value in enumerate(args)],
             {name: self._value_to_store(name, value) for name, value in kwargs.items()},
         )
 
-    def _value_to_store(self, place: Place, value: Any) -> Any:
-        if _text(value) == self._shown_texts.get(place):
-            return self._values[place]
-        if place in self._inexact and isinstance(value, (str, list, dict)):
-            raise _inexact_error(place)
+    def _value_to_store(self, position: Position, value: Any) -> Any:
+        if _text(value) == self._shown_texts.get(position):
+            return self._values[position]
+        if position in self._inexact and isinstance(value, (str, list, dict)):
+            raise _inexact_error(position)
         stand_ins = {self._shown_texts[each]: each for each in (*self._hidden, *self._inexact)}
         for part in _parts(value) if stand_ins else ():
             if (origin := stand_ins.get(_text(part))) is not None:
                 shown = SHOWN if origin in self._hidden else f"the JSON that is shown for {_name(origin)}"
                 raise InvalidInput(
-                    f"{_name(place)} contains {shown}, which only stands for the stored value of an "
+                    f"{_name(position)} contains {shown}, which only stands for the stored value of an "
                     "argument: leave that argument where it was, or enter the real value"
                 )
         return value
 
 
-def _by_place(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[Place, Any]:
+def _by_position(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[Position, Any]:
     return dict([*enumerate(args), *kwargs.items()])
 
 
-def _name(place: Place) -> str:
-    return f"args[{place}]" if isinstance(place, int) else place
+def _name(position: Position) -> str:
+    return f"args[{position}]" if isinstance(position, int) else position
 
 
 def _text(value: Any) -> str:
@@ -115,16 +116,16 @@ def _parts(value: Any) -> Iterator[Any]:
         yield from _parts(each)
 
 
-def _inexact_error(place: Place) -> InvalidInput:
+def _inexact_error(position: Position) -> InvalidInput:
     return InvalidInput(
-        f"{_name(place)} contains a value that JSON cannot express, such as bytes or a key that is not a "
+        f"{_name(position)} contains a value that JSON cannot express, such as bytes or a key that is not a "
         "string: leave this argument as it is shown, or cancel the job and enqueue a new one"
     )
 
 
 def why_not(found: JobDetailRow) -> str:
-    """Why a job cannot be edited, or "". `found`: from `job_details`."""
-    if found.state not in WAITING:
+    """Return why a job cannot be edited, or "" if it can."""
+    if found.state not in (*WAITING, FAILED, QUARANTINED):
         return f"it is {found.state}"
     args, kwargs = found.shown_arguments()
     if args is None or kwargs is None:
@@ -154,10 +155,13 @@ def edit_job(
     if why := why_not(job):
         raise not_editable(job_id, why)
     encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)  # refuses too deep nesting
-    packed = encode_call(*StoredArguments(job).edited(args, kwargs), bytes_max=PAYLOAD_BYTES_MAX)
+    call = StoredArguments(job).edited(args, kwargs)
+    packed = encode_call(*call, bytes_max=PAYLOAD_BYTES_MAX)
+    yield from check_arguments(job.task, *call)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")
     except Rejected as refused:
         if refused.reason not in REFUSALS:
             raise
-        raise not_editable(job_id, REFUSALS[refused.reason]) from None
+        is_old_level = refused.detail in (FAILED, QUARANTINED)  # level 4 edits only waiting jobs
+        raise not_editable(job_id, LEVEL_HINT if is_old_level else REFUSALS[refused.reason]) from None

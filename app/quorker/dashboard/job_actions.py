@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RUN_NOW, JobVerb
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, RUN_NOW, JobVerb
 from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, ENDED, SCHEDULED, STATES, UNFINISHED
 
 
@@ -24,6 +24,7 @@ class Action:
 
 ENDED_STATES: Final = tuple([state for state in STATES if state in ENDED])
 ACTIONS: Final[Mapping[str, Action]] = {
+    "restore": Action("Restore", RESTORE, RESTORE.states, "Restored to its former state."),
     "requeue": Action("Requeue", REQUEUE, ENDED_STATES, "Requeued, with all its attempts."),
     "run": Action("Run now", RUN_NOW, (SCHEDULED, AWAITING), "Enqueued. It runs when a worker is free."),
     "cancel": Action(
@@ -31,14 +32,16 @@ ACTIONS: Final[Mapping[str, Action]] = {
         CANCEL,
         UNFINISHED,
         "Cancelled.",
-        "Waiting jobs do not run any more. Running ones are stopped, and what they have done stays done.",
+        "Waiting jobs do not run any more. Running ones are stopped, and what they have done stays done. "
+        "You can restore cancelled jobs until they expire.",
     ),
     "delete": Action(
         "Delete",
         DELETE,
         tuple([state for state in ENDED_STATES if state != DELETED]),
         "Deleted.",
-        "You can requeue deleted jobs until the cluster forgets them.",
+        "You can restore or requeue a deleted job until it expires. "
+        "A job that had succeeded can only be requeued.",
     ),
 }
 RESULTS: Final = {

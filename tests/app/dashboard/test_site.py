@@ -119,7 +119,7 @@ async def test_lists_are_paged(shop, open_embedded, see, monkeypatch):
 @pytest.mark.trio
 async def test_remedies_work_while_new_jobs_are_refused(shop, open_embedded, monkeypatch, finding):
     async with open_embedded() as (browser, connection):
-        jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(1, "x" * 60_000)] * 30)
+        jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(1, "x" * 60_000) for _ in range(30)])
         if finding == "store_full":
             await run(connection, set_store_limits("ada", {"max_state_bytes": 1 << 20}))
         else:

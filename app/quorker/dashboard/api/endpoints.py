@@ -16,7 +16,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from quorker.admin import kinds, reads
-from quorker.admin.changes import CANCEL, DELETE, REQUEUE
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import without_duplicates
 from quorker.admin.search_language import NAMES
@@ -152,6 +152,8 @@ ENDPOINTS: Final = (
              "Replace the arguments of a job.", body=("NewArguments", {"args": [42], "kwargs": {}})),
     Endpoint("POST /jobs/{job_id}/cancel", "cancelJob", partial(jobs.change, CANCEL), "Changed",
              "Delete a job unless it has finished."),
+    Endpoint("POST /jobs/{job_id}/restore", "restoreJob", partial(jobs.change, RESTORE), "Changed",
+             "Return a deleted job to its former state and due time."),
     Endpoint("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
     Endpoint("GET /retries", "readRetries", resources.retries, "Jobs",
              "Read the jobs that wait for another attempt.", PAGE),

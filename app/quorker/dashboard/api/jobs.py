@@ -13,6 +13,7 @@ from starlette.responses import Response
 from quorker.admin import bulk, changes, kinds, reads
 from quorker.admin.changes import JobVerb
 from quorker.admin.counts import count_jobs
+from quorker.admin.declared_tasks import find_task
 from quorker.admin.editing import edit_job
 from quorker.admin.enqueueing import JobRequest, naming_job, prepare_jobs, submit_prepared
 from quorker.admin.records import unknown_page
@@ -39,6 +40,7 @@ from quorker.values.checks import parse_duration
 from quorker.values.payload import DEPTH_MAX, measure_depth
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
+from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_core.jobs.queries.search import COUNTED_BY
 
 JOBS_PER_PAGE: Final = 50
@@ -56,10 +58,10 @@ WAITING_CALLERS: Final = Quota("callers that wait for a result", 800)
 
 async def enqueue(request: SiteRequest) -> Response:
     fields = await read_object(request, NEW_JOB, "a job")
-    (job_id,) = await _enqueue(
-        request, fields, [_job_request(fields, request.headers.get("idempotency-key"))]
-    )
-    return json_response({"id": job_id}, 201, Location=f"{root_of(request)}/jobs/{job_id}")
+    job = _job_request(fields, request.headers.get("idempotency-key"))
+    prepared = await request.run(prepare_jobs([job], _remedy(fields)))
+    (job_id,), notes = await _submit(request, prepared)
+    return json_response({"id": job_id, **notes}, 201, Location=f"{root_of(request)}/jobs/{job_id}")
 
 
 async def enqueue_many(request: SiteRequest) -> object:
@@ -72,15 +74,27 @@ async def enqueue_many(request: SiteRequest) -> object:
         with naming_job(index):
             job = fields_of(item, JOB_CALL, "a job", "the item")
             jobs.append(_job_request(job, key and f"{key}:{index}"))
-    return {"ids": await _enqueue(request, fields, jobs)}
+    prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
+    ids, notes = await _submit(request, prepared)
+    return {"ids": ids, **notes}
 
 
-async def _enqueue(
-    request: SiteRequest, fields: Mapping[str, Any], jobs: Sequence[JobRequest]
-) -> Sequence[str]:
-    remedy = None if field_value(fields, "unchecked", bool, "true or false") else 'Send "unchecked": true'
-    prepared = await request.sources.run_in_thread(prepare_jobs(jobs, remedy))
-    return await request.run(submit_prepared(prepared, is_idempotent="idempotency-key" in request.headers))
+def _remedy(fields: Mapping[str, Any]) -> str | None:
+    """Return the advice for a task that no worker has, or None if the request allows such tasks."""
+    return None if field_value(fields, "unchecked", bool, "true or false") else 'Send "unchecked": true'
+
+
+async def _submit(request: SiteRequest, jobs: Sequence[NewJob]) -> tuple[Sequence[str], Mapping[str, object]]:
+    """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
+    tasks = [await request.run(find_task(name)) for name in sorted({job.task for job in jobs})]
+    warnings = [
+        f"the option {option} of {task.name} was not applied, because its key needs the code of the app"
+        for task in tasks
+        if task
+        for option in task.unknown
+    ]
+    ids = await request.run(submit_prepared(jobs, is_idempotent="idempotency-key" in request.headers))
+    return ids, {"warnings": warnings} if warnings else {}
 
 
 def _job_request(fields: Mapping[str, Any], key: str | None) -> JobRequest:

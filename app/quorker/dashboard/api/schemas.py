@@ -19,7 +19,7 @@ DURATION: Final[Schema] = {"type": ["number", "string"], "minimum": 0}
 
 
 def _object(**properties: Schema) -> Schema:
-    """All of these are always there."""
+    """Return the schema of an object that always has these fields."""
     return {"type": "object", "properties": properties, "required": list(properties)}
 
 
@@ -43,6 +43,10 @@ def _request(required: Sequence[str], **properties: Schema) -> Schema:
         "additionalProperties": False,
         "properties": properties,
     }
+
+
+def _enqueued(**ids: Schema) -> Schema:
+    return {**_object(**ids, warnings=_list(TEXT)), "required": list(ids)}
 
 
 def _page(**rows: Schema) -> Schema:
@@ -106,8 +110,8 @@ SCHEMAS: Final[Schema] = {
     "NewJob": NEW_JOB,
     "NewJobs": NEW_JOBS,
     "NewArguments": NEW_ARGUMENTS,
-    "EnqueuedMany": _object(ids=_list(TEXT)),
-    "Enqueued": _object(id=TEXT),
+    "EnqueuedMany": _enqueued(ids=_list(TEXT)),
+    "Enqueued": _enqueued(id=TEXT),
     "Job": JOB,
     "JobDetails": {
         "allOf": [reference("Job"), _object(result={}, history=_list(_object(name=TEXT, at_wt=WHOLE)))]
@@ -128,7 +132,7 @@ SCHEMAS: Final[Schema] = {
     "MatchingChange": MATCHING,
     "ChangedMany": _object(
         changed=WHOLE,
-        left_alone={**WHOLE, "description": "They changed their state meanwhile."},
+        left_alone={**WHOLE, "description": "Jobs that changed meanwhile, or cannot be restored."},
         error={**TEXT, "description": "Why it stopped early, or empty."},
         next={**TEXT, "description": "`after` of the next call, empty at the end."},
     ),

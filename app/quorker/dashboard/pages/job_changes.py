@@ -15,7 +15,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from quorker.admin import bulk, changes, kinds, reads
-from quorker.admin.changes import REQUEUE
+from quorker.admin.changes import REQUEUE, RESTORE
 from quorker.admin.counts import count_jobs
 from quorker.admin.editing import StoredArguments, edit_job, not_editable, why_not
 from quorker.admin.parsing import exact_json
@@ -51,6 +51,8 @@ async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
     action, job_id = _action(request), request.path_params["job_id"]
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
+    if action.verb is RESTORE and result.ending == "skipped":  # the reason names the remedy
+        raise Rejected("wrong_state", f"job {job_id} was not restored: {result.why}")
     done = request.path_params["action"] if result.ending == "changed" else "unchanged"
     return redirect(request, f"/jobs/{job_id}", done=done)
 

@@ -7,6 +7,8 @@ from datetime import datetime
 import pytest
 
 from quorker.admin import bulk
+from quorker.admin.declared_tasks import publish
+from quorker.admin.reads import run
 
 API = "/api/v1"
 
@@ -190,3 +192,18 @@ async def test_many_jobs_are_enqueued_once_or_not_at_all(shop, open_embedded):
         last = (await browser.get(f"/api/v1/jobs/{first.json()['ids'][2]}")).json()
         assert (last["args"], last["headers"]["tenant"], last["due_at"]) == ([2], "eu", None)
         assert round(datetime.fromisoformat(last["created_at"]).timestamp() * 1000) == last["created_wt"]
+
+
+@pytest.mark.trio
+async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
+    @shop.task(unique=lambda order_id: f"order-{order_id}")
+    async def charge(order_id: int) -> None: ...
+
+    async with open_embedded() as (browser, connection):
+        await run(connection, publish(shop.tasks))
+        for given, queue in (({}, "mail"), ({"queue": "urgent"}, "urgent")):
+            created = await browser.post("/api/v1/jobs", json={"task": "receipt", "args": [1], **given})
+            job = (await browser.get(created.headers["location"])).json()
+            assert (job["queue"], job["retry"]["attempts"], list(created.json())) == (queue, 0, ["id"])
+        created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1]})
+        assert "the option unique of charge was not applied" in created.json()["warnings"][0]

@@ -1,9 +1,13 @@
-"""Other arguments for a waiting job."""
+"""The arguments of waiting and failed jobs can be edited."""
 
 from __future__ import annotations
 
 import pytest
 import trio
+
+from quorker import NO_RETRY, JobFailed
+from quorker.admin.declared_tasks import publish
+from quorker.admin.reads import run
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
 
@@ -104,3 +108,25 @@ async def test_hidden_arguments_are_kept_unseen(shop, open_dashboard, see):
         await edit(browser, see, job, args='[2, "<hidden>"]', kwargs="{}")
         await browser.post(f"/jobs/{job.id}/run", headers=OWN)
         assert await job.aresult(timeout=20) == "s3cret"
+
+
+@pytest.mark.trio
+async def test_failed_job_is_corrected_and_requeued(shop, open_embedded, see):
+    @shop.task(retry=NO_RETRY)
+    async def parse(text: str) -> int:
+        return int(text)
+
+    async with open_embedded(workers=1) as (browser, connection):
+        await run(connection, publish(shop.tasks))
+        job = await parse.aenqueue("seven")
+        with pytest.raises(JobFailed):
+            await job.aresult(timeout=60)
+        assert f"/jobs/{job.id}/edit" in see((await browser.get(f"/jobs/{job.id}")).text).links()
+        for wrong, why in (('["7"', "not JSON"), ("[1, 2, 3]", "too many positional arguments")):
+            answer = await browser.post(f"/jobs/{job.id}/edit", data={"args": wrong, "requeue": "on"})
+            assert answer.status_code == 400
+            assert all(text in see(answer.text).text for text in (wrong, why, "Save and requeue"))
+        assert "parse('6')" in await edit(browser, see, job, args='["6"]')
+        assert await job.astate() == "Failed"
+        assert "was requeued" in await edit(browser, see, job, args='["7"]', requeue="on")
+        assert await job.aresult(timeout=60) == 7

@@ -110,3 +110,23 @@ async def test_wrong_requests_change_nothing(open_dashboard):
         ):
             answer = await browser.post(f"/jobs/*/{path}", data=FORM | fields, headers=OWN)
             assert (answer.status_code, text in answer.text) == (status, True), answer.text
+
+
+@pytest.mark.trio
+async def test_mass_cancel_is_undone(shop, open_embedded, see):
+    async with open_embedded() as (browser, _):
+        welcome = shop.tasks["welcome"]
+        jobs = [await welcome.aenqueue(1), await welcome.using(delay=3600).aenqueue(2)]
+        jobs.append(await jobs[0].athen(welcome.call(3)))
+        due = (await shop.monitoring.ajob(jobs[1].id)).summary.due
+        shown = await press(browser, see, see((await browser.get("/jobs/*/cancel?all=on&q=welcome")).text))
+        refused = await browser.post(f"/jobs/{jobs[2].id}/restore")
+        assert (refused.status_code, jobs[0].id in refused.text) == (409, True)
+        for part in ("state%3Adeleted", "/restore"):
+            (link,) = [link for link in shown.links() if part in link]
+            shown = see((await browser.get(link)).text)
+        assert "Restored 3 jobs" in (await press(browser, see, shown)).text
+        assert [await job.astate() for job in jobs] == ["Enqueued", "Scheduled", "Awaiting"]
+        await browser.delete(f"/api/v1/jobs/{jobs[1].id}")
+        assert (await browser.post(f"/api/v1/jobs/{jobs[1].id}/restore")).json()["changed"]
+        assert (await shop.monitoring.ajob(jobs[1].id)).summary.due == due

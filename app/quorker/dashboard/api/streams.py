@@ -41,8 +41,8 @@ BYTE_ORDER_MARK: Final = "\ufeff"
 """Without it, Excel does not read UTF-8."""
 COMPUTED: Final = re.compile(r"[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20]|[\d.,]+(E\d+)?\Z", re.IGNORECASE)
 """What a spreadsheet takes for a formula or a number, such as the id 000000000E053."""
-INNER_FORMULA: Final = re.compile(r'(?<=;)(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
-"""Where a formula would begin in a spreadsheet that splits cells at semicolons."""
+INNER_FORMULA: Final = re.compile(r';(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
+"""A formula would begin after this semicolon in a spreadsheet that splits cells at semicolons."""
 
 
 class _Stream(StreamingResponse):
@@ -169,5 +169,5 @@ def _cells(job: JobRow) -> list[object]:
 
 def _as_text(text: str) -> str:
     """Add the apostrophes that keep a spreadsheet from evaluating the text."""
-    text = INNER_FORMULA.sub("'", text)
+    text = INNER_FORMULA.sub(";'", text)
     return f"'{text}" if COMPUTED.match(text) else text

@@ -101,8 +101,9 @@ FILTERS: Final[dict[str, Any]] = {
 FUNCTIONS: Final[dict[str, Any]] = {
     each.__name__: each for each in (call_text, dates_text, detail_fields, is_late, lock_end, queue_shares)
 }
+DEFAULTS: Final[dict[str, Any]] = {"states": STATES, "q": "", "result": "", "stale": ""}
 TEMPLATES.filters.update(FILTERS)
-TEMPLATES.globals.update(FUNCTIONS, states=STATES, q="", result="", stale="")
+TEMPLATES.globals.update(FUNCTIONS | DEFAULTS)
 
 
 def address(root: str, path: str, **query: object) -> str:

@@ -1,5 +1,4 @@
-"""The state machine: how the bytes of a log entry become replies and notices, alike on every
-member.
+"""Applies log entries: turns their bytes into replies and notices, in the same way on every member.
 
 `apply` is total: meaningless bytes have no effect, a bad command is refused, and neither affects
 other commands. A command is refused before it changes anything, or carried out as a whole.
@@ -54,7 +53,8 @@ CHAIN_BYTES: Final = 16
 
 
 def link(tables: Tables, data: bytes) -> bytes:
-    """The chain after this entry: a hash of its bytes, its outcome, and the sizes of the tables.
+    """Return the chain after this entry: a hash of its bytes, its outcome, and the sizes of the
+    tables.
 
     It omits the texts of faults, which are for people and may differ between versions of Python.
     """
@@ -96,7 +96,7 @@ class JobStore(Tables):
         self._next_due: tuple[object, tuple[int | None, int | None]] = None, (None, None)
 
     def obey(self, level: int) -> None:
-        """Its rules hold from now on."""
+        """Switch to the rules of a level."""
         self.level = level
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
@@ -165,7 +165,8 @@ class JobStore(Tables):
             self._report_bug("what follows from it", error)
 
     def _finish_entry(self) -> None:
-        """What all commands of an entry have led to together."""
+        """Resolve continuations, dispatch jobs and update the statistics after an entry's last
+        command."""
         if self.unresolved:
             resolve(self, self.limits.piece)
         if self.queues.to_dispatch:
@@ -193,8 +194,8 @@ class JobStore(Tables):
             replies.append((0, seq, self._perform(seq, wire)))
 
     def _apply_session_commands(self, session_id: int, acked_below: int, numbered: list[Any]) -> None:
-        """Commands of a session: they renew it, and each sequence is applied once but answered each
-        time."""
+        """Renew a session and apply its commands. A repeated sequence number only gets its stored
+        reply."""
         session = self.sessions.get(session_id)
         if session is not None:
             session.expires_lt = max(session.expires_lt, self.lt + session.ttl_ms)
@@ -237,9 +238,12 @@ class JobStore(Tables):
             return rejected("internal_error", type(error).__name__)
 
     def _report_bug(self, what: str, error: Exception) -> None:
-        """A bug of ours must not stop all members at the same entry forever. It has the same effect
-        on each, so they stay equal. Memory and stack depend on the machine: such an error stops
-        this member alone."""
+        """Record an exception as a fault, so that a bug does not stop all members at the same entry
+        forever.
+
+        A bug has the same effect on each member, so they stay equal. Running out of memory or stack
+        depends on the machine, so these errors stop this member instead.
+        """
         if isinstance(error, MemoryError | RecursionError):
             raise error
         self.outcome.faults.append(
@@ -249,8 +253,7 @@ class JobStore(Tables):
     # --- time ---
 
     def due(self, lt_now: int, wt_now: int, *, has_space: bool = True) -> list[Wire]:
-        """Maintenance commands, in wire form, that the leader should propose now. Each does a
-        piece.
+        """Return the maintenance commands that the leader should propose now, in wire form.
 
         `has_space`: False on a disk that is nearly full; then no new jobs are made.
         """
@@ -263,8 +266,8 @@ class JobStore(Tables):
         return maintenance.due_commands(self, self.wanted, lt_now, wt, has_space=has_space)
 
     def next_due(self, *, has_space: bool = True) -> tuple[int | None, int | None]:
-        """(log time, wall time) at which `due` may have something at the earliest; None where
-        nothing waits."""
+        """Return (log time, wall time) at which `due` may have something at the earliest; None
+        where nothing waits."""
         key = self.applied_index, has_space, self.wanted
         if self._next_due[0] != key:
             self._next_due = key, maintenance.next_due(self, self.wanted, has_space=has_space)
@@ -273,19 +276,20 @@ class JobStore(Tables):
     # --- reading ---
 
     def query(self, name: str, args: dict[str, Any]) -> object:
-        """Answer a read by name with plain values that msgpack can pack; see `queries`."""
+        """Answer a query by name, with values that msgpack can pack."""
         return queries.run(self, name, args)
 
     # --- snapshots ---
 
     def snapshot(self) -> SnapshotView:
-        """An instant copy, to be encoded in pieces while this store changes."""
+        """Return a copy that can be encoded in chunks while this store changes."""
         return take(self)
 
     def digest(self) -> bytes:
-        """sha256 of the canonical snapshot: equal on all members that applied the same entries.
+        """Return the SHA-256 of the snapshot, which is equal on members that applied the same
+        entries.
 
-        It keeps the bytes of all jobs, so that tests can ask after every entry.
+        The rows of all jobs are cached from then on, so that tests can call this after every entry.
         """
         self.jobs.cache_rows()
         return take(self).digest()
@@ -297,7 +301,8 @@ class JobStore(Tables):
         limits: Limits | None = None,
         epoch: int | None = None,
     ) -> JobStore:
-        """The store that a snapshot was taken from. Raises `BadSnapshot` with nothing half-built.
+        """Return the store that a snapshot was taken from. Raises `BadSnapshot` with nothing
+        half-built.
 
         `epoch`: after a restore from a backup, one above the snapshot's own, so that tokens
         increase.
@@ -312,7 +317,7 @@ class JobStore(Tables):
 
 
 def _forget_replies(session: Session, acked_below: int) -> None:
-    """They are not needed again."""
+    """Drop the stored replies that the client has acknowledged."""
     if acked_below - session.acked_below > 1 + len(session.replies) // 2:
         session.replies = {seq: reply for seq, reply in session.replies.items() if seq >= acked_below}
     else:

@@ -6,6 +6,7 @@ milliseconds, and `*_wt` an instant in milliseconds since the epoch.
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import Annotated, Any, Final, NamedTuple
 
 from quorker_core.jobs.commands import bounds
@@ -137,7 +138,8 @@ class NewJob(NamedTuple):
     start: Annotated[StartRules | None, bounds.maybe(start_rules_from_wire)] = None
 
 
-NOTHING_ELSE: Final = tuple(NewJob(""))[3:]
+_options: Final = itemgetter(slice(NewJob._fields.index("queue") + 1, None))
+_NO_OPTIONS: Final = _options(NewJob(""))
 
 
 class JobGrant(NamedTuple):
@@ -175,14 +177,9 @@ def new_jobs_from_wire(value: Any) -> tuple[NewJob, ...]:
 _one_by_one: Final = bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
 
 
-def is_plain(job: NewJob) -> bool:
-    """Return whether a job has no options other than its queue."""
-    return job[3:] == NOTHING_ELSE
-
-
 def plain_to_wire(job: NewJob) -> Wire | None:
     """Encode a job without options faster than `to_wire` does. Return None for other jobs."""
-    if job[3:] != NOTHING_ELSE or not job.args:
+    if _options(job) != _NO_OPTIONS or not job.args:
         return None
     return [job.task, job.args] if job.queue == DEFAULT_QUEUE else [job.task, job.args, job.queue]
 

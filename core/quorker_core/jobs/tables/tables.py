@@ -43,7 +43,7 @@ class Tables:
         self.chain = b""  # the digest of all applied entries
         self.lt = self.wt = 0
         self.order = 0  # the running number, which orders changes, queue entries and turns
-        self.ages: list[tuple[int, int]] = []  # (lt, order); see `capacity.note_age`
+        self.ages: list[tuple[int, int]] = []  # (lt, order); see `note_age`
 
         # Snapshots have the tables in this order, so a table may refer to those before it.
         self.all_tables: list[Table] = []
@@ -87,7 +87,7 @@ class Tables:
     # --- one apply ---
 
     def begin(self, index: int, outcome: ApplyResult) -> None:
-        """Tokens made from now on belong to the log entry at `index`."""
+        """Begin the log entry at `index`, to which the following tokens belong."""
         self.outcome = outcome
         self.failed_attempts = []
         self.made_in = []
@@ -100,23 +100,23 @@ class Tables:
 
     @property
     def tokens_used(self) -> int:
-        """By this entry."""
+        """The number of tokens that this entry has made."""
         return self._token & ORDINALS_MAX
 
     def next_token(self) -> int:
-        """Strictly larger than every token before; 0 when this entry can make no more."""
+        """Return a token that is larger than all before it, or 0 if this entry can make no more."""
         if self._token == self._token_end:
             return 0
         self._token += 1
         return self._token
 
     def next_tokens(self, count: int) -> range:
-        """`next_token` for many. This entry has enough left."""
+        """Return `count` new tokens. The caller knows that this entry has enough left."""
         self._token += count
         return range(self._token - count + 1, self._token + 1)
 
     def has_come_to(self, token: int) -> bool:
-        """Whether the log entry that made this token, or would have, has been applied."""
+        """Return whether the log entry that made this token, or would have, has been applied."""
         return token < self.first_future_token
 
     @property
@@ -162,7 +162,7 @@ class Tables:
         self.queues.add(QueueEntry(name, priority, -self.next_order()), job_id, self.jobs.get(job_id))
 
     def state_of_parent(self, parent_id: str) -> str | None:
-        """The state of the job or batch that a continuation waits for; None if it does not
+        """Return the state of the job or batch that a continuation waits for; None if it does not
         exist."""
         if parent_id.startswith(BATCH_REFERENCE):
             batch = self.batches.get(parent_id[len(BATCH_REFERENCE) :])

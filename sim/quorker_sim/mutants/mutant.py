@@ -53,7 +53,9 @@ class Change:
 
     def apply(self, undo: ExitStack) -> None:
         is_several = isinstance(self.owner, tuple)
-        for owner in self.owner if is_several else (self.owner,):
+        owners: tuple[Any, ...] = self.owner if is_several else (self.owner,)
+        with_name = [each for each in owners if is_several and self.name in each]  # a level may lack it
+        for owner in with_name or owners:
             self._apply_to(owner, undo)
 
     def _apply_to(self, owner: Any, undo: ExitStack) -> None:

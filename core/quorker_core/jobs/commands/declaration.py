@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import ClassVar, Final, TypeVar, dataclass_transform
+from typing import ClassVar, TypeVar, dataclass_transform
 
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.bounds import FIRST_LEVEL
+from quorker_core.jobs.commands import bounds
 
 
 class Urgency(IntEnum):
@@ -49,13 +49,17 @@ class Command:
 
 CommandT = TypeVar("CommandT", bound=Command)
 
-COMMANDS: Final[dict[int, type[Command]]] = {}
+COMMANDS: dict[int, type[Command]] = {}
 """Maps wire numbers to commands. Import it from `catalogue`, which loads every declaration."""
 
 
 @dataclass_transform(frozen_default=True)
 def declare(
-    number: int, *, level: int = FIRST_LEVEL, urgency: Urgency = Urgency.NORMAL, makes_tokens: bool = False
+    number: int,
+    *,
+    level: int = bounds.FIRST_LEVEL,
+    urgency: Urgency = Urgency.NORMAL,
+    makes_tokens: bool = False,
 ) -> Callable[[type[CommandT]], type[CommandT]]:
     """Make a class a frozen record, and register it as a command.
 
@@ -70,7 +74,8 @@ def declare(
                 f"{cls.__name__} cannot have number {number}: {COMMANDS[number].__name__} has it"
             )
         cls.OP, cls.LEVEL, cls.URGENCY, cls.MAKES_TOKENS = number, level, urgency, makes_tokens
-        declared = COMMANDS[number] = record(cls)
+        declared = record(cls)
+        COMMANDS[number] = declared
         return declared
 
     return register

@@ -7,7 +7,8 @@ ends. Three rules keep a held job from waiting behind a long one:
 * It prefetches as many jobs as it has finished in its last `WINDOW_SECONDS` of work. So at its
   present speed, it starts each of them within that time. Idle time does not count, because a worker
   that mostly waits for a slow disk would otherwise never prefetch enough to stop waiting.
-* If a job is still held after `HOLD_SECONDS`, all held jobs return to their queues.
+* If a job is still held after `HOLD_SECONDS`, all held jobs return to their queues, and the worker
+  measures its speed anew.
 """
 
 from __future__ import annotations
@@ -80,10 +81,12 @@ class Backlog:
         self.busy = 0
         self.held: deque[GrantedJob] = deque()
         self._ready: deque[GrantedJob] = deque()
+        self._share = 0  # of the held jobs for each slot, when the latest ones arrived
 
     def add(self, jobs: Iterable[GrantedJob]) -> None:
         for job in jobs:
             (self.held if job.grant.is_prefetched else self._ready).append(job)
+        self._share = len(self.held) // max(1, self.slots)
 
     @property
     def startable(self) -> int:
@@ -112,7 +115,7 @@ class Backlog:
         held, taken = self.held, list[GrantedJob]()
         if not self.slots or time.monotonic() >= self.release_at:
             return taken
-        count = min(count_max, len(held) // self.slots)
+        count = min(count_max, self._share, len(held))
         while len(taken) < count and _is_similar(held[0].grant, grant):
             taken.append(held.popleft())
         return taken
@@ -152,13 +155,13 @@ class RecentJobs:
     """Derives from the jobs that have just ended what the worker should prefetch."""
 
     def __init__(self) -> None:
-        self._worked = 0.0  # This clock advances only while jobs run.
+        self._worked = 0.0  # This clock advances only while the worker has jobs.
         self._latest_end = -math.inf
         self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # on that clock
         self._streaks: dict[str, int] = {}
 
-    def add(self, task: str, began: float, ended: float) -> None:
-        self._worked += ended - max(began, self._latest_end)
+    def add(self, task: str, arrived: float, began: float, ended: float) -> None:
+        self._worked += ended - max(arrived, self._latest_end)
         self._latest_end = ended
         if ended - began < SHORT_SECONDS:
             self._short_ends.append(self._worked)

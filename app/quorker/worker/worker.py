@@ -301,6 +301,7 @@ class Worker:
     async def _release_when_overdue(self) -> None:
         while self._backlog.held:
             if (seconds := self._backlog.release_at - time.monotonic()) <= 0:
+                self._recent = RecentJobs()
                 break
             await trio.sleep(seconds)
         self._watches_held = False
@@ -379,7 +380,7 @@ class Worker:
                 outcome: Outcome = Succeed(ended.result)
             else:
                 outcome = await self._decide(job, chain, ended)
-            self._count(grant, outcome, began)
+            self._count(job, outcome, began)
             self._job_logs.close(grant)
             if isinstance(outcome, Succeed) and not chain.applied:
                 self._complete(grant, outcome.packed)
@@ -469,9 +470,9 @@ class Worker:
             return GiveBack(job.postpone_ms)  # The store refuses it if another worker has the job.
         return await elect(chain, grant, job.context(), ended, self._app.payload_bytes_max)
 
-    def _count(self, grant: JobGrant, outcome: Outcome, began: float) -> None:
+    def _count(self, job: GrantedJob, outcome: Outcome, began: float) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""
-        counts, now, failure = self.counts, time.monotonic(), None
+        grant, counts, now, failure = job.grant, self.counts, time.monotonic(), None
         if isinstance(outcome, Succeed):
             counts.succeeded += 1
         elif isinstance(outcome, Fail):
@@ -489,7 +490,7 @@ class Worker:
             counts.given_back += 1
         counts.add_attempt(grant.queue, now - began, failure)
         if not isinstance(outcome, GiveBack):
-            self._recent.add(grant.task, began, now)
+            self._recent.add(grant.task, job.arrived, began, now)
 
     # ------------------------------------------------------------------ reporting
 

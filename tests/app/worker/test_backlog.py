@@ -26,10 +26,10 @@ async def test_only_tasks_whose_recent_jobs_were_short_are_requested():
     recent = backlog.RecentJobs()
     for _ in range(backlog.STREAK_MIN):
         assert recent.prefetch_request() is None
-        recent.add("mail", 0, 0)
-    recent.add("rare", 0, 0)
+        recent.add("mail", 0, 0, 0)
+    recent.add("rare", 0, 0, 0)
     assert recent.prefetch_request().tasks == ("mail",)
-    recent.add("mail", 0, 600)
+    recent.add("mail", 0, 0, 600)
     assert recent.prefetch_request() is None
 
 
@@ -37,8 +37,15 @@ async def test_only_tasks_whose_recent_jobs_were_short_are_requested():
 async def test_count_grows_with_parallel_jobs_and_ignores_idle_time(apart, count):
     recent = backlog.RecentJobs()
     for number in range(50):
-        recent.add("mail", number * apart, number * apart + 70)
+        recent.add("mail", number * apart, number * apart, number * apart + 70)
     assert recent.prefetch_request() == PrefetchJobs(count, ("mail",))
+
+
+async def test_time_that_jobs_wait_for_a_busy_event_loop_lowers_the_count():
+    recent = backlog.RecentJobs()
+    for number in range(50):
+        recent.add("mail", 0, number * 70, number * 70)
+    assert recent.prefetch_request().count == 9
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from quorker import App, Retry, current_job
-from quorker.calls import Callback
+from quorker.jobs import Callback
 
 TWICE: Final = Retry(max=1, delays=[0.1])
 CUSTOMERS: Final = ("ada@shop.example", "grace@shop.example", "linus@shop.example", "margaret")

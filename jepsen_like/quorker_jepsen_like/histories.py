@@ -83,17 +83,19 @@ def operations(lines: Iterable[Line], *, keep_failed: frozenset[str] = frozenset
     """
     found: list[Operation] = []
     pending: dict[int, tuple[int, Line]] = {}
-    for place, line in enumerate(lines):
+    for position, line in enumerate(lines):
         if line.kind is Kind.INVOKE:
             if line.process in pending:
                 raise MalformedHistory(
-                    f"line {place + 1}: process {line.process} calls before its last call returned"
+                    f"line {position + 1}: process {line.process} calls before its last call returned"
                 )
-            pending[line.process] = (place, line)
+            pending[line.process] = (position, line)
             continue
         if line.process not in pending:
-            raise MalformedHistory(f"line {place + 1}: process {line.process} gets an answer without a call")
-        found.extend(_ended(*pending.pop(line.process), place, line, keep_failed))
+            raise MalformedHistory(
+                f"line {position + 1}: process {line.process} gets an answer without a call"
+            )
+        found.extend(_ended(*pending.pop(line.process), position, line, keep_failed))
     found.extend(_operation(line, None, called, None) for called, line in pending.values())
     return sorted(found, key=lambda operation: operation.called)
 

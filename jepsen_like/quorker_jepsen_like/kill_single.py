@@ -45,7 +45,7 @@ EVERYTHING: Final = 1 << 31
 
 
 @dataclass(slots=True)
-class Asked:
+class CallOutcomes:
     """What became of the clients' calls. Each has a number, which is also the tag of its job."""
 
     acknowledged: dict[str, int] = field(default_factory=dict[str, int])
@@ -66,7 +66,7 @@ class KillVerdict(Verdict):
     ghosts: int = counted("enqueued by a refused call, or by none", wrong=True)
 
 
-def judge_calls(asked: Asked, records: Mapping[str, JobRecord]) -> tuple[int, int]:
+def judge_calls(asked: CallOutcomes, records: Mapping[str, JobRecord]) -> tuple[int, int]:
     """Count the calls that made several jobs, and the jobs that no call made. `records` has all
     jobs of the store."""
     made = Counter(int(tag) for record in records.values() for tag in record["tags"])
@@ -84,7 +84,7 @@ class Callers:
     """Clients that enqueue until they are stopped."""
 
     def __init__(self, seed: int, address: str) -> None:
-        self.asked = Asked()
+        self.asked = CallOutcomes()
         self._seed = seed
         self._address = address
         self._next = 0
@@ -158,16 +158,16 @@ class KillRun:
         self.kills.append(Kill(1, at))
 
     async def _judge(self) -> KillVerdict:
-        asked = self._callers.asked
+        outcomes = self._callers.asked
         async with open_client([self._cluster.addresses[1]], name="judge") as connection:
             await wait_settled(connection)
             records = await read_jobs(connection)
-        jobs = judge(asked.acknowledged, records, read_ledger(self._cluster.ledger), self.kills)
-        doubled, ghosts = judge_calls(asked, records)
+        jobs = judge(outcomes.acknowledged, records, read_ledger(self._cluster.ledger), self.kills)
+        doubled, ghosts = judge_calls(outcomes, records)
         return KillVerdict(
             kills=len(self.kills),
             acknowledged=jobs.acknowledged,
-            unknown=len(asked.unknown),
+            unknown=len(outcomes.unknown),
             repeated=jobs.repeated,
             lost=jobs.lost,
             stuck=jobs.stuck,

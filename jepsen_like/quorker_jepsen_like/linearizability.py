@@ -95,7 +95,9 @@ class _Search:
     def __init__(self, key: Hashable, operations: list[Operation], model: Model) -> None:
         self.verdict, self.steps = Verdict.UNKNOWN, 0
         self._key, self._operations, self._model = key, operations, model
-        uses = [*map(model.use, operations)] if isinstance(model, TellsUses) else len(operations) * [Use()]
+        uses = (
+            [*map(model.use, operations)] if isinstance(model, ModelWithUses) else len(operations) * [Use()]
+        )
         self._uses = StateUses(operations, uses, model.start())
         self._reads = mask_of([number for number, use in enumerate(uses) if use.gives is State.SAME])
         self._deadlines = self._uses.deadlines()
@@ -249,7 +251,7 @@ class Model(Protocol):
 
 
 @runtime_checkable
-class TellsUses(Protocol):
+class ModelWithUses(Protocol):
     """A model that says which state each operation needs, so that the search tries far fewer
     orders."""
 

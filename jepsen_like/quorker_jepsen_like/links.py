@@ -97,13 +97,13 @@ class Link:
             carried = _Carried(near, scope)
             self._carried.append(carried)
             try:
-                await self._carry(near)
+                await self._forward(near)
             except (OSError, trio.BrokenResourceError):
                 pass  # the member is down: the other side sees a broken connection
             finally:
                 self._carried.remove(carried)
 
-    async def _carry(self, near: trio.SocketStream) -> None:
+    async def _forward(self, near: trio.SocketStream) -> None:
         async with near:
             await self._wait_open()
             far = await trio.open_tcp_stream(self._target.host, self._target.port)

@@ -97,11 +97,11 @@ def busy_history(thing: Thing, seed: int, order: str, clients: int = 50, size: i
 def with_old_answer(history: Sequence[Operation]) -> list[Operation]:
     """Spoil a history: a read or an acquisition near its end gets an answer from its first
     tenth."""
-    places = [
-        place
-        for place, each in enumerate(history)
+    positions = [
+        position
+        for position, each in enumerate(history)
         if each.function in ("read", "get", "acquire") and each.result
     ]
-    spoiled, late = list(history), places[len(places) * 8 // 10]
-    spoiled[late] = replace(history[late], result=history[places[len(places) // 10]].result)
+    spoiled, late = list(history), positions[len(positions) * 8 // 10]
+    spoiled[late] = replace(history[late], result=history[positions[len(positions) // 10]].result)
     return spoiled

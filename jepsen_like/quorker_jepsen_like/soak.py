@@ -43,7 +43,7 @@ ROUND_SECONDS: Final = 60.0
 CALLERS: Final = 16
 KEPT_SECONDS: Final = 60.0
 READ_AFTER_SECONDS: Final = 15.0  # most jobs have ended by then
-LOOK_SECONDS: Final = 10.0
+POLL_SECONDS: Final = 10.0
 WRONG_SECONDS: Final = 15.0
 AHEAD_SECONDS: Final = (-365 * 86400.0, -3600.0, -5.0, 5.0, 3600.0, 365 * 86400.0)
 COMPUTED_SHARE: Final = 0.01  # of the jobs run in worker processes
@@ -246,7 +246,7 @@ class SoakRun:
 
     async def _measure(self) -> None:
         while not self._is_over:
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
             pid = self._cluster[MEASURED].pid
             self._samples.append(found := measure(pid, self._cluster.data_path(MEASURED)))
             shown = ", ".join(f"{name} {value:.0f}" for name, value in found._asdict().items())

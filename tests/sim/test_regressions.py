@@ -22,7 +22,7 @@ from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.runs.jobs_cluster import JobsCalm
+from quorker_sim.runs.jobs_cluster import JobsRecovery
 from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS
@@ -38,8 +38,8 @@ MISTAKES = {
     "new-leader-stamps-a-corrected-time": [
         instead(ReplicaNode, "observe_core", lambda node, now_ms: node.replica.observe_time(now_ms))
     ],
-    "removed-member-unseats-leaders": [instead(JobsCalm, "_stop_removed", always(None))],
-    "voter-that-never-heard-of-its-leader": [instead(election, "_would_ask", always(True))],
+    "removed-member-unseats-leaders": [instead(JobsRecovery, "_stop_removed", always(None))],
+    "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),

@@ -33,7 +33,14 @@ from quorker.cli.options import (
     TlsCertificate,
     TlsKey,
 )
-from quorker.cli.serving import load_working_app, serve, tell_ready, tell_waiting, until_stopped, work_text
+from quorker.cli.serving import (
+    load_working_app,
+    notify_ready,
+    report_waiting,
+    serve,
+    until_stopped,
+    work_text,
+)
 from quorker.cli.values import (
     AS_DURATION,
     LevelOption,
@@ -194,9 +201,9 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
             f"data {options.data_dir}, {work}{dashboard} (Ctrl-C stops)",
             flush=True,
         )
-        tell_ready()
+        notify_ready()
         await stop.wait()
-        tell_waiting(connection, options.shutdown_timeout)
+        report_waiting(connection, options.shutdown_timeout)
 
 
 def dashboard_of(options: NodeOptions) -> ServePages | None:

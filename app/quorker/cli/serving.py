@@ -94,7 +94,7 @@ async def _stop_at_eof(stop: trio.Event) -> None:
     stop.set()
 
 
-def tell_ready() -> None:
+def notify_ready() -> None:
     """Notify systemd that this process has started, for units with `Type=notify`."""
     path = os.environ.get("NOTIFY_SOCKET")
     if not path:
@@ -107,7 +107,7 @@ def tell_ready() -> None:
             logger.warning("cannot tell the service manager at NOTIFY_SOCKET=%s: %s", path, error)
 
 
-def tell_waiting(connection: OpenConnection, seconds: float) -> None:
+def report_waiting(connection: OpenConnection, seconds: float) -> None:
     """Report what the process waits for after the first signal."""
     if jobs := len(connection.running_tasks):
         wait = f"waiting up to {seconds:g} s"

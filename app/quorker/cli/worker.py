@@ -37,9 +37,9 @@ from quorker.cli.options import (
 from quorker.cli.serving import (
     keep_connecting,
     load_working_app,
+    notify_ready,
+    report_waiting,
     serve,
-    tell_ready,
-    tell_waiting,
     until_stopped,
     work_text,
 )
@@ -161,10 +161,10 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         nursery.start_soon(_print_when_connected, cast("Client", connection.connection), cluster, ready)
         if options.exit_when_empty:
             nursery.start_soon(_stop_when_empty, connection, plan.queues or app.task_queues, stop)
-        tell_ready()  # not when it is connected: members may start later
+        notify_ready()  # not when it is connected: members may start later
         await stop.wait()
         nursery.cancel_scope.cancel()
-        tell_waiting(connection, options.shutdown_timeout)
+        report_waiting(connection, options.shutdown_timeout)
 
 
 async def _stop_when_empty(opened: OpenConnection, queues: Sequence[str], stop: trio.Event) -> None:

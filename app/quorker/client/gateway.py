@@ -222,7 +222,7 @@ _is_sync_code: ContextVar[bool] = ContextVar("quorker_plain_code", default=False
 
 
 @contextmanager
-def plain_code() -> Generator[None]:
+def sync_code() -> Generator[None]:
     """Code in the block may stop the trio loop of this thread, because nothing else uses it."""
     before = _is_sync_code.set(True)
     try:

@@ -24,7 +24,7 @@ from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.client import open_client
 
 POLL_SECONDS: Final = 0.1
-LOOK_SECONDS: Final = 0.5
+CHECK_SECONDS: Final = 0.5
 SETTLE_MS: Final = 200  # an editor or a checkout writes several files
 LEADER_SECONDS: Final = 10.0
 SHUTDOWN_SECONDS: Final = 2  # for running jobs: the developer wants to see the new code
@@ -94,7 +94,7 @@ class DevServer:
         self._show = show
         self._changed: set[str] = set()
         self._change = trio.Event()
-        self._told_ended: set[int] = set()
+        self._reported_exits: set[int] = set()
         self._first_task = ""
 
     async def run(self) -> None:
@@ -130,7 +130,7 @@ class DevServer:
                 await self._restart_all()
             if self._members.running and not has_greeted:
                 has_greeted = True
-                self._greet()
+                self._print_banner()
                 nursery.start_soon(self._show, tuple(self._members.addresses.values()), self._say)
             await self._change.wait()
             changed, self._changed, self._change = self._changed, set(), trio.Event()
@@ -167,14 +167,14 @@ class DevServer:
             await _wait_leader(addresses[node])
 
     async def _restart(self, node: int) -> bool:
-        self._told_ended.add(node)  # this stop is expected
+        self._reported_exits.add(node)  # this stop is expected
         await self._members.stop_if_started(node)
         try:
             await self._members.start(node)
         except MemberNotStarted as error:
             self._say(f"dev: node {node} did not start (exit code {error.code}); waiting for the next change")
             return False
-        self._told_ended.discard(node)
+        self._reported_exits.discard(node)
         self._say(f"n{node} | {self._members[node].ready_line.rstrip()}")
         return True
 
@@ -182,8 +182,8 @@ class DevServer:
         while True:
             self._show_logs()
             for node in self._members.ended:
-                if node not in self._told_ended:
-                    self._told_ended.add(node)
+                if node not in self._reported_exits:
+                    self._reported_exits.add(node)
                     self._say(f"dev: node {node} stopped; it restarts with the next change")
             await trio.sleep(POLL_SECONDS)
 
@@ -192,7 +192,7 @@ class DevServer:
             if _CHATTER not in line:
                 self._say(f"n{node} | {line}")
 
-    def _greet(self) -> None:
+    def _print_banner(self) -> None:
         members = self._members
         (address, *_) = members.addresses.values()
         count = (
@@ -247,7 +247,7 @@ async def polled_changes(root: Path) -> AsyncGenerator[set[str]]:
     """Checks every file twice a second."""
     known = source_state(root)
     while True:
-        await trio.sleep(LOOK_SECONDS)
+        await trio.sleep(CHECK_SECONDS)
         state = source_state(root)
         changed = {path for path in known.keys() | state.keys() if known.get(path) != state.get(path)}
         known = state

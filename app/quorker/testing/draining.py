@@ -46,8 +46,8 @@ NAPS_MAX: Final = 1_000  # of one drain: enough for any work, too many for a loo
 
 @dataclass(frozen=True, slots=True)
 class DrainPlan:
-    """`attempts_max`: without a change of the clock. `until_lt`: let time pass up to this log time;
-    None lets none pass."""
+    """The limits of a drain. At most `attempts_max` attempts run while the clock stands still. Time
+    passes up to the log time `until_lt`, or not at all if that is None."""
 
     queues: tuple[str, ...]
     result_bytes_max: int
@@ -123,7 +123,8 @@ class Draining:
                 await self._sleep(server)
 
     def _let_one_more_in(self) -> bool:
-        """All running jobs wait, perhaps for one that is still in the queue."""
+        """Start one more job because all running jobs wait, perhaps for a job that is still queued.
+        Return whether one started."""
         queues = [self._memory.store.queues.get(name) for name in self._plan.queues]
         if self._slots == SLOTS_MAX or not any(queue is not None and queue.length for queue in queues):
             return False
@@ -165,8 +166,8 @@ class Draining:
         self._memory.advance(ms)
 
     def _ms_to_next_alarm(self) -> int | None:
-        """The time until the next alarm of the event loop or the store. If only the store has one,
-        it counts within a day: sessions always have alarms."""
+        """Return the time until the next alarm of the event loop or the store. If only the store
+        has one, it counts within a day: sessions always have alarms."""
         seconds = trio.lowlevel.current_statistics().seconds_to_next_deadline
         due = self._memory.next_due_lt()
         if math.isinf(seconds) and (due is None or due > self._patient_lt):
@@ -183,7 +184,7 @@ def _why_stuck(running: Sequence[JobGrant]) -> TestingStopped:
 
 
 class TestingStopped(QuorkerError):
-    """Jobs would run or wait forever."""
+    """Raised when the jobs of a test would run or wait forever."""
 
     __test__ = False
 
@@ -207,7 +208,7 @@ class InlineExecutor:
         self._attempts: Counter[str] = Counter()
 
     def start_anew(self) -> None:
-        """The clock has moved, so the attempts are no endless loop."""
+        """Reset the count of attempts. The clock has moved, so they are not an endless loop."""
         self._attempts.clear()
 
     async def run(self, task: RegisteredTask, job: GrantedJob, _run: Run | None) -> Done:

@@ -140,7 +140,7 @@ class MemoryGateway:
             return
         if current_job.get() is not None:
             raise JobPending(
-                f"job {request.job_id} has not finished, and in a test nothing else runs while a plain task does: "
+                f"job {request.job_id} has not finished, and in a test nothing else runs while a sync task does: "
                 f"it cannot wait for another job there"
             )
         raise JobPending(

@@ -24,7 +24,7 @@ from typing import Any, Final
 import sniffio
 import trio
 
-from quorker.client.gateway import plain_code
+from quorker.client.gateway import sync_code
 from quorker.worker.loops import AsyncioLoop, Start
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
@@ -39,7 +39,7 @@ def outside_of_loops() -> Generator[None]:
     asyncio._set_running_loop(None)
     sniffio.thread_local.name = None
     try:
-        with plain_code():
+        with sync_code():
             yield
     finally:
         sniffio.thread_local.name = library
@@ -154,7 +154,7 @@ class SteppedAsyncioLoop(AsyncioLoop):
     async def run(self, start: Start) -> Any:
         before = stepped_loop.set(self._stepped)
         try:
-            with plain_code():  # The task inherits this, and so quorker sees asyncio there.
+            with sync_code():  # The task inherits this, and so quorker sees asyncio there.
                 return await super().run(start)
         finally:
             stepped_loop.reset(before)

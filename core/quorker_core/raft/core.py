@@ -177,12 +177,12 @@ class Raft(RaftState):
             offered = f"{self.applied_index}..{self.applying_index}"
             self.fatal("entries are applied in order", f"applied {index}, offered {offered}")
             return
-        self._release_apply_room(index)
+        self._release_apply_budget(index)
         membership.on_applied(self, index)
         if self.installing is not None and index >= self.installing.index:
             self.installing = None
 
-    def _release_apply_room(self, index: int) -> None:
+    def _release_apply_budget(self, index: int) -> None:
         if limit := self.config.max_committed_bytes_per_apply:
             done = self.log.entries(self.applied_index + 1, index + 1)
             self.applying_bytes = max(0, self.applying_bytes - entries_bytes(done))
@@ -224,7 +224,7 @@ class Raft(RaftState):
     # What is to be done
 
     @property
-    def has_news(self) -> bool:
+    def needs_drain(self) -> bool:
         """Return whether a drain may be needed. It is not if a response has left a leader with
         nothing to send or apply."""
         leader = self.acting_as

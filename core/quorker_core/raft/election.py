@@ -104,7 +104,7 @@ def campaign(raft: RaftState, kind: Campaign) -> None:
     if isinstance(raft.acting_as, Leader) or not _is_promotable(raft):
         return
     if not membership.has_unapplied_change(raft):
-        _ask_for_votes(raft, kind)
+        _request_votes(raft, kind)
 
 
 def _is_promotable(raft: RaftState) -> bool:
@@ -114,7 +114,7 @@ def _is_promotable(raft: RaftState) -> bool:
     return raft.installing is None and not raft.disk_stalled and raft.rejoining is None
 
 
-def _ask_for_votes(raft: RaftState, kind: Campaign) -> None:
+def _request_votes(raft: RaftState, kind: Campaign) -> None:
     is_pre_vote = kind is Campaign.PRE_ELECTION
     if is_pre_vote:
         raft.become_pre_candidate()
@@ -149,7 +149,7 @@ def _count_vote(raft: RaftState, acting: PreCandidate | Candidate, voter: NodeId
     if result is VoteResult.LOST:
         raft.become_follower(raft.term, NOBODY)
     elif result is VoteResult.WON and isinstance(acting, PreCandidate):
-        _ask_for_votes(raft, Campaign.ELECTION)
+        _request_votes(raft, Campaign.ELECTION)
     elif result is VoteResult.WON:
         _take_the_lead(raft)
 
@@ -167,7 +167,7 @@ def admit_higher_term(raft: RaftState, message: Message) -> bool:
     """Handle the term of a message from a later term. Return False if the message must be ignored
     because we still have a leader (§6, §9.6)."""
     if isinstance(message, RequestVote):
-        if not message.transfer and _hears_leader(raft):
+        if not message.transfer and _has_live_leader(raft):
             return False
         if message.pre_vote:
             return True
@@ -178,7 +178,7 @@ def admit_higher_term(raft: RaftState, message: Message) -> bool:
     return True
 
 
-def _hears_leader(raft: RaftState) -> bool:
+def _has_live_leader(raft: RaftState) -> bool:
     """Return whether a leader contacted us within an election timeout, or may have before a
     restart."""
     elapsed = raft.now - raft.timer_base
@@ -191,7 +191,7 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
     """Answer a message from an earlier term with our term, so that a stale leader steps down."""
     config = raft.config
     if isinstance(message, (AppendEntries, Heartbeat)):
-        if config.check_quorum or config.pre_vote or not _would_ask(raft, message.sender):
+        if config.check_quorum or config.pre_vote or not _would_request_vote(raft, message.sender):
             life = raft.rejoin_name
             raft.hold(
                 AppendResponse(
@@ -206,7 +206,7 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
             raft.hold(answer)
 
 
-def _would_ask(raft: RaftState, peer: NodeId) -> bool:
+def _would_request_vote(raft: RaftState, peer: NodeId) -> bool:
     """Return whether our next request for votes goes to `peer`, and so tells it our term."""
     return _is_promotable(raft) and peer in raft.configuration.voters
 

@@ -17,7 +17,7 @@ def request(raft: RaftState, context: int) -> None:
     """Begin a linearizable read for this member."""
     acting = raft.acting_as
     if isinstance(acting, Leader):
-        ask(raft, acting, ReadRequest(raft.node_id, context))
+        enqueue(raft, acting, ReadRequest(raft.node_id, context))
     elif isinstance(acting, Follower) and acting.leader != NOBODY:
         _forward(raft, acting, context)
     else:
@@ -27,7 +27,7 @@ def request(raft: RaftState, context: int) -> None:
 # The leader
 
 
-def ask(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
+def enqueue(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
     """Confirm a read, once this term has committed an entry: until then our index may be old."""
     if not raft.has_own_term_commit:
         leader.queued_reads.append(read)
@@ -38,10 +38,10 @@ def ask(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
         leader.reads.is_due = True
 
 
-def ask_once(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
+def enqueue_once(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
     """Confirm a read whose sender repeats it until it is answered."""
     if read not in leader.queued_reads and all(read != waiting for _, waiting in leader.reads.waiting):
-        ask(raft, leader, read)
+        enqueue(raft, leader, read)
 
 
 def release_queued(raft: RaftState, leader: Leader) -> None:
@@ -49,7 +49,7 @@ def release_queued(raft: RaftState, leader: Leader) -> None:
     if leader.queued_reads and raft.has_own_term_commit:
         queued, leader.queued_reads = leader.queued_reads, []
         for read in queued:
-            ask(raft, leader, read)
+            enqueue(raft, leader, read)
 
 
 def start_round(raft: RaftState, leader: Leader) -> int:
@@ -93,7 +93,7 @@ def _answer(raft: RaftState, read: ReadRequest, index: int) -> None:
 
 def on_forward_read(raft: RaftState, message: ForwardRead) -> None:
     if isinstance(raft.acting_as, Leader):
-        ask(raft, raft.acting_as, ReadRequest(message.sender, message.context))
+        enqueue(raft, raft.acting_as, ReadRequest(message.sender, message.context))
 
 
 # The follower

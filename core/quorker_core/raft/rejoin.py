@@ -65,15 +65,15 @@ def believable_commit(raft: RaftState, commit_index: int) -> int:
     return min(commit_index, waits.verified if waits.verified_term == raft.term else 0)
 
 
-def ask(raft: RaftState) -> None:
+def send_requests(raft: RaftState) -> None:
     """Ask the leader for its commit index and, if our term may be lost, all peers for theirs."""
     waits = raft.rejoining
     if waits is None or waits.is_over:
         return
-    asked = {raft.leader: True} if waits.target_term != raft.term else dict[NodeId, bool]()
+    requested = {raft.leader: True} if waits.target_term != raft.term else dict[NodeId, bool]()
     if waits.forgotten is DataLoss.HARD_STATE:
-        asked |= {peer: True for peer in raft.peers if peer not in waits.heard}
-    for peer in asked:
+        requested |= {peer: True for peer in raft.peers if peer not in waits.peer_terms}
+    for peer in requested:
         raft.send(RejoinRequest(raft.node_id, peer, 0, waits.name, raft.log.last_index))
 
 
@@ -84,7 +84,7 @@ def on_response(raft: RaftState, message: RejoinResponse) -> None:
         return
     if message.term > raft.term:
         raft.become_follower(message.term, NOBODY)
-    waits.heard[message.sender] = message.term
+    waits.peer_terms[message.sender] = message.term
     if message.index and message.term == raft.term:
         waits.target_term, waits.target_index = message.term, message.index
 
@@ -107,7 +107,7 @@ def _is_complete(raft: RaftState, waits: Rejoining) -> bool:
         return False
     if min(raft.applied_index, raft.lane.stable) < waits.target_index:
         return False
-    return waits.forgotten is not DataLoss.HARD_STATE or all(peer in waits.heard for peer in raft.peers)
+    return waits.forgotten is not DataLoss.HARD_STATE or all(peer in waits.peer_terms for peer in raft.peers)
 
 
 # The others
@@ -123,7 +123,7 @@ def on_request(raft: RaftState, message: RejoinRequest) -> None:
         if message.last_index < known.remembered:
             raft.effects.append(DiskWentBack(message.sender, known.remembered, message.last_index))
         known.remembered = 0
-        reads.ask_once(raft, leader, ReadRequest(message.sender, message.rejoin, rejoins=True))
+        reads.enqueue_once(raft, leader, ReadRequest(message.sender, message.rejoin, rejoins=True))
 
 
 def start_anew(raft: RaftState, known: Progress, peer: NodeId, name: int) -> Progress:

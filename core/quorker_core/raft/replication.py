@@ -315,7 +315,7 @@ def on_heartbeat(raft: RaftState, message: Heartbeat) -> None:
     )
     reads.resend_forwarded(raft)
     if raft.rejoining is not None:
-        rejoin.ask(raft)
+        rejoin.send_requests(raft)
 
 
 # Everyone applies
@@ -331,8 +331,8 @@ def flush_applies(raft: RaftState) -> None:
     if high <= raft.applying_index:
         return
     limit = raft.config.max_committed_bytes_per_apply
-    room = limit - raft.applying_bytes if limit else None
-    entries = raft.log.entries(raft.applying_index + 1, high + 1, room)
+    capacity = limit - raft.applying_bytes if limit else None
+    entries = raft.log.entries(raft.applying_index + 1, high + 1, capacity)
     raft.effects.append(Apply(entries))
     raft.applying_index = entries[-1].index
     if limit:

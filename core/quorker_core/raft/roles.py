@@ -111,7 +111,7 @@ RoleRecord: TypeAlias = Follower | PreCandidate | Candidate | Leader
 class Rejoining:
     """Why a member has no vote, and what it waits for. `name`: its rejoin id, in all responses.
 
-    `heard`: the terms that peers have sent. `target_term`, `target_index`: the commit index that
+    `peer_terms`: the terms that peers sent. `target_term`, `target_index`: the commit index that
     the confirmed leader of that term has named; 0 before. `verified_term`, `verified`: up to here
     the log equals that of the leader of that term. `is_over`: nothing is missing, but the disk has
     not recorded it yet.
@@ -119,7 +119,7 @@ class Rejoining:
 
     forgotten: DataLoss
     name: int
-    heard: dict[NodeId, int] = field(default_factory=dict[NodeId, int])
+    peer_terms: dict[NodeId, int] = field(default_factory=dict[NodeId, int])
     target_term: int = 0
     target_index: int = 0
     verified_term: int = 0

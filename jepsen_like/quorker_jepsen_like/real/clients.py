@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_jepsen_like.histories import Kind, Line
-from quorker_jepsen_like.kill_single import Asked
+from quorker_jepsen_like.kill_single import CallOutcomes
 from quorker_jepsen_like.links import Links
 from quorker_jepsen_like.real.case import Pace
 from quorker_jepsen_like.recorded_tasks import recorded_app
@@ -99,7 +99,7 @@ class Client:
 class Record:
     """Calls and answers of all clients. In `lines` each call is a process of its own."""
 
-    asked: Asked = field(default_factory=Asked)
+    asked: CallOutcomes = field(default_factory=CallOutcomes)
     lines: list[Line] = field(default_factory=list[Line])
     requeued: Counter[str] = field(default_factory=Counter[str])
     _numbers: count[int] = field(default_factory=lambda: count(1))
@@ -198,20 +198,20 @@ class Workload:
         self, known_jobs: list[str], connection: Connection, amount: int, patience: float
     ) -> None:
         """Enqueues `amount` jobs in one command."""
-        asked = self.record.asked
+        requested = self.record.asked
         numbers = [self.record.number() for _ in range(amount)]
-        asked.unknown.update(numbers)  # until an answer comes
+        requested.unknown.update(numbers)  # until an answer comes
         jobs = tuple(self._new_job(number) for number in numbers)
         try:
             ids = await connection.submit(EnqueueJobs(jobs), timeout=patience)
         except Unknown:
             return
         except NotApplied:
-            asked.refused.update(numbers)
+            requested.refused.update(numbers)
         else:
-            asked.acknowledged.update(zip(ids, numbers, strict=True))
+            requested.acknowledged.update(zip(ids, numbers, strict=True))
             known_jobs.extend(ids)
-        asked.unknown.difference_update(numbers)
+        requested.unknown.difference_update(numbers)
 
     def _new_job(self, number: int) -> NewJob:
         jobs = self._case.jobs
@@ -242,8 +242,8 @@ class Workload:
 
         async def read() -> str:
             with trio.move_on_after(PATIENCE_SECONDS):
-                asked = {"key": key, "field": FIELD}
-                answer = await connection.query("hash_value", asked, consistency="linearizable")
+                requested = {"key": key, "field": FIELD}
+                answer = await connection.query("hash_value", requested, consistency="linearizable")
                 return answer.value or ""
             raise NotApplied("no answer")
 

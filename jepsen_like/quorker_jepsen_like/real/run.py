@@ -75,13 +75,13 @@ def judge(
     by_job: dict[str, list[Execution]] = {}
     for execution in executions:
         by_job.setdefault(execution.job_id, []).append(execution)
-    asked = record.asked
-    doubled, ghosts = judge_calls(asked, records)
+    requested = record.asked
+    doubled, ghosts = judge_calls(requested, records)
     return RealVerdict(
-        acknowledged=len(asked.acknowledged),
-        unknown=len(asked.unknown),
-        refused=len(asked.refused),
-        lost=sum(is_lost(records.get(job), by_job.get(job, [])) for job in asked.acknowledged),
+        acknowledged=len(requested.acknowledged),
+        unknown=len(requested.unknown),
+        refused=len(requested.refused),
+        lost=sum(is_lost(records.get(job), by_job.get(job, [])) for job in requested.acknowledged),
         stuck=sum(is_stuck(records.get(job)) for job in records),
         completed_twice=sum(
             completions(details) > 1 + record.requeued[job] for job, details in records.items()

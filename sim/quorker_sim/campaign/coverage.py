@@ -118,7 +118,7 @@ WITH_UPGRADES: Final = {
     "lateness judged after clocks were wrong": "clocks were wrong for good, and are right again",
     "older version refused by its disk": "a member cannot be taken back, because its disk needs the new level",
 }
-PLACES: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] = (
+SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] = (
     (ANYWHERE, lambda _: True),
     (WITHOUT_JOBS, lambda profile: not profile.jobs),
     (WITH_JOBS, lambda profile: profile.jobs),
@@ -132,7 +132,7 @@ PLACES: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] =
     (WITH_UPGRADES, lambda profile: profile.upgrades),
 )
 """Situations with descriptions, and the profiles that can reach them."""
-SITUATIONS: Final = {name: text for group, _ in PLACES for name, text in group.items()}
+SITUATIONS: Final = {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()}
 OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk damaged", "disk has space again", "disk nearly full",
     "found no room", "full leader handed over",
@@ -155,7 +155,7 @@ def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
     """Return what a campaign over these profiles must reach, with descriptions."""
     chosen = [PROFILES[name] for name in profiles]
     wanted: dict[str, str] = {}
-    for group, is_possible in PLACES:
+    for group, is_possible in SITUATION_GROUPS:
         if any(map(is_possible, chosen)):
             wanted |= group
     return wanted

@@ -32,7 +32,7 @@ PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, ms
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Interpreter:
     """An interpreter and a hash seed with which cases run. `setup` is a statement to run first,
     with which tests plant a difference."""
 
@@ -79,7 +79,7 @@ class _Listening(Trace):
         super().record(at_ns, what, node, a, b)
 
 
-def check(cases: Mapping[str, Case], places: Sequence[Place]) -> list[Difference]:
+def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Difference]:
     """Return how runs in the first interpreter differ from runs in the others. `cases` maps names
     to cases.
 
@@ -89,10 +89,10 @@ def check(cases: Mapping[str, Case], places: Sequence[Place]) -> list[Difference
     tokens = [token_of(case) for case in cases.values()]
     runs = ask(wanted, {"cases": tokens})
     differences: list[Difference] = []
-    for place in places[1:]:
-        others = ask(place, {"cases": tokens})
+    for interpreter in places[1:]:
+        others = ask(interpreter, {"cases": tokens})
         differences.extend(
-            _first_difference((name, token), (wanted, place), (one, other))
+            _first_difference((name, token), (wanted, interpreter), (one, other))
             for name, token, one, other in zip(cases, tokens, runs, others, strict=True)
             if one != other
         )
@@ -113,10 +113,13 @@ def interpreters() -> list[str]:
     return list(found.values())
 
 
-def everywhere() -> list[Place]:
+def everywhere() -> list[Interpreter]:
     """Return this interpreter with each hash seed, and each other one once."""
     mine, *others = interpreters()
-    return [*(Place(mine, seed) for seed in HASH_SEEDS), *(Place(other, HASH_SEEDS[-1]) for other in others)]
+    return [
+        *(Interpreter(mine, seed) for seed in HASH_SEEDS),
+        *(Interpreter(other, HASH_SEEDS[-1]) for other in others),
+    ]
 
 
 def _candidates(version: str) -> Iterator[str]:
@@ -151,7 +154,7 @@ def _environment(hash_seed: str) -> dict[str, str]:
 # ---------------------------------------------------------------------- child processes
 
 
-def ask(place: Place, question: dict[str, Any], answer: str = CHILD) -> Any:
+def ask(place: Interpreter, question: dict[str, Any], answer: str = CHILD) -> Any:
     """Sends `question` to a child process as JSON and returns its answer. `answer`: what the child
     runs."""
     child = subprocess.run(
@@ -192,7 +195,7 @@ def _left_behind(case: Case) -> dict[str, Any]:
 
 
 def _first_difference(
-    case: tuple[str, str], places: tuple[Place, Place], runs: tuple[Any, Any]
+    case: tuple[str, str], places: tuple[Interpreter, Interpreter], runs: tuple[Any, Any]
 ) -> Difference:
     pairs = zip(runs[0]["checkpoints"], runs[1]["checkpoints"], strict=False)
     equal = 0
@@ -202,9 +205,9 @@ def _first_difference(
         equal += 1
     first = equal * CHECKPOINT_EVENTS
     question = {"case": case[1], "stretch": [first, first + 2 * CHECKPOINT_EVENTS]}
-    told = [ask(place, question) for place in places]
+    answers = [ask(interpreter, question) for interpreter in places]
     at = 0
-    while at < min(map(len, told)) and told[0][at] == told[1][at]:
+    while at < min(map(len, answers)) and answers[0][at] == answers[1][at]:
         at += 1
-    events = [events[at] if at < len(events) else "(the run is over)" for events in told]
+    events = [events[at] if at < len(events) else "(the run is over)" for events in answers]
     return Difference(case[0], (places[0].name, places[1].name), first + at, (events[0], events[1]))

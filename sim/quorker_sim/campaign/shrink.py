@@ -152,9 +152,10 @@ class _Shrinker:
         """Makes what is left shorter, earlier and milder."""
         reseeds = min(FINE_RESEEDS, self.reseeds)
         for name, ways in ITEMS.items():
-            for place, item in enumerate(getattr(self.case, name)):
+            for position, item in enumerate(getattr(self.case, name)):
                 self._first_of(
-                    ((_put(self.case, name, place, smaller), what) for smaller, what in ways(item)), reseeds
+                    ((_put(self.case, name, position, smaller), what) for smaller, what in ways(item)),
+                    reseeds,
                 )
         for knob in _unusual_knobs(self.case):
             self._first_of(_milder(self.case, *knob), reseeds)
@@ -252,7 +253,8 @@ def size_of(case: Case) -> tuple[int, ...]:
         len(knobs) + sum(clock != ClockKnobs() for clock in case.clocks),
         sum(map(_weight, [*(fault.for_ns for fault in case.plan), *(trap.for_ns for trap in case.traps)])),
         sum(trap.nth for trap in case.traps),
-        sum(abs(fault.amount).bit_length() for fault in case.plan) + sum(op != _plain(op) for op in case.ops),
+        sum(abs(fault.amount).bit_length() for fault in case.plan)
+        + sum(op != _with_defaults(op) for op in case.ops),
         sum(measured) + sum(wrong),
         case.chaos_ns,
         sum(op.at_ns % MS > 0 for op in case.ops),
@@ -265,7 +267,7 @@ def _weight(ns: int) -> int:
     return 2 * ms.bit_length() + (ms & (ms - 1) > 0)
 
 
-def _plain(op: Op) -> Op:
+def _with_defaults(op: Op) -> Op:
     """Return the operation with default options. The choice of a voter to remove is kept."""
     return Op(op.at_ns, op.kind, op.node, replaces=op.replaces)
 
@@ -304,7 +306,7 @@ def _smaller_trap(trap: Trap) -> Candidates[Trap]:
 
 def _smaller_op(op: Op) -> Candidates[Op]:
     """Yield the operation with default options, and at a whole millisecond."""
-    yield _plain(op), f"a plain {op.kind}"
+    yield _with_defaults(op), f"a plain {op.kind}"
     yield replace(op, at_ns=op.at_ns - op.at_ns % MS), f"{op.kind} at {op.at_ns // MS} ms"
 
 
@@ -438,10 +440,12 @@ def _put(case: Case, name: str, place: int, item: object) -> Case:
 
 def describe(case: Case) -> str:
     """Return what is left of a case, in one line."""
-    return ", ".join([*map(_told, case.plan), *map(_told, case.traps), f"{len(case.ops)} operations"])
+    return ", ".join(
+        [*map(_description, case.plan), *map(_description, case.traps), f"{len(case.ops)} operations"]
+    )
 
 
-def _told(what: Fault | Trap) -> str:
+def _description(what: Fault | Trap) -> str:
     lasts = f"for {what.for_ns / MS:g} ms"
     if isinstance(what, Trap):
         return f"a crash at {what.point} number {what.nth} {lasts}"

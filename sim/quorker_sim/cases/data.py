@@ -17,8 +17,8 @@ from typing import Any, Final, TypeAlias, TypeVar, cast, get_args, get_origin, g
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import DRAW_MAX, ClockKnobs, JobsKnobs, Op, OpKind
-from quorker_sim.cases.dealt import FORMER_KEYS, dealt, parts_of
 from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.numbered_ops import FORMER_KEYS, op_from_number, parts_of
 from quorker_sim.cases.units import (
     CHANCE,
     FRACTION,
@@ -93,10 +93,10 @@ def to_table(item: Any, form: bool = READABLE) -> Table:
     """Return the object as a table, without default values."""
     kind = getattr(item, "kind", None)
     slots = _slots_for(item.__class__, kind, form)
-    said = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
-    if isinstance(item, Op) and said[-1].default is MISSING and said[-1] is not slots[-1]:
-        said.append(slots[-1])  # an operation without such a key would be number 1
-    table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in said}
+    given = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
+    if isinstance(item, Op) and given[-1].default is MISSING and given[-1] is not slots[-1]:
+        given.append(slots[-1])  # an operation without such a key would be number 1
+    table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):
         table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}
     return table
@@ -154,7 +154,7 @@ def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
     number = _read_number(WHOLE, 1 if amount is None else amount, f"{where}.amount")
     if not 0 <= number <= DRAW_MAX:
         raise InvalidInput(f"{where}.amount: {number} must be from 0 to {DRAW_MAX}")
-    said = to_table(dealt(0, kind, 0, number), form)
+    said = to_table(op_from_number(0, kind, 0, number), form)
     return {**{key: value for key, value in said.items() if key in own}, **given}
 
 

@@ -26,13 +26,12 @@ from quorker_sim.cases.case import (
     Trap,
     by_time,
 )
-from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion_bursts import in_bursts
 from quorker_sim.cases.expansion_clients import (
     OF_LEADERS,
-    asking_for_everything,
-    asking_for_more,
     using_level_5,
+    with_every_operation,
+    with_more_operations,
 )
 from quorker_sim.cases.expansion_faults import (
     draw_fault,
@@ -45,6 +44,7 @@ from quorker_sim.cases.expansion_faults import (
     with_wrong_hosts,
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.oracles.steady import obstacle
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION, Stream
@@ -193,8 +193,8 @@ def _with_ops(case: Case, profile: Profile) -> Case:
     ops = _of_clients(Stream(case.seed, "client ops"), profile, case.jobs.clients, case.chaos_ns)
     if case.spares:
         ops = by_time((*ops, *_churn(Stream(case.seed, "churn beside jobs"), profile, case)))
-    case = asking_for_more(replace(case, ops=ops), profile.ops_max)
-    return _with_new_members(asking_for_everything(case) if profile.mixed else case)
+    case = with_more_operations(replace(case, ops=ops), profile.ops_max)
+    return _with_new_members(with_every_operation(case) if profile.mixed else case)
 
 
 def _with_new_members(case: Case) -> Case:
@@ -210,7 +210,7 @@ def _with_new_members(case: Case) -> Case:
 def _churn(draw: Stream, profile: Profile, case: Case) -> list[Op]:
     nodes = len(case.nodes)
     return [
-        dealt(
+        op_from_number(
             draw.below(case.chaos_ns), draw.choice(CHURNING), draw.between(1, nodes), draw.between(1, nodes)
         )
         for _ in range(draw.between(1, max(2, profile.ops_max // 4)))
@@ -223,7 +223,7 @@ def _of_members(draw: Stream, profile: Profile, case: Case) -> list[Op]:
     for _ in range(draw.between(profile.ops_max // 4, profile.ops_max)):
         kind = OpKind.READ if draw.chance(reads_ppm) else OpKind.PROPOSE
         node = 0 if draw.chance(MILLION // 2) else draw.between(1, len(case.nodes))
-        ops.append(dealt(draw.below(case.chaos_ns), kind, node, draw.choice((1, 1, 1, 4))))
+        ops.append(op_from_number(draw.below(case.chaos_ns), kind, node, draw.choice((1, 1, 1, 4))))
     return ops + _churn(draw, profile, case) if case.spares else ops
 
 
@@ -231,7 +231,9 @@ def _of_clients(draw: Stream, profile: Profile, clients: int, chaos_ns: int) -> 
     count = draw.between(profile.ops_max // 4, profile.ops_max)
     kinds = [OpKind.ENQUEUE, *draw.sample(OF_WORK, 4)]
     return by_time(
-        dealt(draw.below(chaos_ns), draw.choice(kinds), draw.between(1, clients), draw.between(0, 1 << 16))
+        op_from_number(
+            draw.below(chaos_ns), draw.choice(kinds), draw.between(1, clients), draw.between(0, 1 << 16)
+        )
         for _ in range(count)
     )
 

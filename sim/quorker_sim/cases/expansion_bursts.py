@@ -12,9 +12,9 @@ from typing import Final
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, at_level, by_time
-from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.limits import OF_MEMBERSHIP
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
@@ -62,25 +62,28 @@ def _gathered(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
     return replace(case, ops=tuple(ops), jobs=replace(jobs, work_ms=min(jobs.work_ms, WORK_MS_MAX)))
 
 
-def _asked(draw: Stream, case: Case, kinds: tuple[OpKind, ...], count: int) -> list[Op]:
+def _draw_ops(draw: Stream, case: Case, kinds: tuple[OpKind, ...], count: int) -> list[Op]:
     clients = (case.jobs or JobsKnobs()).clients
-    return [dealt(0, draw.choice(kinds), draw.between(1, clients), draw.below(WORD)) for _ in range(count)]
+    return [
+        op_from_number(0, draw.choice(kinds), draw.between(1, clients), draw.below(WORD))
+        for _ in range(count)
+    ]
 
 
 def _contending(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
     """Let all clients request one lock at once, and let many enqueue with the same unique key."""
     at_ns, clients = draw.between(_first_leader_ns(case), case.chaos_ns), range(1, jobs.clients + 1)
     locks = [Op(at_ns, K.LOCK, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
-    unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _asked(draw, case, (K.ENQUEUE,), 6)]
+    unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _draw_ops(draw, case, (K.ENQUEUE,), 6)]
     return replace(case, ops=(*case.ops, *locks, *unique))
 
 
 def _mixing_up(draw: Stream, case: Case, _: JobsKnobs) -> Case:
-    return replace(case, ops=(*case.ops, *_asked(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10)))
+    return replace(case, ops=(*case.ops, *_draw_ops(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10)))
 
 
 def _spreading(draw: Stream, case: Case, _: JobsKnobs) -> Case:
-    return replace(case, ops=(*case.ops, *_asked(draw, case, (K.SPREAD,), 1)))
+    return replace(case, ops=(*case.ops, *_draw_ops(draw, case, (K.SPREAD,), 1)))
 
 
 def _reading_behind(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
@@ -88,9 +91,11 @@ def _reading_behind(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
     writes."""
     at_ns = draw.between(_first_leader_ns(case), case.chaos_ns * 3 // 4)
     for_ns = draw.between(case.chaos_ns // 16, case.chaos_ns // 4)
-    write = dealt(at_ns + MS, K.COLLECT, 2, draw.below(WORD))
+    write = op_from_number(at_ns + MS, K.COLLECT, 2, draw.below(WORD))
     reads = [
-        dealt(at_ns + draw.below(for_ns), draw.choice((K.READ_LINEAR, K.READ_LOCAL)), 1, draw.below(WORD))
+        op_from_number(
+            at_ns + draw.below(for_ns), draw.choice((K.READ_LINEAR, K.READ_LOCAL)), 1, draw.below(WORD)
+        )
         for _ in range(6)
     ]
     case = replace(case, ops=(*case.ops, write, *reads), jobs=replace(jobs, colocated=max(1, jobs.colocated)))
@@ -120,7 +125,9 @@ def _at_older_level(draw: Stream, case: Case, _: JobsKnobs) -> Case:
 def _in_small_store(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
     limits = {"max_jobs": draw.log_uniform(3, 30), "max_locks": draw.between(1, 2)}
     jobs = replace(jobs, least_retention_ms=draw.choice((0, 0, 200)), **limits)
-    return replace(case, jobs=jobs, ops=(*case.ops, *_asked(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8)))
+    return replace(
+        case, jobs=jobs, ops=(*case.ops, *_draw_ops(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8))
+    )
 
 
 def _in_small_chunks(draw: Stream, case: Case, _: JobsKnobs) -> Case:

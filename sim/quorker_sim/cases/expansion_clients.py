@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
-from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
@@ -29,14 +29,14 @@ OF_WORKERS: Final = (K.JOURNAL, K.JOURNAL, K.DIVIDE, K.PAUSE_SERVER)
 SECOND_THOUGHTS: Final = (K.STRANGE, K.CANCEL_FETCH, K.CANCEL_LOCK, K.CANCEL_LOCK)
 
 
-def asking_for_more(case: Case, ops_max: int) -> Case:
+def with_more_operations(case: Case, ops_max: int) -> Case:
     """Adds operations, each kind in a share of the runs."""
     assert case.jobs is not None
     few, seed = max(5, ops_max // 3), case.seed
     draw = Stream(seed, "asks, further")
     if draw.chance(700_000):
         some = draw.sample(FURTHER, draw.between(2, 5))
-        case = _with_ops(case, _asked(draw, case, some, draw.between(ops_max // 4, ops_max)))
+        case = _with_ops(case, _draw_ops(draw, case, some, draw.between(ops_max // 4, ops_max)))
     case = _by_storage_api(case)
     if (draw := Stream(seed, "room at the leader")).chance(100_000):
         case = _with_jobs(case, pending_groups=draw.between(1, 4))
@@ -50,7 +50,7 @@ def asking_for_more(case: Case, ops_max: int) -> Case:
         ("plain jobs", 400_000, (K.SEND, K.EDIT), 4, 12),
     ):
         if (draw := Stream(seed, f"asks, {purpose}")).chance(share_ppm):
-            case = _with_ops(case, _asked(draw, case, kinds, draw.between(fewest, most)))
+            case = _with_ops(case, _draw_ops(draw, case, kinds, draw.between(fewest, most)))
     return _under_limits(case)
 
 
@@ -63,13 +63,13 @@ def _with_jobs(case: Case, **knobs: int) -> Case:
     return replace(case, jobs=replace(case.jobs, **knobs))
 
 
-def _asked(draw: Stream, case: Case, kinds: Sequence[OpKind], count: int) -> list[Op]:
+def _draw_ops(draw: Stream, case: Case, kinds: Sequence[OpKind], count: int) -> list[Op]:
     """Draw `count` operations of these kinds. Recurring jobs are declared early enough to fire."""
     assert case.jobs is not None
     recurs = len(kinds) == 1
     latest_ns = case.chaos_ns * 3 // 4 if recurs else case.chaos_ns
     return [
-        dealt(
+        op_from_number(
             draw.below(latest_ns),
             kinds[0] if recurs else draw.choice(kinds),
             draw.between(1, case.jobs.clients),
@@ -86,7 +86,7 @@ def _by_storage_api(case: Case) -> Case:
         return case
     share_ppm, kinds = draw.between(100_000, 500_000), draw.sample(BY_STORAGE_API, draw.between(2, 5))
     ops = [
-        dealt(op.at_ns, draw.choice(kinds), op.node, draw.below(WORD))
+        op_from_number(op.at_ns, draw.choice(kinds), op.node, draw.below(WORD))
         if op.kind not in OF_LEADERS and draw.chance(share_ppm)
         else op
         for op in case.ops
@@ -101,7 +101,7 @@ def _under_limits(case: Case) -> Case:
         return case
     share_ppm = draw.between(300_000, 900_000)
     ops = [
-        dealt(op.at_ns, K.LIMITED, op.node, draw.below(WORD))
+        op_from_number(op.at_ns, K.LIMITED, op.node, draw.below(WORD))
         if op.kind is K.ENQUEUE and draw.chance(share_ppm)
         else op
         for op in case.ops
@@ -127,7 +127,7 @@ STRIKES: Final = (
 SAME_KEY: Final = 4  # pairs of jobs with one unique key
 
 
-def asking_for_everything(case: Case) -> Case:
+def with_every_operation(case: Case) -> Case:
     """Replace the clients' operations by all of `DECK`, and add one fault of each kind in
     `STRIKES`.
 
@@ -137,20 +137,20 @@ def asking_for_everything(case: Case) -> Case:
     draw, clients, chaos_ns = Stream(case.seed, "everything"), case.jobs.clients, case.chaos_ns
     ops = [op for op in case.ops if op.kind in OF_LEADERS]
     ops += [
-        dealt(draw.below(chaos_ns), kind, draw.between(1, clients), draw.below(2 * WORD))
+        op_from_number(draw.below(chaos_ns), kind, draw.between(1, clients), draw.below(2 * WORD))
         for kind, count in DECK.items()
         for _ in range(count)
     ]
     for name in ("tick", "tock"):
         number = draw.below(2 * WORD)
-        declared = dealt(draw.below(chaos_ns // 8), K.RECUR, draw.between(1, clients), number)
+        declared = op_from_number(draw.below(chaos_ns // 8), K.RECUR, draw.between(1, clients), number)
         ops.append(replace(declared, name=name, act="every"))
     for _ in range(SAME_KEY):
         at_ns, number = draw.below(chaos_ns), draw.below(2 * WORD)
         for later_ns in (0, draw.below(50 * MS)):
-            wish = dealt(at_ns + later_ns, K.ENQUEUE, draw.between(1, clients), number)
-            ops.append(replace(wish, unique=True))
-    killer = dealt(draw.below(chaos_ns), K.ENQUEUE, draw.between(1, clients))
+            lock_request = op_from_number(at_ns + later_ns, K.ENQUEUE, draw.between(1, clients), number)
+            ops.append(replace(lock_request, unique=True))
+    killer = op_from_number(draw.below(chaos_ns), K.ENQUEUE, draw.between(1, clients))
     paused_ns, queue = draw.below(chaos_ns // 2), ("default", "other")[draw.below(2)]
     resumed_ns = paused_ns + draw.below(chaos_ns // 2)
     ops += [
@@ -192,4 +192,4 @@ def using_level_5(case: Case) -> Case:
     operator = Stream(case.seed, "operator")
     if not operator.chance(250_000):
         return case
-    return _with_ops(case, _asked(operator, case, (K.ADMINISTER,), operator.between(4, 16)))
+    return _with_ops(case, _draw_ops(operator, case, (K.ADMINISTER,), operator.between(4, 16)))

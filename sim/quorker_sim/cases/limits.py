@@ -17,7 +17,7 @@ from quorker_sim.oracles.steady import obstacle
 from quorker_sim.world.kernel import MS
 
 SECTOR_BYTES: Final = 512
-ELECTIONS_IN_CALM: Final = 5  # votes can split, and members have to catch up
+ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up
 AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this late
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
@@ -90,9 +90,9 @@ def _of_size(case: Case) -> Iterator[str]:
 def _of_knobs(case: Case) -> Iterator[str]:
     """Yield a message for each pair of knobs whose values contradict each other."""
     raft, disk, jobs = case.raft, case.disk, case.jobs
-    if case.calm_ns < (needed_ns := ELECTIONS_IN_CALM * raft.election_ms * MS):
-        calm, election, needed = map(duration_text, (case.calm_ns, raft.election_ms * MS, needed_ns))
-        yield f"calm: {calm} is too short to elect a leader; raft.election = {election} needs {needed}"
+    if case.calm_ns < (needed_ns := ELECTIONS_IN_RECOVERY * raft.election_ms * MS):
+        recovery, election, needed = map(duration_text, (case.calm_ns, raft.election_ms * MS, needed_ns))
+        yield f"calm: {recovery} is too short to elect a leader; raft.election = {election} needs {needed}"
     if raft.heartbeat_ms >= raft.election_ms:
         yield f"raft.heartbeat: {raft.heartbeat_ms}ms must be below raft.election, {raft.election_ms}ms"
     if disk.segment_bytes % SECTOR_BYTES:
@@ -134,13 +134,13 @@ def _of_op(op: Op, case: Case) -> Iterator[str]:
     if op.at_ns < 0:
         yield f"at: {duration_text(op.at_ns)} must not be negative"
     yield from _too_late(op, case.chaos_ns + AFTER_CHAOS_NS, case, "ask")
-    yield from _asked(op, case)
+    yield from _op_problems(op, case)
     yield from _out_of_range(op)
     if op.kind is OpKind.SWAP and op.replaces not in case.nodes:
         yield f"replaces: {op.replaces} must be from 1 to {len(case.nodes)}"
 
 
-def _asked(op: Op, case: Case) -> Iterator[str]:
+def _op_problems(op: Op, case: Case) -> Iterator[str]:
     """Yield the reasons why no member or client of the case can perform this operation."""
     if op.kind in OF_MEMBERSHIP:
         if op.node not in case.nodes:

@@ -133,14 +133,14 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     for key in table:
         if key not in (allowed := of_heading + of_case):
             raise InvalidInput(f"{where}: unknown key {key!r}; allowed: {', '.join(allowed)}")
-    said = {key: value for key, value in table.items() if key in of_heading}
+    given = {key: value for key, value in table.items() if key in of_heading}
     body = {key: value for key, value in table.items() if key in of_case}
     body |= {key: _repeated(body[key], f"{where}.{key}") for key in REPEATED if key in body}
-    heading = from_table(Heading, {"name": name, **said}, where)
+    heading = from_table(Heading, {"name": name, **given}, where)
     case = from_table(Case, {"seed": heading.seeds.first, **body}, where)
     if case.changes_versions and "supports" not in body.get("jobs", {}):
         case = at_level(case, FIRST_LEVEL)  # members at the newest level could not be upgraded
-    if "first" in said.get("seeds", {}) and case.seed != heading.seeds.first:
+    if "first" in given.get("seeds", {}) and case.seed != heading.seeds.first:
         raise InvalidInput(f"{where}.seeds.first: {heading.seeds.first} differs from `seed`, {case.seed}")
     check_case(case, where)
     for problem in _problems(heading, where):

@@ -34,9 +34,9 @@ from quorker_sim.cases.case import (
     Trap,
     by_time,
 )
-from quorker_sim.cases.dealt import parts_of
 from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
 from quorker_sim.cases.limits import OF_BARE_MEMBERS, OF_MEMBERSHIP
+from quorker_sim.cases.numbered_ops import parts_of
 from quorker_sim.oracles.steady import UNNOTICED, VOTERS_MIN
 from quorker_sim.world.kernel import MS, SECOND, US
 
@@ -44,8 +44,8 @@ SEED_MAX: Final = 15
 FAULTS_MAX: Final = 12
 TRAPS_MAX: Final = 3
 CHANGES: Final = tuple(kind for kind in OpKind if kind in OF_MEMBERSHIP)
-ASKED_OF_MEMBERS: Final = (OpKind.PROPOSE, OpKind.READ)
-ASKED_OF_CLIENTS: Final = tuple(kind for kind in OpKind if kind not in OF_BARE_MEMBERS | OF_MEMBERSHIP)
+MEMBER_OP_KINDS: Final = (OpKind.PROPOSE, OpKind.READ)
+CLIENT_OP_KINDS: Final = tuple(kind for kind in OpKind if kind not in OF_BARE_MEMBERS | OF_MEMBERSHIP)
 
 CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
     RaftKnobs: {
@@ -141,7 +141,7 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
     voters, spares = draw(st.sampled_from((3, 1, 2, 5))), draw(st.sampled_from((0, 0, 1, 2)))
     nodes, clients, jobs = voters + spares, 0, None
     raft = draw(_knobs(RaftKnobs))
-    asked = asked_of_members(chaos_ms, nodes, spares)
+    requested = member_ops(chaos_ms, nodes, spares)
     if has_jobs:
         jobs = draw(_knobs(JobsKnobs))
         clients = jobs.clients
@@ -149,7 +149,7 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
         visitors = min(jobs.visitors, max(0, clients - colocated - 1))  # somebody must work
         jobs = replace(jobs, colocated=colocated, visitors=visitors)
         raft = replace(raft, election_ms=3 * raft.election_ms, heartbeat_ms=3 * raft.heartbeat_ms)
-        asked = asked_of_clients(chaos_ms, clients, nodes, spares)
+        requested = client_ops(chaos_ms, clients, nodes, spares)
     wrong = draw(st.lists(_knobs(ClockKnobs), max_size=nodes + clients))
     case = Case(
         seed=draw(st.integers(0, SEED_MAX)),
@@ -159,7 +159,7 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
         calm_ns=(30 if has_jobs else 10) * SECOND,
         raft=raft,
         clocks=(*wrong, *(nodes + clients - len(wrong)) * (ClockKnobs(),)),
-        ops=by_time(draw(st.lists(asked, max_size=ops_max))),
+        ops=by_time(draw(st.lists(requested, max_size=ops_max))),
         jobs=jobs,
     )
     return _troubled(draw, case)
@@ -222,20 +222,22 @@ def bounds_of(kind: FaultKind) -> tuple[int, int]:
 
 
 @cache
-def asked_of_members(chaos_ms: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
+def member_ops(chaos_ms: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
     """Return a strategy for operations on bare members. Membership changes need spare nodes."""
-    plain = _asked(ASKED_OF_MEMBERS, chaos_ms, st.integers(0, nodes))
-    return plain | _asked(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
+    plain = _draw_ops(MEMBER_OP_KINDS, chaos_ms, st.integers(0, nodes))
+    return plain | _draw_ops(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
 
 
 @cache
-def asked_of_clients(chaos_ms: int, clients: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
+def client_ops(chaos_ms: int, clients: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
     """Return a strategy for operations of clients, and membership changes."""
-    plain = _asked(ASKED_OF_CLIENTS, chaos_ms, st.integers(1, clients))
-    return plain | _asked(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
+    plain = _draw_ops(CLIENT_OP_KINDS, chaos_ms, st.integers(1, clients))
+    return plain | _draw_ops(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
 
 
-def _asked(kinds: tuple[OpKind, ...], chaos_ms: int, node: st.SearchStrategy[int]) -> st.SearchStrategy[Op]:
+def _draw_ops(
+    kinds: tuple[OpKind, ...], chaos_ms: int, node: st.SearchStrategy[int]
+) -> st.SearchStrategy[Op]:
     at = _instants(chaos_ms)
     by_kind = {kind: st.builds(Op, at, st.just(kind), node, **details_of(kind, node)) for kind in kinds}
     return st.sampled_from(kinds).flatmap(by_kind.__getitem__)

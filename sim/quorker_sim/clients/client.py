@@ -27,8 +27,8 @@ from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.runs.replica_node import ReplicaNode
+from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import Kind
-from quorker_sim.stories.storyteller import inbox_for
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.connection import SimConnection
 from quorker_sim.world.kernel import MS, Call
@@ -200,7 +200,7 @@ class SimClient:
         return tuple(self._executing.values())
 
     @property
-    def is_news_too_old(self) -> bool:
+    def may_have_expired(self) -> bool:
         """Return whether another client may already hold what the session was granted."""
         return self.now_ms >= self.session.lease_deadline_ms
 
@@ -259,7 +259,7 @@ class SimClient:
             seqs = [seq for seq, _ in sent.commands]
             gaps.on_sent(sent.session, seqs, self._world.kernel.now)
             if is_new_connection:
-                gaps.on_asked_again(sent.session, seqs)
+                gaps.on_reconnected(sent.session, seqs)
             connection.to_member(connection.member.on_submit, connection, group)
 
     # ------------------------------------------------------------------ from the member
@@ -339,7 +339,7 @@ class SimClient:
 
     def _on_lost(self, reason: str) -> None:
         self._narrate(f"loses its session: {reason}")
-        self.oracles.told_ends.on_told(f"c{self.id}", self.session.session_id, reason)
+        self.oracles.reported_ends.on_reported(f"c{self.id}", self.session.session_id, reason)
         self._leaving = False
         self.session.on_lost(reason)
         self._give_up()
@@ -399,7 +399,7 @@ class SimClient:
         if self._leaving:
             return
         for started in self.worker.on_granted((grant,)):
-            if self.is_news_too_old or not self.takes_jobs:
+            if self.may_have_expired or not self.takes_jobs:
                 late = "grant learned too late"
                 self.note(late if self.takes_jobs else "job granted to one who had given up")
                 self.worker.on_finished(started.token)
@@ -556,7 +556,7 @@ class SimClient:
         self.submit(c.AcquireLock(resource, wait=op.wait), OUTCOME_MS, on_answer)
 
     def _on_locked(self, resource: str, token: int) -> None:
-        if not self.is_news_too_old and not self._leaving:
+        if not self.may_have_expired and not self._leaving:
             self._beliefs.hold(f"lock {resource}", token, self)
             self._locks[resource] = token
             self._arm()

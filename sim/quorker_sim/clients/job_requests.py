@@ -115,7 +115,7 @@ class JobRequests(Requests):
             unique, unique_ms = "next", UNTIL_START
         order.brief, order.shared = True, bool(unique)
         at_wt = self.client.wall_ms() + (number & 127) if number & 1024 else None
-        self.client.oracles.on_asked(at_wt or 0)
+        self.client.oracles.on_requested(at_wt or 0)
         job = job._replace(
             retention_ms=c.RetentionByEnd(BRIEF_MS, 0, BRIEF_MS) if number & 512 else BRIEF_MS,
             at_wt=at_wt,

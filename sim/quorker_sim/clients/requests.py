@@ -14,7 +14,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
-from quorker_sim.cases.dealt import dealt
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.connection import SimConnection, SimQuery
 from quorker_sim.world.randomness import Stream
@@ -79,7 +79,7 @@ class Requests:
 
     def job(self, number: int) -> Made:
         """Return a new job whose options are chosen by the bits of `number`."""
-        return self.client.new_job(dealt(0, OpKind.ENQUEUE, 0, number))
+        return self.client.new_job(op_from_number(0, OpKind.ENQUEUE, 0, number))
 
     def enqueue(self, *made: Made) -> None:
         """Enqueue jobs in one command."""

@@ -265,7 +265,8 @@ class ForgetfulFileSystem:
         draw = random.Random(seed)
         yield self._after_crash(files, [0] * len(radices))
         yield self._after_crash(
-            files, [radix - 1 if place >= len(self._changes) else 1 for place, radix in enumerate(radices)]
+            files,
+            [radix - 1 if position >= len(self._changes) else 1 for position, radix in enumerate(radices)],
         )
         for _ in range(limit):
             yield self._after_crash(files, [draw.randrange(radix) for radix in radices])

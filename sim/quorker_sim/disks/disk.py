@@ -263,7 +263,7 @@ class LogDisk:
     def _flush(self) -> None:
         self.flush_began_ns = self._kernel.now
         self._flushing = min(len(self._lane), self.knobs.grouped_max)
-        synced = any(self._lane[place][0].must_sync for place in range(self._flushing))
+        synced = any(self._lane[position][0].must_sync for position in range(self._flushing))
         self._complete_after(self.latency_ns() if synced else 0)
 
     def _complete_after(self, delay_ns: int) -> None:

@@ -311,7 +311,7 @@ class FileDisk(LogDisk):
             yield ledger
             for record, state in self._doubtful:
                 ledger = ledger.copy()
-                self._tell(ledger, record, state)
+                self._add_to_ledger(ledger, record, state)
                 yield ledger
 
     def _explains(self, ledger: Ledger, found: Held) -> bool:
@@ -398,13 +398,13 @@ class FileDisk(LogDisk):
             writer.add(chunk)
         writer.finish()
 
-    def _tell(self, ledger: Ledger, record: Persist, state: Any) -> None:
+    def _add_to_ledger(self, ledger: Ledger, record: Persist, state: Any) -> None:
         if record.snapshot is not None:
             ledger.received[record.snapshot] = self._encode(state)
         ledger.write(record)
 
     def _group(self) -> list[tuple[Persist, Any]]:
-        return [self._lane[place][:2] for place in range(self._flushing)]
+        return [self._lane[position][:2] for position in range(self._flushing)]
 
     def _sync_group(self) -> bool:
         storage, group = self.storage, self._group()
@@ -420,7 +420,7 @@ class FileDisk(LogDisk):
             self.on_failed(group[0][0])
             return False
         for record, state in group:
-            self._tell(self._acknowledged, record, state)
+            self._add_to_ledger(self._acknowledged, record, state)
         return True
 
     def _finish_group(self) -> None:

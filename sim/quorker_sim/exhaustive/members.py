@@ -156,7 +156,7 @@ def _fingerprint(value: object) -> Hashable:
     if value is None or isinstance(value, int | float | str | bytes | Enum):
         return value
     if isinstance(value, dict):
-        return frozenset(map(_fingerprint, cast("dict[Any, Any]", value).items()))
+        return frozenset(map(_fingerprint, cast("dict[object, object]", value).items()))
     if isinstance(value, set | frozenset):
         return frozenset(map(_fingerprint, cast("Iterable[Any]", value)))
     if isinstance(value, list | tuple | deque):

@@ -35,7 +35,7 @@ def members_over_time(
     """
     last_ns = run.events[-1].at_ns if run.events else 0
     window = (int(begin_ms * MS), last_ns if end_ms is None else int(end_ms * MS))
-    lanes = {f"n{node}": place for place, node in enumerate(reversed(run.case.nodes))}
+    lanes = {f"n{node}": position for position, node in enumerate(reversed(run.case.nodes))}
     _, axes = _plot.subplots(figsize=(11, 0.9 * len(lanes) + 1.2))
     for span in spans_of(run.story):
         _draw_span(axes, span, lanes, window)
@@ -47,7 +47,7 @@ def members_over_time(
     axes.set(xlim=(window[0] / MS, window[1] / MS), ylim=(-0.6, len(lanes) - 0.4), xlabel="true time, ms")
     axes.set_yticks(list(lanes.values()), list(lanes))
     axes.set_title(f"{run.scenario.name}, seed {run.case.seed}")
-    _plain(axes)
+    _tidy_axes(axes)
     return axes
 
 
@@ -61,8 +61,8 @@ def _draw_span(axes: Any, span: Span, lanes: dict[str, int], window: tuple[int, 
     elif span.kind == "life" and span.lane in lanes:
         height = ROLE_HEIGHTS.get(span.text, FOLLOWER_HEIGHT)
         colour = TERM_COLOURS[span.term % len(TERM_COLOURS)]
-        place = lanes[span.lane] - height / 2
-        axes.broken_barh([(begin / MS, (end - begin) / MS)], (place, height), color=colour, zorder=2)
+        position = lanes[span.lane] - height / 2
+        axes.broken_barh([(begin / MS, (end - begin) / MS)], (position, height), color=colour, zorder=2)
         if span.text == "leader":
             style = {"color": "white", "fontsize": 9, "va": "center", "zorder": 5}
             axes.text(begin / MS, lanes[span.lane], f" term {span.term}", **style)
@@ -105,7 +105,7 @@ def overlaps(rows: Iterable[Overlap]) -> Any:
         title=f"A lease of {LEASE_MS} ms",
     )
     axes.legend()
-    _plain(axes)
+    _tidy_axes(axes)
     return axes
 
 
@@ -115,11 +115,11 @@ def detection(found: dict[str, Sequence[int | None]]) -> Any:
     _, axes = _plot.subplots(figsize=(8, 4.2))
     for name, runs in found.items():
         reached = sorted(count for count in runs if count is not None)
-        shares = [(place + 1) / len(runs) for place in range(len(reached))]
+        shares = [(position + 1) / len(runs) for position in range(len(reached))]
         axes.step([1, *reached], [0.0, *shares], where="post", label=name)
     axes.set(xlabel="runs", ylabel="share of searches that found it", ylim=(0, 1.02), xscale="log")
     axes.legend()
-    _plain(axes)
+    _tidy_axes(axes)
     return axes
 
 
@@ -127,11 +127,11 @@ def sizes(steps: Sequence[Any]) -> Any:
     """Plot how a failing case shrank: what was left after each number of runs."""
     _, axes = _plot.subplots(figsize=(8, 3.2))
     runs = [step.runs for step in steps]
-    for place, name in enumerate(("faults and traps", "operations", "members", "unusual knobs")):
-        axes.step(runs, [step.size[place] for step in steps], where="post", label=name)
+    for position, name in enumerate(("faults and traps", "operations", "members", "unusual knobs")):
+        axes.step(runs, [step.size[position] for step in steps], where="post", label=name)
     axes.set(xlabel="runs tried", ylabel="left")
     axes.legend()
-    _plain(axes)
+    _tidy_axes(axes)
     return axes
 
 
@@ -141,6 +141,6 @@ def searches(mutant: Mutant, count: int = 10, runs_max: int = 60) -> list[int | 
     return [each.runs if each.violation else None for each in found]
 
 
-def _plain(axes: Any) -> None:
+def _tidy_axes(axes: Any) -> None:
     for side in ("top", "right"):
         axes.spines[side].set_visible(False)

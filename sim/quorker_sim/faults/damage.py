@@ -177,7 +177,7 @@ class FileFaults(Faults):
             self.damaged.remove(node.id)
             return missed
         disk.damaged = f"{fault.kind}: {what}"
-        self._tell(node, disk.damaged)
+        self._record_damage(node, disk.damaged)
         if fault.amount & 1:
             node.crash(fault.for_ns)
         return None
@@ -185,11 +185,11 @@ class FileFaults(Faults):
     def _replace(self, node: Host, backup: Backup, fault: Fault, what: str) -> None:
         node.crash(fault.for_ns)
         _files_of(node).put_back(backup, what)
-        self._tell(node, what)
+        self._record_damage(node, what)
 
-    def _tell(self, node: Host, what: str) -> None:
+    def _record_damage(self, node: Host, what: str) -> None:
         self._world.note("disk damaged")
-        node.tell(Kind.NOTE, f"has a damaged disk: {what}")
+        node.record_event(Kind.NOTE, f"has a damaged disk: {what}")
 
 
 def _files_of(node: Host) -> FileDisk:
@@ -204,11 +204,11 @@ def _files_of(node: Host) -> FileDisk:
 
 def rot(fs: ForgetfulFileSystem, word: int) -> str:
     """Flip one bit in data that is proven to be durable."""
-    places = proven(fs)
-    if not places:
+    sizes = proven(fs)
+    if not sizes:
         return ""
-    path = _pick(places, word)
-    offset = (word >> 16) % places[path]
+    path = _pick(sizes, word)
+    offset = (word >> 16) % sizes[path]
     byte = fs.at_rest()[path][offset] ^ 1 << (word >> 60 & 7)
     fs.overwrite(path, bytes((byte,)), offset)
     return f"a bit of {path} at byte {offset}"
@@ -216,33 +216,33 @@ def rot(fs: ForgetfulFileSystem, word: int) -> str:
 
 def make_stale(fs: ForgetfulFileSystem, word: int) -> str:
     """Reverts a log sector to its state before the last records."""
-    places = proven(fs, LOG)
-    if not places:
+    sizes = proven(fs, LOG)
+    if not sizes:
         return ""
-    path = _pick(places, word)
-    offset = (word >> 16) % places[path] & -8
+    path = _pick(sizes, word)
+    offset = (word >> 16) % sizes[path] & -8
     fs.overwrite(path, bytes(SECTOR_BYTES - offset % SECTOR_BYTES), offset)
     return f"{path} is stale from byte {offset} to the end of the sector"
 
 
 def spoil_snapshot(fs: ForgetfulFileSystem, word: int) -> str:
     """Destroys a sector of a snapshot."""
-    places = {path: size for path, size in proven(fs).items() if path.endswith(".snap")}
-    if not places:
+    sizes = {path: size for path, size in proven(fs).items() if path.endswith(".snap")}
+    if not sizes:
         return rot(fs, word)
-    path = _pick(places, word)
-    offset = _sector(word >> 16, places[path])
-    fs.overwrite(path, bytes(min(SECTOR_BYTES, places[path] - offset)), offset)
+    path = _pick(sizes, word)
+    offset = _sector(word >> 16, sizes[path])
+    fs.overwrite(path, bytes(min(SECTOR_BYTES, sizes[path] - offset)), offset)
     return f"sector {offset} of {path} is gone"
 
 
 def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
     """Writes a log sector to the place of another, and leaves zeros in its own."""
-    places = proven(fs, LOG)
-    if not places:
+    sizes = proven(fs, LOG)
+    if not sizes:
         return ""
-    source, target = _pick(places, word), _pick(places, word >> 16)
-    source_at, target_at = _sector(word >> 32, places[source]), _sector(word >> 48, places[target])
+    source, target = _pick(sizes, word), _pick(sizes, word >> 16)
+    source_at, target_at = _sector(word >> 32, sizes[source]), _sector(word >> 48, sizes[target])
     sector = fs.at_rest()[source][source_at : source_at + SECTOR_BYTES]
     fs.overwrite(source, bytes(len(sector)), source_at)
     if (source, source_at) != (target, target_at):

@@ -153,9 +153,9 @@ class HostFaults(Faults):
     def transfer(self, node: Host, fault: Fault) -> None:
         """Request a leadership transfer. Like an operator, this may address a member that does not
         lead."""
-        asked = self._nodes.get(fault.amount % (len(self._nodes) + 1)) or leader_of(self._nodes)
-        if asked is not None:
-            asked.ask(lambda raft: raft.transfer(node.id))
+        addressed = self._nodes.get(fault.amount % (len(self._nodes) + 1)) or leader_of(self._nodes)
+        if addressed is not None:
+            addressed.ask(lambda raft: raft.transfer(node.id))
 
     def campaign(self, node: Host, _: Fault) -> None:
         node.ask(lambda raft: raft.campaign())

@@ -120,10 +120,10 @@ class NetworkFaults(Faults):
         for node_id in self._shuffled(fault)[: (len(self._nodes) + 1) // 2]:
             pairs = self._around(self._nodes[node_id])
             begin, end = draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
-            self._world.kernel.after(begin, self._unless_calm, partial(network.clog, pairs))
-            self._world.kernel.after(end, self._unless_calm, partial(network.unclog, pairs))
+            self._world.kernel.after(begin, self._unless_healed, partial(network.clog, pairs))
+            self._world.kernel.after(end, self._unless_healed, partial(network.unclog, pairs))
 
-    def _unless_calm(self, call: Call) -> None:
+    def _unless_healed(self, call: Call) -> None:
         if not self._world.calm:
             call.payload()
 
@@ -213,9 +213,9 @@ def unseen(ring: Sequence[NodeId]) -> Pairs:
     one."""
     count = len(ring)
     majority = count // 2 + 1
-    heard = {
-        (ring[(place + step) % count], ring[place])
-        for place in range(count)
+    received = {
+        (ring[(position + step) % count], ring[position])
+        for position in range(count)
         for step in range(-((majority - 1) // 2), majority // 2 + 1)
     }
-    return [(one, other) for one in ring for other in ring if one != other and (one, other) not in heard]
+    return [(one, other) for one in ring for other in ring if one != other and (one, other) not in received]

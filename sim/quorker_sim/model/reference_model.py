@@ -223,9 +223,11 @@ class ReferenceModel(ModelCommands):
             )
             progress = actual["progress"] and tuple(actual["progress"].values())[:4]
             self._agree(f"progress of {job_id}", progress, job.progress)
-        for name, places in self.state.queues.items():
+        for name, positions in self.state.queues.items():
             page: Any = store.query("enqueued_jobs", {"queue": name, "count": 1000})
-            self._agree(f"queue {name}", [job_id for job_id, _ in page or ()], [place[2] for place in places])
+            self._agree(
+                f"queue {name}", [job_id for job_id, _ in page or ()], [position[2] for position in positions]
+            )
         for state, count in self.state.stats.items():
             self._agree(f"count of {state}", store.query("counter", {"key": f"stats:{state}"}), count)
 
@@ -248,7 +250,7 @@ class ReferenceModel(ModelCommands):
 
     def _compare_limits(self, store: JobStore) -> None:
         state = self.state
-        queued = [place[2] for places in state.queues.values() for place in places]
+        queued = [position[2] for positions in state.queues.values() for position in positions]
         waiting = Counter(state.rules_of(job_id).key for job_id in queued)
         keys = {state.rules_of(job_id).key for job_id in state.jobs} | set(state.wakes)
         expected = [

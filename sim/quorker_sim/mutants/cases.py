@@ -27,7 +27,6 @@ from quorker_sim.cases.case import (
     at_level,
     by_time,
 )
-from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion import (
     CHURN,
     DAMAGE,
@@ -40,6 +39,7 @@ from quorker_sim.cases.expansion import (
     expand,
 )
 from quorker_sim.cases.fault_rules import HOUR_MS, YEAR_MS
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -73,11 +73,12 @@ def _by_time(faults: Iterable[Fault]) -> tuple[Fault, ...]:
     return tuple(sorted(faults, key=lambda fault: fault.at_ns))
 
 
-def _asked(
+def _draw_ops(
     draw: Stream, times: range, kinds: Sequence[OpKind], clients: int, below: int = 1 << 16
 ) -> tuple[Op, ...]:
     return tuple(
-        dealt(at_ns, draw.choice(kinds), draw.between(1, clients), draw.below(below)) for at_ns in times
+        op_from_number(at_ns, draw.choice(kinds), draw.between(1, clients), draw.below(below))
+        for at_ns in times
     )
 
 
@@ -163,7 +164,7 @@ def diverging(seed: int) -> Case:
     per append."""
     draw, case = Stream(seed, "diverging"), expand(seed, FIVE if seed % 2 else TRIO)
     ops = [
-        dealt(at_ns, OpKind.PROPOSE, draw.between(1, case.voters), draw.choice((1, 1, 4)))
+        op_from_number(at_ns, OpKind.PROPOSE, draw.between(1, case.voters), draw.choice((1, 1, 4)))
         for at_ns in _times(case, 20, 2)
     ]
     ways = (FaultKind.ISOLATE, FaultKind.MUTE)
@@ -200,7 +201,7 @@ def swapping(seed: int) -> Case:
     nodes = case.voters + case.spares
     kinds = (OpKind.SWAP, OpKind.SWAP, OpKind.ADD_VOTER, OpKind.REMOVE, OpKind.PROPOSE)
     ops = [
-        dealt(at_ns, draw.choice(kinds), draw.between(1, nodes), draw.between(1, nodes))
+        op_from_number(at_ns, draw.choice(kinds), draw.between(1, nodes), draw.between(1, nodes))
         for at_ns in _times(case, 40, 8)
     ]
     plan: list[Fault] = []
@@ -231,7 +232,9 @@ def reading(seed: int) -> Case:
     """Return a case in which leaders are cut off repeatedly, while all members serve reads."""
     draw, case = Stream(seed, "reading"), expand(seed, TRIO)
     ops = [
-        dealt(at_ns, draw.choice((OpKind.READ, OpKind.READ, OpKind.PROPOSE)), draw.choice((0, 1, 2, 3)))
+        op_from_number(
+            at_ns, draw.choice((OpKind.READ, OpKind.READ, OpKind.PROPOSE)), draw.choice((0, 1, 2, 3))
+        )
         for at_ns in _times(case, 20, 3)
     ]
     plan = [
@@ -271,7 +274,7 @@ def asking(seed: int) -> Case:
     while others write."""
     draw, case = Stream(seed, "asking"), expand(seed, LONG_JOBS)
     kinds = (OpKind.READ_LOCAL, OpKind.READ_LOCAL, OpKind.READ_LINEAR, OpKind.ENQUEUE)
-    ops = _asked(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
+    ops = _draw_ops(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
     ways = (FaultKind.ISOLATE, FaultKind.PAUSE, FaultKind.DEAF)
     plan = [
         Fault(draw.between(300, 1_200) * MS, draw.choice(ways), draw.between(100, 600) * MS, Target.LEADER)
@@ -296,7 +299,7 @@ def limited(seed: int) -> Case:
     them."""
     case = busy(seed)
     kinds = (*[OpKind.LIMITED] * 4, OpKind.PULL, OpKind.DELETE, OpKind.FETCH)
-    ops = _asked(Stream(seed, "limited"), _times(case, 200, 40), kinds, _clients_of(case))
+    ops = _draw_ops(Stream(seed, "limited"), _times(case, 200, 40), kinds, _clients_of(case))
     return replace(case, ops=ops)
 
 
@@ -312,7 +315,7 @@ def working(seed: int) -> Case:
     other."""
     case = busy(seed)
     kinds = (*[OpKind.JOURNAL] * 2, OpKind.DIVIDE, OpKind.PAUSE_SERVER, *[OpKind.ENQUEUE] * 2)
-    ops = _asked(Stream(seed, "working"), _times(case, 200, 25), kinds, _clients_of(case))
+    ops = _draw_ops(Stream(seed, "working"), _times(case, 200, 25), kinds, _clients_of(case))
     return replace(case, ops=ops)
 
 
@@ -323,7 +326,7 @@ def by_contract(seed: int) -> Case:
         OpKind.CONTRACT, OpKind.CONTRACT, OpKind.OFFER, OpKind.FETCH, OpKind.FETCH, OpKind.OWNED_LOCK, OpKind.ENQUEUE,
         OpKind.COLLECT,
     )  # fmt: skip
-    ops = _asked(Stream(seed, "by contract"), _times(case, 200, 40), kinds, _clients_of(case))
+    ops = _draw_ops(Stream(seed, "by contract"), _times(case, 200, 40), kinds, _clients_of(case))
     return _staged(case, ops=ops, jobs={"invisibility_ms": 300})
 
 
@@ -332,7 +335,7 @@ def in_batches(seed: int) -> Case:
     faults."""
     case = busy(seed)
     kinds = (*[OpKind.BATCH] * 3, OpKind.JOIN, OpKind.CALL_OFF, OpKind.REQUEUE, OpKind.DELETE)
-    ops = _asked(Stream(seed, "in batches"), _times(case, 200, 40), kinds, _clients_of(case))
+    ops = _draw_ops(Stream(seed, "in batches"), _times(case, 200, 40), kinds, _clients_of(case))
     return _staged(case, ops=ops, jobs={"work_ms": 40})
 
 
@@ -341,7 +344,8 @@ def keeping_time(seed: int) -> Case:
     are cut off."""
     draw, case = Stream(seed, "keeping time"), expand(seed, replace(TRIO_JOBS, chaos_ms=(2_000, 3_000)))
     ops = [
-        dealt(at_ns, OpKind.RECUR, draw.between(1, 3), draw.below(1 << 16)) for at_ns in _times(case, 200, 60)
+        op_from_number(at_ns, OpKind.RECUR, draw.between(1, 3), draw.below(1 << 16))
+        for at_ns in _times(case, 200, 60)
     ]
     plan = [
         Fault(at_ns, FaultKind.ISOLATE, draw.between(100, 300) * MS, Target.LEADER)
@@ -363,11 +367,11 @@ def wrong_for_good(seed: int) -> Case:
     """Return a case in which all wall clocks jump ahead and stay there, while schedules fire."""
     draw, case = Stream(seed, "wrong for good"), keeping_time(seed)
     declared = [
-        replace(dealt(at_ms * MS, OpKind.RECUR, 1, 0), name=name, act=act)
+        replace(op_from_number(at_ms * MS, OpKind.RECUR, 1, 0), name=name, act=act)
         for at_ms, name, act in ((300, "tick", "cron"), (310, "tock", "every"))
     ]
     work = [
-        dealt(at_ns, OpKind.ENQUEUE, draw.between(1, 3), draw.below(1 << 16))
+        op_from_number(at_ns, OpKind.ENQUEUE, draw.between(1, 3), draw.below(1 << 16))
         for at_ns in _times(case, 400, 50)
     ]
     ahead_ms = draw.between(HOUR_MS, YEAR_MS)
@@ -411,7 +415,7 @@ def overloaded(seed: int) -> Case:
 
 
 def _enqueued(draw: Stream, times: range) -> list[Op]:
-    return [dealt(at_ns, OpKind.ENQUEUE, draw.between(1, 4), draw.below(1 << 16)) for at_ns in times]
+    return [op_from_number(at_ns, OpKind.ENQUEUE, draw.between(1, 4), draw.below(1 << 16)) for at_ns in times]
 
 
 def handing_over(seed: int) -> Case:
@@ -469,13 +473,13 @@ def crowded(seed: int) -> Case:
             least_retention_ms=draw.choice((0, 300)),
         ),
     )
-    return replace(case, ops=_asked(draw, _times(case, 300, 30), kinds, 3))
+    return replace(case, ops=_draw_ops(draw, _times(case, 300, 30), kinds, 3))
 
 
 def editing(seed: int) -> Case:
     """Return a case like `crowded`, whose jobs have no options and get their arguments edited."""
     case, draw = crowded(seed), Stream(seed, "editing")
-    edits = _asked(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), _clients_of(case))
+    edits = _draw_ops(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), _clients_of(case))
     return replace(case, ops=by_time((*case.ops, *edits)))
 
 
@@ -483,7 +487,7 @@ def contending(seed: int) -> Case:
     """Return a case in which all clients request the same two locks and are cut off meanwhile."""
     draw, case = Stream(seed, "contending"), cut_off(seed)
     ops = [
-        dealt(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
+        op_from_number(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
         for at_ns in _times(case, 200, 30)
     ]
     return replace(case, ops=tuple(ops))
@@ -512,7 +516,7 @@ def visiting(seed: int) -> Case:
     draw, case = Stream(seed, "visiting"), expand(seed, TRIO_JOBS)
     ops = [
         replace(op, hold_ms=draw.between(500, 2_000))
-        for op in _asked(draw, _times(case, 100, 300), (OpKind.LOCK,), 4)
+        for op in _draw_ops(draw, _times(case, 100, 300), (OpKind.LOCK,), 4)
     ]
     jobs = JobsKnobs(clients=4, visitors=3)
     return _staged(case, ops=tuple(ops), clocks=(), network=NetworkKnobs(), disk=DiskKnobs(), jobs=jobs)
@@ -529,7 +533,7 @@ def stalling(seed: int) -> Case:
     return replace(
         case,
         plan=tuple(plan),
-        ops=_asked(draw, _times(case, 100, 10), (OpKind.ENQUEUE, OpKind.PULL), 3),
+        ops=_draw_ops(draw, _times(case, 100, 10), (OpKind.ENQUEUE, OpKind.PULL), 3),
         machine=MachineKnobs(snapshot_every=8),
         jobs=JobsKnobs(clients=3, colocated=3, slots=4, work_ms=100),
     )
@@ -543,7 +547,7 @@ def napping(seed: int) -> Case:
     ops = _enqueued(draw, _times(case, 200, 150))
     for at_ns in _times(case, 800, 2_400):
         worker = draw.between(2, 3)
-        ops.append(dealt(at_ns - 2 * MS, OpKind.ENQUEUE, worker + 1, draw.below(1 << 16)))
+        ops.append(op_from_number(at_ns - 2 * MS, OpKind.ENQUEUE, worker + 1, draw.below(1 << 16)))
         plan.append(Fault(at_ns, FaultKind.CLIENT_PAUSE, draw.between(250, 700) * MS, node=worker))
         plan += [Fault(at_ns + 60 * MS, FaultKind.LINE_STALL, 1_800 * MS, node=node) for node in (1, 2, 3)]
     return _staged(
@@ -591,8 +595,8 @@ def damaged(seed: int) -> Case:
     kinds = (FaultKind.LOSE_SUFFIX, FaultKind.CRASH, FaultKind.WIPE, FaultKind.ISOLATE)
     targets = (Target.FOLLOWER, Target.LEADER)
     plan = [
-        Fault(at_ns, kinds[place % 4], 30 * MS, targets[place % 2], 1 + place % 3, 40)
-        for place, at_ns in enumerate(_times(case, 80, 45))
+        Fault(at_ns, kinds[position % 4], 30 * MS, targets[position % 2], 1 + position % 3, 40)
+        for position, at_ns in enumerate(_times(case, 80, 45))
     ]
     return _changed(case, plan=tuple(plan), traps=(), raft={"election_ms": 24, "heartbeat_ms": 5})
 

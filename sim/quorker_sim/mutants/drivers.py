@@ -324,7 +324,7 @@ CLIENT: Final = (
     bug("jobs-outlive-their-session", "Jobs keep running when the session is lost.",
         instead(Worker, "give_up", always([])), oracles=OVERLAP, case=cases.cut_off),
     bug("old-grants-are-started", "A member that catches up starts jobs that others hold by now.",
-        instead(SimClient, "is_news_too_old", property(always(False))),
+        instead(SimClient, "may_have_expired", property(always(False))),
         oracles=OVERLAP, budget=150, case=cases.cut_off),
     bug("leases-count-from-the-answer", "A lease counts from the moment of the answer, not of the request.",
         around(ClientSession, "on_reply", _renew_on_reply),

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from quorker_sim.campaign.determinism import Place, ask
+from quorker_sim.campaign.determinism import Interpreter, ask
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.mutants.catalogue import MUTANTS
@@ -108,7 +108,7 @@ def digests(seeds: Mapping[str, int]) -> dict[str, str]:
     return {name: left_behind(replay(name, seed)) for name, seed in seeds.items()}
 
 
-def digests_in(place: Place, seeds: Mapping[str, int]) -> dict[str, str]:
+def digests_in(place: Interpreter, seeds: Mapping[str, int]) -> dict[str, str]:
     """Return the digest of each bug's run, computed with another hash seed or another
     interpreter."""
     found: dict[str, str] = ask(place, dict(seeds), f"from {__name__} import answer_stdin; answer_stdin()")

@@ -10,7 +10,7 @@ from functools import partial
 from statistics import median
 from typing import Final
 
-from quorker_sim.campaign.determinism import Place
+from quorker_sim.campaign.determinism import Interpreter
 from quorker_sim.campaign.fuzz import open_processes
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.mutants.catalogue import MUTANTS
@@ -78,15 +78,15 @@ def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = 
         yield from pool.map(measure_one, names)
 
 
-def replayed(rows: Sequence[Row], places: Sequence[Place], jobs: int) -> list[str]:
+def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:
     """Repeats each bug's run in every place. Returns a line for each difference."""
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
     with ThreadPoolExecutor(jobs) as pool:  # each place is a process of its own
         answers = pool.map(partial(digests_in, seeds=seeds), places)
         return [
-            f"{row.name}, seed {row.seed}: {place.name} leaves {found[row.name]}, not {row.digest}"
-            for place, found in zip(places, answers, strict=True)
+            f"{row.name}, seed {row.seed}: {interpreter.name} leaves {found[row.name]}, not {row.digest}"
+            for interpreter, found in zip(places, answers, strict=True)
             for row in shown
             if found[row.name] != row.digest
         ]
@@ -118,11 +118,11 @@ def summary_of(rows: Sequence[Row]) -> str:
     ordinary = [row for row in found if row.case in ("short", "busy") and row.runs <= 1_000]
     sizes = [row.faults for row in found if row.faults is not None]
     missed = [row.name for row in wanted if row.verdict == HuntResult.MISSED]
-    told = [
+    text = [
         f"{len(found)} of {len(wanted)} found, {len(ordinary)} of them within 1,000 ordinary runs",
         f"{len(rows) - len(wanted)} proven equivalent",
         f"{sum(row.cpu_s for row in rows):.0f} CPU seconds",
         f"median of {median(sizes):g} faults and traps after shrinking" if sizes else "",
         f"missed: {', '.join(missed)}" if missed else "",
     ]
-    return "; ".join(filter(None, told))
+    return "; ".join(filter(None, text))

@@ -115,7 +115,7 @@ ELECTIONS: Final = (
         known="Cloudflare, November 2020"),
     bug("deaf-members-disrupt", "Without pre-votes and leader stickiness, a deaf member unseats the leader.",
         instead(election, "start", lambda raft: election.campaign(raft, election.Campaign.ELECTION)),
-        instead(election, "_hears_leader", always(False)),
+        instead(election, "_has_live_leader", always(False)),
         oracles=("stable leader [A2]", "succession [A1]"), budget=10, case=cases.steady,
         known="Raft 9.6, etcd before pre-vote"),
     bug("timeouts-are-not-random", "Every election timeout of a member is the same: votes split for ever.",

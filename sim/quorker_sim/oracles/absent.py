@@ -14,9 +14,9 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.late_ends import ROOMY_BYTES
+from quorker_sim.oracles.late_ends import AMPLE_BYTES
 
-ROOMY_GROUPS: Final = 1_000
+AMPLE_GROUPS: Final = 1_000
 ON_THE_WAY: Final = 3
 """The leader may append this many entries of clients before the entry that stops the grants.
 Maintenance entries do not count."""
@@ -25,7 +25,7 @@ Maintenance entries do not count."""
 def may_refuse(replica: Replica) -> bool:
     """Return whether the log is so full that the command may have to be repeated later."""
     config = replica.config
-    return config.reserved_groups < ROOMY_GROUPS or 0 < config.raft.max_uncommitted_bytes < ROOMY_BYTES
+    return config.reserved_groups < AMPLE_GROUPS or 0 < config.raft.max_uncommitted_bytes < AMPLE_BYTES
 
 
 class AbsentSessions:

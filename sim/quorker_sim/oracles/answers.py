@@ -23,18 +23,18 @@ class RealTime:
 
     def __init__(self) -> None:
         self.newest = 0
-        self._places: dict[tuple[int, int], int] = {}  # (session, sequence) -> index
+        self._indexes: dict[tuple[int, int], int] = {}  # (session, sequence) -> index
         self.reads = self.linearizable_reads = 0
 
     def on_effect(self, session: int, seq: int, index: int) -> bool:
         """Records where a command took effect. Returns False for a repeat."""
-        is_new = not session or (session, seq) not in self._places
-        self._places.setdefault((session, seq), index)
+        is_new = not session or (session, seq) not in self._indexes
+        self._indexes.setdefault((session, seq), index)
         return is_new
 
     def on_answered(self, session: int, seq: int, floor: int) -> int:
         """Checks a reply and returns its index. `floor`: `newest` when the command was sent."""
-        index = self._places.get((session, seq))
+        index = self._indexes.get((session, seq))
         if index is None:
             raise Violation("answers have a place [C1]", f"{seq} of session {session} was never applied")
         if index <= floor:
@@ -88,17 +88,17 @@ class Ages:
         if age_ms < 0:
             raise Violation("as new as it says [C4]", f"n{node_id} reports an age of {age_ms} ms")
         since_ns = now_ns - (age_ms + 1) * MS * PPM // self._rate - 1
-        place = bisect_right(self._when_ns, since_ns)
-        if place and self._newest[place - 1] > index:
-            late_ms = (now_ns - self._when_ns[place - 1]) // MS
+        position = bisect_right(self._when_ns, since_ns)
+        if position and self._newest[position - 1] > index:
+            late_ms = (now_ns - self._when_ns[position - 1]) // MS
             raise Violation(
                 "as new as it says [C4]",
-                f"n{node_id} answers as of {index}, {age_ms} ms old by its clock; {self._newest[place - 1]} was "
+                f"n{node_id} answers as of {index}, {age_ms} ms old by its clock; {self._newest[position - 1]} was "
                 f"applied {late_ms} ms ago",
             )
 
 
-class ToldEnds:
+class ReportedEnds:
     """Checks that sessions called ended were ended by the log.
 
     A client that believes in an end too early opens another session, which takes over everything
@@ -113,7 +113,7 @@ class ToldEnds:
         """The entry at `index` ended the session."""
         self._ended.setdefault(session, index)
 
-    def on_told(self, who: str, session: int, reason: str) -> None:
+    def on_reported(self, who: str, session: int, reason: str) -> None:
         """Check that the log has ended a session that `who` reports as ended."""
         self.told += 1
         if session not in self._ended:

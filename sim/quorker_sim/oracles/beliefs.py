@@ -69,15 +69,15 @@ class Beliefs:
     def let_go(self, what: str, token: int) -> None:
         belief = self._held.get(what, {}).pop(token, None)
         if belief is not None:
-            self._tell_end(what, belief)
+            self._record_end(what, belief)
 
     def forget(self, holder: Believer) -> None:
         """Forget what a crashed process believed."""
         for what, held in self._held.items():
             for token in [token for token, belief in held.items() if belief.holder is holder]:
-                self._tell_end(what, held.pop(token))
+                self._record_end(what, held.pop(token))
 
-    def _tell_end(self, what: str, belief: Belief) -> None:
+    def _record_end(self, what: str, belief: Belief) -> None:
         story, token = self._world.trace.story, belief.token
         if story is not None:
             lane = f"c{belief.holder.id}"

@@ -27,7 +27,7 @@ from quorker_core.wire.records import session_of
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.oracles.absent import AbsentSessions
-from quorker_sim.oracles.answers import Ages, RealTime, ToldEnds
+from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.late_ends import UPKEEP, LateEnds, Pace
 from quorker_sim.oracles.lease_gaps import NOT_APPLIED, LeaseGaps
@@ -108,7 +108,7 @@ class JobOracles:
         self.punctual = Punctual(self.schedules)
         self.ages = Ages(pace.slow_ppm if pace is not None else 0)
         self.lease_gaps = LeaseGaps(rate_ppm_max, raft.note)
-        self.told_ends = ToldEnds()
+        self.reported_ends = ReportedEnds()
         self.absent = AbsentSessions()
         self.late_ends = None if pace is None else LateEnds(pace, model.state.sessions)
         self.on_event: Callable[[str], None] = ignore
@@ -127,7 +127,7 @@ class JobOracles:
 
     # ------------------------------------------------------------------ members
 
-    def on_asked(self, at_wt: int) -> None:
+    def on_requested(self, at_wt: int) -> None:
         """Record that a client has requested a job for this time. The request may reach the log
         much later."""
         self.latest_due_wt = max(self.latest_due_wt, at_wt)
@@ -155,7 +155,7 @@ class JobOracles:
         if self._snapshots.setdefault(index, content) != content:
             raise Violation("replicas are equal [C5]", f"the snapshot of n{node_id} differs at {index}")
 
-    def look_inside(self, node_id: NodeId, store: JobStore) -> None:
+    def check_invariants(self, node_id: NodeId, store: JobStore) -> None:
         """Check that a store's indexes and counters agree with its records. All members are
         compared with one restored store."""
         if self._restored.applied_index != store.applied_index:
@@ -232,7 +232,7 @@ class JobOracles:
                 if answered != [group.session, seq]:
                     raise Violation("answers in order", f"{(group.session, seq)} is answered as {answered}")
                 if not group.session and wire[0] in UPKEEP and self.late_ends is not None:
-                    self.late_ends.on_upkeep(self._last[3])
+                    self.late_ends.on_maintenance(self._last[3])
                 is_applied = not reply[0] or reply[1] not in NOT_APPLIED
                 if is_applied and self.real_time.on_effect(group.session, seq, self._last[0]):
                     self._on_effect(group.session, seq, c.decode(wire), reply, term)
@@ -295,7 +295,7 @@ class JobOracles:
 
     def _on_session_closed(self, session_id: int, reason: str) -> None:
         self.on_event(f"session {session_id} ends: {reason}")
-        self.told_ends.on_ended(session_id, self._last[0])
+        self.reported_ends.on_ended(session_id, self._last[0])
         session = self.model.state.closed[session_id] if self.model is not None else None
         if session is not None and reason == "expired":
             self.lease_gaps.on_expired(session_id, session.ttl, self._last[3])

@@ -34,7 +34,7 @@ from quorker_sim.world.kernel import MS
 
 PPM: Final = 1_000_000
 ROUNDING_MS: Final = 3  # of readings of a clock in whole milliseconds
-ROOMY_BYTES: Final = 1 << 20
+AMPLE_BYTES: Final = 1 << 20
 """With a lower limit on uncommitted bytes than this, one entry may block the next."""
 UPKEEP: Final = frozenset(
     each.OP for each in (ExpireSessions, ReleaseDue, ExpireRecords, Maintain, SetLimits, AdvanceRecurring)
@@ -83,8 +83,8 @@ def slowest_ppm(case: Case) -> int:
 
 
 def pace_of(case: Case, interval_ms: int) -> Pace:
-    roomy = case.raft.max_uncommitted_bytes >= ROOMY_BYTES
-    rounds = case.jobs.rounds if case.jobs is not None and roomy else 1
+    is_ample = case.raft.max_uncommitted_bytes >= AMPLE_BYTES
+    rounds = case.jobs.rounds if case.jobs is not None and is_ample else 1
     return Pace(slowest_ppm(case), interval_ms, case.raft.heartbeat_ms, rounds)
 
 
@@ -113,7 +113,7 @@ class LateEnds:
             )
         self._last = term, lt, written_ns
 
-    def on_upkeep(self, written_ns: int) -> None:
+    def on_maintenance(self, written_ns: int) -> None:
         """Record that a maintenance entry of the leader has ended something that was due."""
         self._maintained_ns = written_ns
 
@@ -136,7 +136,7 @@ class LateEnds:
         if now_ns - excused_ns <= self._patience_ns:
             return
         late = self._late(leadership, now_ns)
-        if late is not None and not self._is_blocked(leadership) and not is_upkeep(entry):
+        if late is not None and not self._is_blocked(leadership) and not is_maintenance(entry):
             self._reject(late, "another entry is proposed before")
 
     def on_applied(self, leadership: Leadership, index: int, now_ns: int) -> None:
@@ -152,7 +152,7 @@ class LateEnds:
             if now_ns - made[1] >= half_ns:
                 leadership.hindered_ns = now_ns
 
-    def look(self, leadership: Leadership, now_ns: int, *, hindered: bool) -> None:
+    def check(self, leadership: Leadership, now_ns: int, *, hindered: bool) -> None:
         """Check that no session is overdue when the leader has done all its work and reads its
         clock.
 
@@ -194,14 +194,16 @@ class LateEnds:
         """Return whether the leader cannot propose maintenance, because all rounds or another
         maintenance entry are in flight."""
         under_way = leadership.under_way
-        return len(under_way) >= self._pace.rounds or any(is_upkeep(entry) for entry, _ in under_way.values())
+        return len(under_way) >= self._pace.rounds or any(
+            is_maintenance(entry) for entry, _ in under_way.values()
+        )
 
     def _reject(self, late: tuple[int, int], why: str) -> None:
         session, late_ms = late
         raise Violation("leases end in time [T5]", f"session {session} is {late_ms} ms late: {why}")
 
 
-def is_upkeep(entry: Entry) -> bool:
+def is_maintenance(entry: Entry) -> bool:
     """Return whether the leader made the entry to end what is due."""
     for data in decode_entry(entry.data).groups:
         group = decode_group(data)

@@ -48,7 +48,7 @@ class LeaseGaps:
         """The log has a command that only renews its session."""
         self._renewals.add((session, seq))
 
-    def on_asked_again(self, session: int, seqs: Iterable[int]) -> None:
+    def on_reconnected(self, session: int, seqs: Iterable[int]) -> None:
         """Record that a client has reconnected, so that the replies to its earlier commands are
         lost."""
         if not self._renewals.isdisjoint((session, seq) for seq in seqs):

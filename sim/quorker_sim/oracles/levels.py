@@ -39,5 +39,5 @@ class Levels:
         found = store.level, store.chain
         known = self._states.setdefault(store.applied_index, found)
         if found != known:
-            told = f"n{node_id} is at level {found[0]} and not {known[0]}, or has another chain"
-            raise Violation("replicas are equal [C5]", f"{told}, at {store.applied_index}")
+            text = f"n{node_id} is at level {found[0]} and not {known[0]}, or has another chain"
+            raise Violation("replicas are equal [C5]", f"{text}, at {store.applied_index}")

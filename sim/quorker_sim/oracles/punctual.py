@@ -40,7 +40,7 @@ class Punctual:
     def on_batch(self, index: int, now_ns: int) -> None:
         self._made_ms[index] = now_ns // MS
 
-    def look(self, now_ns: int, term: int, store: JobStore) -> None:
+    def check(self, now_ns: int, term: int, store: JobStore) -> None:
         """Check the leader's `store` for overdue jobs. Call this only while all wall clocks are
         right."""
         now_ms = now_ns // MS

@@ -86,13 +86,13 @@ class Steadiness:
     # ------------------------------------------------------------------ one member is cut off
 
     def _isolate(self) -> None:
-        self._leadership = self._look()
+        self._leadership = self._current_leader()
         draw = Stream(self._world.case.seed, "steady")
         others = [node_id for node_id in self._nodes if node_id != self._leadership.leader]
         victim, way = draw.choice(others), draw.below(3)
         hears = [(other, victim) for other in self._nodes] if way != 1 else []
         speaks = [(victim, other) for other in self._nodes] if way != 0 else []
-        self._tell(f"n{victim} is {('deaf', 'mute', 'cut off')[way]}")
+        self._record_phase(f"n{victim} is {('deaf', 'mute', 'cut off')[way]}")
         network = self._world.network
         network.cut(hears + speaks)
 
@@ -103,7 +103,7 @@ class Steadiness:
         self._after(AWAY, heal)
 
     def _expect_the_same(self) -> None:
-        leadership = self._look()
+        leadership = self._current_leader()
         if leadership != self._leadership:
             raise Violation("stable leader [A2]", f"one follower ended {self._leadership}: {leadership}")
         self._world.note("stable leader kept")
@@ -113,29 +113,33 @@ class Steadiness:
 
     def _stall(self) -> None:
         leader = self._nodes[self._leadership.leader]
-        self._tell(f"the disk of n{leader.id} stalls")
+        self._record_phase(f"the disk of n{leader.id} stalls")
         leader.disk.stall()
         leader.ask(lambda raft: raft.propose([b""], WRITE))
         self._until_succeeded(HANDOVER, self._expect_another)
 
     def _expect_another(self) -> None:
         if not self._is_succeeded():
-            raise Violation("stalled leader hands over [A1]", f"its disk stalled, and now: {self._look()}")
+            raise Violation(
+                "stalled leader hands over [A1]", f"its disk stalled, and now: {self._current_leader()}"
+            )
         self._world.note("stalled leader handed over")
         self._nodes[self._leadership.leader].disk.resume()
         self._after(SETTLES, self._deafen if self._world.case.jobs is None else self._fill)
 
     def _fill(self) -> None:
         """Fill the leader's disk. It must hand over to a member with free space."""
-        self._leadership = self._look()
+        self._leadership = self._current_leader()
         leader = self._nodes[self._leadership.leader]
-        self._tell(f"the disk of n{leader.id} is full")
+        self._record_phase(f"the disk of n{leader.id} is full")
         leader.disk.full = True
-        self._until_succeeded(HANDOVER, self._expect_room)
+        self._until_succeeded(HANDOVER, self._expect_free_space)
 
-    def _expect_room(self) -> None:
+    def _expect_free_space(self) -> None:
         if not self._is_succeeded():
-            raise Violation("full leader hands over [D5]", f"its disk is full, and now: {self._look()}")
+            raise Violation(
+                "full leader hands over [D5]", f"its disk is full, and now: {self._current_leader()}"
+            )
         self._world.note("full leader handed over")
         self._nodes[self._leadership.leader].disk.full = False
         self._after(SETTLES, self._deafen)
@@ -143,9 +147,9 @@ class Steadiness:
     def _deafen(self) -> None:
         """Drop all messages to the leader. It must step down, because members that get its
         heartbeats elect no other."""
-        self._leadership = self._look()
+        self._leadership = self._current_leader()
         leader = self._leadership.leader
-        self._tell(f"n{leader} is deaf")
+        self._record_phase(f"n{leader} is deaf")
         self._world.network.cut((other, leader) for other in self._nodes)
         self._until_succeeded(SUCCESSION, self._expect_it_to_doubt_itself)
 
@@ -156,9 +160,9 @@ class Steadiness:
 
     def _stop(self) -> None:
         """Stop the leader. It must have a successor before any election timeout passes."""
-        self._leadership = self._look()
+        self._leadership = self._current_leader()
         leader, raft, kernel = self._nodes[self._leadership.leader], self._world.case.raft, self._world.kernel
-        self._tell(f"n{leader.id} is stopped")
+        self._record_phase(f"n{leader.id} is stopped")
         leader.stop(SETTLES * self._upper_ns)
 
         def wait_for_its_end(_: Call) -> None:
@@ -172,14 +176,14 @@ class Steadiness:
     def _expect_no_pause(self, _: Call) -> None:
         if not self._is_succeeded():
             raise Violation(
-                "stopped leader hands over [A1]", f"{self._leadership} stopped, then {self._look()}"
+                "stopped leader hands over [A1]", f"{self._leadership} stopped, then {self._current_leader()}"
             )
         self._world.note("stopped leader handed over")
         self._after(3 * SETTLES, self._kill)
 
     def _kill(self) -> None:
-        self._leadership = self._look()
-        self._tell(f"n{self._leadership.leader} crashes")
+        self._leadership = self._current_leader()
+        self._record_phase(f"n{self._leadership.leader} crashes")
         self._nodes[self._leadership.leader].crash(None)
         self._until_succeeded(SUCCESSION, self._end)
 
@@ -195,14 +199,14 @@ class Steadiness:
 
     # ------------------------------------------------------------------ how
 
-    def _look(self) -> TermLeader:
+    def _current_leader(self) -> TermLeader:
         """Return the leader now, in the latest term."""
         leader = leader_of(self._nodes)
         terms = [node.raft.term for node in self._nodes.values() if node.raft is not None]
         return TermLeader(leader.id if leader is not None else 0, max(terms))
 
     def _is_succeeded(self) -> bool:
-        return self._look().leader not in (self._leadership.leader, 0)
+        return self._current_leader().leader not in (self._leadership.leader, 0)
 
     def _until_succeeded(self, timeouts: int, step: Callable[[], None]) -> None:
         """Calls `step`, which judges, once another member leads or the time is over."""
@@ -217,6 +221,6 @@ class Steadiness:
 
         self._world.kernel.after(timeouts * self._upper_ns, take)
 
-    def _tell(self, what: str) -> None:
+    def _record_phase(self, what: str) -> None:
         if self._world.trace.story is not None:
             self._world.trace.story.enter(NEMESIS, Kind.PHASE, what)

@@ -16,8 +16,8 @@ from quorker_sim.cases.case import Point
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.disks.file_disk import Trouble
+from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
-from quorker_sim.stories.storyteller import inbox_for
 from quorker_sim.stories.words import Foreign
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call

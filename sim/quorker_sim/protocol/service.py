@@ -20,7 +20,7 @@ from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import End, Strike, missed
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.protocol.host import CLIENT, Host, Machine, send
-from quorker_sim.runs.phases import CALM_NETWORK, Phases, Recovery
+from quorker_sim.runs.phases import HEALTHY_NETWORK, Phases, Recovery
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
@@ -28,7 +28,7 @@ from quorker_sim.world.randomness import Stream
 from quorker_sim.world.trace import Trace, What
 from quorker_sim.world.world import World
 
-LOOK_NS: Final = 10 * MS
+POLL_NS: Final = 10 * MS
 SIMULATOR: Final = Path(__file__).parents[1]
 K = FaultKind
 FAULTS: Final = (
@@ -102,7 +102,7 @@ class ServiceRun(Phases[Any]):
         if kind.connections:
             lossless = replace(case.network, in_order=True, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
             case = replace(case, network=lossless)
-            self.calm_network = replace(CALM_NETWORK, in_order=True)
+            self.healthy_network = replace(HEALTHY_NETWORK, in_order=True)
         super().__init__(case, trace)
 
     def prepare(self) -> None:
@@ -134,7 +134,7 @@ class ServiceRun(Phases[Any]):
             self.world.kernel.after(op.at_ns, self._request, op)
 
     def recovery(self, core: list[int]) -> Recovery:
-        return Calm(self.world, self.service)
+        return ServiceRecovery(self.world, self.service)
 
     def scan(self) -> None:
         story, starts = self.world.trace.story, list[int]()
@@ -162,7 +162,7 @@ class ServiceRun(Phases[Any]):
             self.nodes[target].deliver(source, message.said)
 
 
-class Calm:
+class ServiceRecovery:
     """Waits until the service says that it works again."""
 
     def __init__(self, world: World, service: Service) -> None:
@@ -171,18 +171,18 @@ class Calm:
         self._service = service
 
     def start(self) -> None:
-        self._world.kernel.after(0, self._look)
+        self._world.kernel.after(0, self._poll)
 
     def verdict(self) -> Violation:
         calm_s = self._world.case.calm_ns // (1_000 * MS)
         return Violation("recovery", f"has_recovered() is still false {calm_s} s after the last fault")
 
-    def _look(self, _: Call) -> None:
+    def _poll(self, _: Call) -> None:
         self.done = self._service.has_recovered()
         if self.done:
             self._world.kernel.stop()
         else:
-            self._world.kernel.after(LOOK_NS, self._look)
+            self._world.kernel.after(POLL_NS, self._poll)
 
 
 def _crash(node: Any, fault: Fault) -> End | None:

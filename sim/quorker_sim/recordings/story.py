@@ -34,7 +34,7 @@ QUIET: Final = frozenset({InputKind.OBSERVE_TIME, InputKind.TICK})
 
 
 @dataclass(slots=True)
-class Told:
+class MemberStory:
     """One member's part of a story, with the events that sent and received each message."""
 
     node_id: int
@@ -47,12 +47,12 @@ class Told:
         return self.story[number].at_ns
 
 
-class _Teller:
+class _EventRecorder:
     """Turns the inputs and effects of one member into events."""
 
     def __init__(self, recording: Recording) -> None:
         begun = recording.beginning
-        self.told = Told(begun.node_id)
+        self.told = MemberStory(begun.node_id)
         self._story = self.told.story
         self._lane = f"n{begun.node_id}"
         self._began = begun.wall_ns - begun.monotonic_ns
@@ -60,9 +60,9 @@ class _Teller:
         self._since: list[int] = []  # inputs since the last drain; its effects follow from all of them
         self._waiting: dict[int, tuple[Send, ...]] = {}
         self._replica: Replica
-        self._tell_time(begun.monotonic_ns)
+        self._record_time(begun.monotonic_ns)
 
-    def _tell_time(self, monotonic_ns: int) -> None:
+    def _record_time(self, monotonic_ns: int) -> None:
         at_ns = self._began + monotonic_ns
         self._story.now = lambda: at_ns
 
@@ -74,15 +74,15 @@ class _Teller:
         self._since = [self._story.cause]
 
     def on_input(self, each: Input, effects: Sequence[ReplicaEffect]) -> None:
-        self._tell_time(each.monotonic_ns)
+        self._record_time(each.monotonic_ns)
         if each.kind is InputKind.DRAIN:
             self._drained(effects)
         elif each.kind not in QUIET:
             self._story.cause = NOTHING
-            self._heard(each)
+            self._delivered(each)
             self._since.append(self._story.cause)
 
-    def _heard(self, each: Input) -> None:
+    def _delivered(self, each: Input) -> None:
         match each.kind:
             case InputKind.RECEIVE:
                 self._received(each.arguments[0])
@@ -104,9 +104,9 @@ class _Teller:
         if origin == self.told.node_id:
             self._story.begin(self._lane, Kind.OPERATION, f"is asked by its clients: {group_words(group)}")
             return
-        said = Forwarded(origin, group)
-        text = f"<- n{origin} {message_words(said)}"
-        number = self._story.begin(self._lane, Kind.DELIVER, text, **message_details(said))
+        message = Forwarded(origin, group)
+        text = f"<- n{origin} {message_words(message)}"
+        number = self._story.begin(self._lane, Kind.DELIVER, text, **message_details(message))
         self.told.heard.setdefault((origin, self.told.node_id, group), []).append(number)
 
     def _persisted(self, seq: int) -> None:
@@ -124,7 +124,7 @@ class _Teller:
         self._story.cause = since[-1] if since else NOTHING
         if not since:
             self._story.timer(self._lane, "its timer goes off")
-        self._story.look(self.told.node_id, raft.term, raft.commit_index)
+        self._story.observe(self.told.node_id, raft.term, raft.commit_index)
         for effect in effects:
             self._perform(effect)
         for event in self._story.events[first:] if since else ():
@@ -161,12 +161,12 @@ class _Teller:
         self.told.sent.setdefault((self.told.node_id, to, data), []).append(number)
 
 
-def tell(recording: Recording) -> Told:
+def tell(recording: Recording) -> MemberStory:
     """Return one member's part of the story, up to the end of its recording or the first
     difference."""
-    teller = _Teller(recording)
-    teller.told.difference = replay(recording, teller.begin, teller.on_input)
-    told, lane = teller.told, f"n{teller.told.node_id}"
+    recorder = _EventRecorder(recording)
+    recorder.told.difference = replay(recording, recorder.begin, recorder.on_input)
+    told, lane = recorder.told, f"n{recorder.told.node_id}"
     told.story.cause = NOTHING
     if told.difference is not None:
         text = f"this core differs from the recorded one: {told.difference}"
@@ -185,7 +185,7 @@ def ending_of(recording: Recording) -> str:
 # ---------------------------------------------------------------------- matching
 
 
-def merged(parts: Sequence[Told]) -> Story:
+def merged(parts: Sequence[MemberStory]) -> Story:
     """Merge the parts into one story, in which the cause of each delivery is the event that sent
     the message."""
     shifts = _shifts(parts)
@@ -211,11 +211,11 @@ def merged(parts: Sequence[Told]) -> Story:
     return story
 
 
-Place: TypeAlias = tuple[int, int]
+EventPosition: TypeAlias = tuple[int, int]
 """(part, event number in that part)."""
 
 
-def _shifts(parts: Sequence[Told]) -> list[int]:
+def _shifts(parts: Sequence[MemberStory]) -> list[int]:
     """Return how far each part's clock is ahead of the first one's."""
     shifts: dict[int, int] = {0: 0} if parts else {}
     waiting = [0] if parts else []
@@ -229,34 +229,34 @@ def _shifts(parts: Sequence[Told]) -> list[int]:
     return [shifts.get(part, 0) for part in range(len(parts))]
 
 
-def _ahead(one: Told, other: Told) -> int | None:
+def _ahead(one: MemberStory, other: MemberStory) -> int | None:
     """Return how far the clock of `other` is ahead, if messages went both ways."""
     there, back = _fastest(one, other), _fastest(other, one)
     return None if there is None or back is None else (there - back) // 2
 
 
-def _fastest(sender: Told, receiver: Told) -> int | None:
+def _fastest(sender: MemberStory, receiver: MemberStory) -> int | None:
     """Return the shortest travel time of messages that were sent and received exactly once."""
     times = [
-        receiver.at(heard[0]) - sender.at(sent[0])
+        receiver.at(received[0]) - sender.at(sent[0])
         for key, sent in sender.sent.items()
-        if len(sent) == 1 and len(heard := receiver.heard.get(key, [])) == 1
+        if len(sent) == 1 and len(received := receiver.heard.get(key, [])) == 1
     ]
     return min(times, default=None)
 
 
-def _sendings(parts: Sequence[Told], shifts: Sequence[int]) -> dict[Place, Place]:
+def _sendings(parts: Sequence[MemberStory], shifts: Sequence[int]) -> dict[EventPosition, EventPosition]:
     """Return the sending of each delivery: among equal messages, the next one that was not lost."""
     sent = _by_message(parts, shifts, [part.sent for part in parts])
-    found: dict[Place, Place] = {}
-    for key, heard in _by_message(parts, shifts, [part.heard for part in parts]).items():
-        pairs = zip(heard, _paired(sent.get(key, []), [at_ns for at_ns, _, _ in heard]), strict=False)
+    found: dict[EventPosition, EventPosition] = {}
+    for key, received in _by_message(parts, shifts, [part.heard for part in parts]).items():
+        pairs = zip(received, _paired(sent.get(key, []), [at_ns for at_ns, _, _ in received]), strict=False)
         found.update((each[1:], sending) for each, sending in pairs)
     return found
 
 
 def _by_message(
-    parts: Sequence[Told], shifts: Sequence[int], events: Sequence[dict[Key, list[int]]]
+    parts: Sequence[MemberStory], shifts: Sequence[int], events: Sequence[dict[Key, list[int]]]
 ) -> dict[Key, list[tuple[int, int, int]]]:
     """Return when and where each message was sent or received, in order of time."""
     found: dict[Key, list[tuple[int, int, int]]] = {}
@@ -267,10 +267,10 @@ def _by_message(
     return {key: sorted(timed) for key, timed in found.items()}
 
 
-def _paired(sent: Sequence[tuple[int, int, int]], heard_ns: Sequence[int]) -> Iterator[Place]:
+def _paired(sent: Sequence[tuple[int, int, int]], received_ns: Sequence[int]) -> Iterator[EventPosition]:
     """Yield one sending for each delivery, in order; those that are too old were lost."""
     place = 0
-    for at_ns in heard_ns:
+    for at_ns in received_ns:
         while place + 1 < len(sent) and sent[place + 1][0] <= at_ns and at_ns - sent[place][0] > LOST_NS:
             place += 1
         if place == len(sent):
@@ -280,10 +280,10 @@ def _paired(sent: Sequence[tuple[int, int, int]], heard_ns: Sequence[int]) -> It
 
 
 def _in_order(
-    parts: Sequence[Told], shifts: Sequence[int], sendings: dict[Place, Place]
-) -> dict[Place, None]:
+    parts: Sequence[MemberStory], shifts: Sequence[int], sendings: dict[EventPosition, EventPosition]
+) -> dict[EventPosition, None]:
     """Return all events by time, but no delivery before its sending."""
-    order: dict[Place, None] = {}
+    order: dict[EventPosition, None] = {}
     next_of = [1] * len(parts)
     while True:
         heads = [

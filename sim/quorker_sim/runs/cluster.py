@@ -15,10 +15,10 @@ from quorker_sim.clients.workload import Workload
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import Strike
 from quorker_sim.oracles.checks import FIRST, Violation
-from quorker_sim.runs.calm import Calm
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.node import SimNode
 from quorker_sim.runs.phases import Phases, Recovery
+from quorker_sim.runs.recovery import RaftRecovery
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import lanes_named
 from quorker_sim.world.clock import NodeClock
@@ -72,7 +72,7 @@ class Cluster(Phases[SimNode]):
         self.workload.start()
 
     def recovery(self, core: list[NodeId]) -> Recovery:
-        return Calm(self.world, self.nodes, core, self.workload)
+        return RaftRecovery(self.world, self.nodes, core, self.workload)
 
     def scan(self) -> None:
         self.world.oracles.scan_states()

@@ -38,7 +38,7 @@ from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.world import World
 
-LOOK_MS = 50
+POLL_MS = 50
 JUDGED_NS: Final = 8_000 * MS  # how long clocks are right before they are set to the time that jobs wait for
 
 
@@ -85,8 +85,8 @@ class JobsCluster(Phases[ReplicaNode]):
             self.world.note("lease expired while its holder was alive")
 
     def _hire(self, number: int, home: ReplicaNode | None) -> SimClient:
-        place = len(self.nodes) + number - 1
-        knobs = self.case.clocks[place] if place < len(self.case.clocks) else ClockKnobs()
+        position = len(self.nodes) + number - 1
+        knobs = self.case.clocks[position] if position < len(self.case.clocks) else ClockKnobs()
         clock = home.clock if home is not None else NodeClock(knobs.rate_ppm, knobs.wall_offset_ms)
         client = SimClient(number, clock, self._dialer, self.jobs, self.beliefs, home)
         self.clients[number] = client
@@ -200,7 +200,7 @@ class JobsCluster(Phases[ReplicaNode]):
                 client.start()
             if client.alive and client.declares_tasks:  # jobs may wait for a server with their task
                 client.subscribe()
-        return JobsCalm(self, core)
+        return JobsRecovery(self, core)
 
     @property
     def judges_lateness(self) -> bool:
@@ -281,7 +281,7 @@ def is_expired(job: Job) -> bool:
     return job.current is not None and job.state == DELETED and job.current.reason.startswith("expired")
 
 
-class JobsCalm:
+class JobsRecovery:
     """Watches the recovery phase. It is `done` when each member has served its own client, all jobs
     have finished and the stores are equal."""
 
@@ -301,7 +301,7 @@ class JobsCalm:
             node.on_read = lambda node_id, _: self._read.add(node_id)
 
     def start(self) -> None:
-        self._world.kernel.after(LOOK_MS * MS, self._look)
+        self._world.kernel.after(POLL_MS * MS, self._poll)
 
     def verdict(self) -> Violation:
         shown = ", ".join(
@@ -318,7 +318,7 @@ class JobsCalm:
         which the last job waits."""
         now, punctual, leader = self._world.kernel.now, self._cluster.jobs.punctual, leader_of(self._nodes)
         if leader is not None and leader.raft is not None and leader.replica.has_applied_own_term:
-            punctual.look(now, leader.raft.term, leader.replica.store)
+            punctual.check(now, leader.raft.term, leader.replica.store)
         if now >= self._judged_until_ns:
             self._judged_until_ns = 0
             self._cluster.set_walls()
@@ -326,10 +326,10 @@ class JobsCalm:
             if punctual.judged:
                 self._world.note("lateness judged after clocks were wrong")
 
-    def _look(self, _: Call) -> None:
+    def _poll(self, _: Call) -> None:
         if self._judged_until_ns:
             self._judge_lateness()
-            self._world.kernel.after(LOOK_MS * MS, self._look)
+            self._world.kernel.after(POLL_MS * MS, self._poll)
             return
         leader = leader_of(self._nodes)
         if leader is not None and leader.raft is not None:
@@ -351,7 +351,7 @@ class JobsCalm:
                 self._world.note("job expired")
             self._world.kernel.stop()
         else:
-            self._world.kernel.after(LOOK_MS * MS, self._look)
+            self._world.kernel.after(POLL_MS * MS, self._poll)
 
     def _stop_removed(self, leader: ReplicaNode, named: Container[NodeId]) -> None:
         """A removed member that still takes itself for a voter may unseat every leader (§4.2.3).
@@ -406,7 +406,7 @@ class JobsCalm:
         for node in members:
             weigh_at_rest(node.id, node.replica)
             self._cluster.jobs.on_state(node.id, node.replica.store.applied_index, node.replica.store)
-            self._cluster.jobs.look_inside(node.id, node.replica.store)
+            self._cluster.jobs.check_invariants(node.id, node.replica.store)
         for client in self._clients.values():
             weigh_client(client.id, client.session)
         return ""
@@ -421,7 +421,7 @@ class JobsCalm:
         client = next(iter(self._clients.values()))
         left = list(leader.replica.store.recurring)
         for name in left:
-            client.submit(RemoveRecurring(name), LOOK_MS)
+            client.submit(RemoveRecurring(name), POLL_MS)
         return f"recurring jobs {left} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:
@@ -430,9 +430,9 @@ class JobsCalm:
         client = next(iter(self._clients.values()))
         for queue in leader.replica.store.queues.values():
             if queue.paused:
-                client.submit(SetQueuePaused(queue.name, paused=False), LOOK_MS)
+                client.submit(SetQueuePaused(queue.name, paused=False), POLL_MS)
         for name in leader.replica.store.paused_workers:
-            client.submit(SetServerPaused(name, paused=False), LOOK_MS)
+            client.submit(SetServerPaused(name, paused=False), POLL_MS)
 
     def _is_served(self, node: ReplicaNode) -> bool:
         client = self._clients.get(node.id)

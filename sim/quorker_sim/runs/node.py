@@ -136,7 +136,7 @@ class SimNode(Host):
         else:
             self._install(effect.snapshot)
         self.world.trace.record(self._kernel.now, APPLIED, self.id, self._applied_index, self.state)
-        self.tell_applied(self._applied_index)
+        self.record_applied(self._applied_index)
         if self.reaches(AFTER_APPLY):
             return
         self._core.applied(self._applied_index)
@@ -156,7 +156,7 @@ class SimNode(Host):
 
     def _install(self, snapshot: SnapshotMeta) -> None:
         self.world.oracles.on_install(self.id, snapshot)
-        self.tell(Kind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
+        self.record_event(Kind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
         self.world.note_installed()
         self.state, self._applied_index = self.loadable.pop(snapshot), snapshot.index
         self.world.oracles.on_state(self.id, self._applied_index, self.state)
@@ -184,7 +184,7 @@ class SimNode(Host):
         if not self.disk.save_snapshot(meta, state) or self.reaches(Point.SNAPSHOT_SAVED):
             return
         self.world.note("snapshot saved")
-        self.tell(Kind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
+        self.record_event(Kind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
         keep = self.world.case.machine.keep_entries
         keep_from = max(self._core.first_index, meta.index + 1 - keep)
         self.ask(lambda raft: raft.snapshot_made(meta, keep_from))

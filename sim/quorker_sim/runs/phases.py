@@ -18,8 +18,8 @@ from quorker_sim.faults.nemesis import Nemesis
 from quorker_sim.faults.network import Strike
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.steady import Steadiness, obstacle
+from quorker_sim.stories.recording import kernel_for, network_for
 from quorker_sim.stories.story import NEMESIS, RUN, Kind
-from quorker_sim.stories.storyteller import kernel_for, network_for
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host import HostT
 from quorker_sim.world.kernel import US, Call
@@ -29,8 +29,8 @@ from quorker_sim.world.world import Traps, World
 
 DELIVERED: Final = int(What.DELIVERED)
 OF_CONNECTIONS: Final = (FaultKind.CONNECTION_RESET, FaultKind.UPGRADE, FaultKind.DOWNGRADE)
-CALM_NETWORK: Final = NetworkKnobs(latency="uniform", median_ns=300 * US)
-CALM_DISK: Final = DiskKnobs(latency="uniform", median_ns=100 * US)
+HEALTHY_NETWORK: Final = NetworkKnobs(latency="uniform", median_ns=300 * US)
+HEALTHY_DISK: Final = DiskKnobs(latency="uniform", median_ns=100 * US)
 
 
 class Recovery(Protocol):
@@ -49,7 +49,7 @@ class Phases(ABC, Generic[HostT]):
     """The nodes of one case. `run` may be called once."""
 
     empty_state: Any  # what the replicated machine is before anything was applied
-    calm_network = CALM_NETWORK
+    healthy_network = HEALTHY_NETWORK
 
     def __init__(self, case: Case, trace: Trace) -> None:
         self.case = case
@@ -97,17 +97,17 @@ class Phases(ABC, Generic[HostT]):
     def run(self) -> None:
         """Runs all phases and checks the disks. Raises Violation."""
         self.live()
-        self._look_at_disks()
+        self._check_disks()
 
     def live(self) -> None:
         """Runs all phases and leaves the members running. Raises Violation."""
         self.suffer()
-        calm = self._begin_calm()
-        calm.start()
-        self.phase("calm", self.case.calm_ns, calm)
+        recovery = self._begin_recovery()
+        recovery.start()
+        self.phase("calm", self.case.calm_ns, recovery)
         self._demand_steadiness()
 
-    def _look_at_disks(self) -> None:
+    def _check_disks(self) -> None:
         """Cut the power of all members, and check what their disks hold."""
         for node in self.nodes.values():
             node.crash(None)
@@ -175,15 +175,15 @@ class Phases(ABC, Generic[HostT]):
         if call.payload == self._phases:  # a phase that was done early leaves its end behind
             self.world.kernel.stop()
 
-    def _begin_calm(self) -> Recovery:
+    def _begin_recovery(self) -> Recovery:
         """Ends all faults, but some members may stay away for good."""
         world, case = self.world, self.case
         if world.trace.story is not None:
             world.trace.story.enter(RUN, Kind.PHASE, "all faults end")
         world.traps.armed.clear()
-        world.network.heal(replace(self.calm_network, wire_bytes=case.network.wire_bytes))
+        world.network.heal(replace(self.healthy_network, wire_bytes=case.network.wire_bytes))
         for node in self.nodes.values():
-            node.disk.knobs = replace(CALM_DISK)
+            node.disk.knobs = replace(HEALTHY_DISK)
         self.nemesis.end_all()
         draw = Stream(case.seed, "calm")
         lost = draw.sample(list(self.nodes), case.dead_in_calm)

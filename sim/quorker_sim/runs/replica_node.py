@@ -62,7 +62,7 @@ class ColocatedClient(SessionOwner, Protocol):
 
 
 SHUTDOWN_POLL_NS: Final = 5 * MS  # between two looks at how far a member that stops is
-LOOK_NS: Final = 20 * MS  # between two looks at how far a learner is
+POLL_NS: Final = 20 * MS  # between two looks at how far a learner is
 CLAIM_EVERY: Final = 8  # entries; runs are short
 MAINTENANCE_MS: Final = 10  # as real members look for what is due
 
@@ -86,7 +86,7 @@ class ReplicaNode(Host):
         self._known_cuts: dict[
             NodeId, int
         ] = {}  # peer -> how often the link had been cut when that was noticed
-        self._looks = 0  # for learners to promote; only the last one counts
+        self._polls = 0  # for learners to promote; only the last one counts
         world.on_ended.append(self._on_member_ended)
 
     # ------------------------------------------------------------------ Host
@@ -97,9 +97,9 @@ class ReplicaNode(Host):
 
     def performers(self) -> dict[type, Callable[[Any], None]]:
         return {
-            Forward: lambda effect: self._tell_member(effect.to, Forwarded(self.id, effect.group)),
-            RefuseForwarded: lambda effect: self._tell_member(effect.to, effect.refused),
-            SendToClient: self._tell_client,
+            Forward: lambda effect: self._update_member(effect.to, Forwarded(self.id, effect.group)),
+            RefuseForwarded: lambda effect: self._update_member(effect.to, effect.refused),
+            SendToClient: self._send_to_client,
             WaitOver: lambda effect: effect.wait.done(),
             Applied: self._applied,
             Refused: ignore,
@@ -128,11 +128,11 @@ class ReplicaNode(Host):
         if effect.role is Role.LEADER and self.jobs.late_ends is not None:
             self._reign = self.jobs.late_ends.on_takeover(effect.term, self.world.kernel.now)
         super()._role_changed(effect)
-        self._look_for_learners()
+        self._poll_learners()
 
     def _config_changed(self, effect: ConfigChanged) -> None:
         super()._config_changed(effect)
-        self._look_for_learners()
+        self._poll_learners()
 
     def boot(self) -> Raft:
         durable = self.disk.durable
@@ -155,10 +155,10 @@ class ReplicaNode(Host):
     def limits(self) -> Limits:
         """Return the store's limits. They are raised after the chaos phase, because a full store
         need not make progress."""
-        room = JobsKnobs() if self.world.calm else self.knobs
+        capacity = JobsKnobs() if self.world.calm else self.knobs
         return Limits(
-            max_jobs=room.max_jobs,
-            max_locks=room.max_locks,
+            max_jobs=capacity.max_jobs,
+            max_locks=capacity.max_locks,
             timeout_grace_ms=self.knobs.ttl_ms,
             piece=self.knobs.piece,
             history_max=self.knobs.history_max,
@@ -176,10 +176,10 @@ class ReplicaNode(Host):
             keep_bytes=machine.keep_bytes or NEVER,
             maintenance_interval_ms=MAINTENANCE_MS,
             claim_every_entries=CLAIM_EVERY,
-            **self._room(),
+            **self._queue_limits(),
         )
 
-    def _room(self) -> dict[str, int]:
+    def _queue_limits(self) -> dict[str, int]:
         """Return the leader's queue limits. Most runs use the core's own."""
         groups = self.knobs.pending_groups
         return {"pending_groups_max": groups, "reserved_groups": groups} if groups else {}
@@ -265,19 +265,19 @@ class ReplicaNode(Host):
 
     def tick_core(self, now_ms: int) -> None:
         if self._reign is not None:
-            self._look_for_lateness(self._reign)
+            self._check_lateness(self._reign)
         if self.disk.is_low is self.replica.has_space:
             self.replica.disk_space(low=self.replica.has_space)
             self.world.note("disk nearly full" if self.disk.is_low else "disk has space again")
         self.replica.tick(now_ms, self.clock.wall_ms(self.world.kernel.now))
 
-    def _look_for_lateness(self, leadership: Leadership) -> None:
+    def _check_lateness(self, leadership: Leadership) -> None:
         late_ends, raft = self.jobs.late_ends, self.replica.raft
         leader = raft.acting_as
         if late_ends is not None and isinstance(leader, Leader):
             bound = leader.transfer_to != NOBODY or self.id not in raft.progress
             hindered = bound or raft.log.term_at(self.replica.store_index) != leadership.term
-            late_ends.look(leadership, self.world.kernel.now, hindered=hindered)
+            late_ends.check(leadership, self.world.kernel.now, hindered=hindered)
 
     def work(self) -> bool:
         self._settled += 1
@@ -288,7 +288,7 @@ class ReplicaNode(Host):
             self._compared_index = index
             self.jobs.on_state(self.id, index, self.replica.store)
             if self.world.case.thorough:
-                self.jobs.look_inside(self.id, self.replica.store)
+                self.jobs.check_invariants(self.id, self.replica.store)
         return self.replica.waits_to_apply
 
     def deliver(self, item: tuple[Any, Any]) -> None:
@@ -351,18 +351,18 @@ class ReplicaNode(Host):
     def awaiting_vote(self) -> tuple[NodeId, ...]:
         return awaiting_vote(self.replica.raft.conf_state.learners, table_in(self.replica.store).places)
 
-    def _look_for_learners(self) -> None:
+    def _poll_learners(self) -> None:
         """Twin of `Membership.run`: a leader promotes learners that caught up."""
-        self._looks += 1
-        looks = self._looks
+        self._polls += 1
+        looks = self._polls
 
         def look(_: Raft) -> None:
-            if looks == self._looks and self.replica.is_leader and self.awaiting_vote:
+            if looks == self._polls and self.replica.is_leader and self.awaiting_vote:
                 if self.member.promote_if_due(self.view()):
                     self.world.note("learner got its vote")
-                self._look_for_learners()
+                self._poll_learners()
 
-        self.later(LOOK_NS, look)
+        self.later(POLL_NS, look)
 
     # ------------------------------------------------------------------ clients
 
@@ -422,7 +422,7 @@ class ReplicaNode(Host):
 
         return resume
 
-    def _tell_client(self, effect: SendToClient[SimConnection]) -> None:
+    def _send_to_client(self, effect: SendToClient[SimConnection]) -> None:
         connection, said = effect.client, effect.message
         client = connection.client
         match said:
@@ -434,20 +434,20 @@ class ReplicaNode(Host):
                         connection.to_client(client.on_reply, session_id, seq, reply)
             case Notices(notices):
                 for notice in notices:
-                    self._tell_notice(connection, notice)
+                    self._send_notice(connection, notice)
             case ProposeRefused():
                 connection.to_client(client.on_refused, said)
             case _:
                 connection.to_client(client.on_route_changed)
 
-    def _tell_notice(self, connection: SimConnection, notice: Notice) -> None:
+    def _send_notice(self, connection: SimConnection, notice: Notice) -> None:
         if notice.kind == "session_closed":
-            self.jobs.told_ends.on_told(f"n{self.id}", notice.session, str(notice.payload))
+            self.jobs.reported_ends.on_reported(f"n{self.id}", notice.session, str(notice.payload))
         connection.to_client(connection.client.on_notice, notice)
 
     # ------------------------------------------------------------------ effects
 
-    def _tell_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
+    def _update_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
         self._told += 1
         name = BETWEEN_MEMBERS << KIND_SHIFT | key(self.world.case.seed, self.incarnation, self._told) >> 30
         # `once`: members count refusals, and real connections repeat nothing.
@@ -466,7 +466,7 @@ class ReplicaNode(Host):
         # The chained digest shows a difference between the stores of two runs at once.
         state = int.from_bytes(self.replica.store.chain[:8], "big", signed=True)
         self.world.trace.record(self.world.kernel.now, What.APPLIED, self.id, effect.index, state)
-        self.tell_applied(effect.index)
+        self.record_applied(effect.index)
         self.reaches(AFTER_APPLY)
 
     def _contradicted(self, effect: Contradicted | Diverged) -> None:
@@ -504,7 +504,7 @@ class ReplicaNode(Host):
         self.observe()
         if saved:
             self.world.note("snapshot saved")
-            self.tell(Kind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
+            self.record_event(Kind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
             keep_from, log = self.replica.snapshot_saved(effect.meta), self.replica.raft.log
             self._log_share.on_saved(self.id, effect.meta.index, log.first_index, log.last_index)
             self.disk.compact(keep_from)
@@ -528,7 +528,7 @@ class ReplicaNode(Host):
         if self.replica.loading == meta:
             self.world.oracles.on_install(self.id, meta)
             self.world.note_installed()
-            self.tell(Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
+            self.record_event(Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
         self._do(lambda: self._on_loaded(meta, store))
 
     def _on_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:

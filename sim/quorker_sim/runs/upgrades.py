@@ -38,7 +38,7 @@ from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.world import World
 
 RAISE_AFTER_MS: Final = 100
-GREET_NS: Final = 10 * MS  # between two looks at which connections stand
+HANDSHAKE_NS: Final = 10 * MS  # between two looks at which connections stand
 REFUSED_NS: Final = 20 * MS  # until the needed build is installed
 
 
@@ -104,7 +104,7 @@ class UpgradableNode(ReplicaNode):
         )
         if self.supports < self.newest:  # what was sent to the process before it may be of a higher level
             self.world.network.reset([(other, self.id) for other in self.world.case.nodes])
-        self.world.kernel.after(GREET_NS, self._greet, self.incarnation)
+        self.world.kernel.after(HANDSHAKE_NS, self._handshake, self.incarnation)
         return raft
 
     def forget(self) -> None:
@@ -133,11 +133,11 @@ class UpgradableNode(ReplicaNode):
     def connected(self) -> list[NodeId]:
         return [peer for peer in super().connected if self._can_reach(peer)]
 
-    def _greet(self, call: Call) -> None:
+    def _handshake(self, call: Call) -> None:
         """Tells the member which connections began or ended."""
         if call.payload != self.incarnation:
             return
-        self.world.kernel.after(GREET_NS, self._greet, self.incarnation)
+        self.world.kernel.after(HANDSHAKE_NS, self._handshake, self.incarnation)
         parties = {peer: self._parties[peer] for peer in self.connected}
         standing = {peer: (party.incarnation, party.supports) for peer, party in parties.items()}
         if standing != self._connected:
@@ -163,9 +163,9 @@ class UpgradableNode(ReplicaNode):
         elif type(effect.message) is InstallSnapshot:
             self.later(MS, lambda raft: raft.snapshot_status(effect.to, False))
 
-    def _tell_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
+    def _update_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
         if self._can_reach(to):
-            super()._tell_member(to, message)
+            super()._update_member(to, message)
 
     # ------------------------------------------------------------------ levels
 

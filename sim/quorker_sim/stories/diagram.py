@@ -1,6 +1,6 @@
 """A story as one HTML file: a space-time diagram with zoom, filters, search and causes.
 
-This module gives the page its data. `space_time/` has its scripts and styles.
+This module writes and reads the data of the page. `space_time/` has its scripts and styles.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import html
 import json
 import re
+from collections.abc import Mapping, Sequence
 from importlib.resources import files
 from typing import Any, Final
 
@@ -71,9 +72,9 @@ def _columns(
     story: Story, lanes: list[str], kinds: list[str], messages: list[str], begin_ns: int
 ) -> dict[str, list[Any]]:
     events = story.events
-    lane_at = {lane: place for place, lane in enumerate(lanes)}
-    message_at = {message: place for place, message in enumerate(messages)}
-    kind_at = {kind: place for place, kind in enumerate(kinds)}
+    lane_at = {lane: position for position, lane in enumerate(lanes)}
+    message_at = {message: position for position, message in enumerate(messages)}
+    kind_at = {kind: position for position, kind in enumerate(kinds)}
     return {
         "at": [event.at_ns - begin_ns for event in events],
         "lane": [lane_at[event.lane] for event in events],
@@ -98,13 +99,53 @@ def lanes_of(story: Story) -> list[str]:
     its disk, and the log."""
     found = {event.lane for event in story.events}
     found |= {str(event.details["to"]) for event in story.events if "to" in event.details}
-    return sorted(found, key=_place)
+    return sorted(found, key=_lane_order)
 
 
-def _place(lane: str) -> tuple[int, int, int, str]:
+def _lane_order(lane: str) -> tuple[int, int, int, str]:
     fixed = {NEMESIS: 0, RUN: 1, LOG: 9}
     numbered = _NUMBERED.match(lane)
     if lane in fixed or numbered is None:
         return fixed.get(lane, 8), 0, 0, lane
     letter, number = numbered.group(1), int(numbered.group(2))
     return (2, number, 0, "") if letter == "c" else (3, number, int(letter == "d"), "")
+
+
+EVENTS_MAX: Final = 1_000_000
+_START_TAG: Final = b'<script type="application/json" id="story">'
+
+
+class NoStory(ValueError):
+    """The text holds no story, or a damaged one."""
+
+
+def read_story(text: bytes) -> Story:
+    """The inverse of `diagram.page_of`. Raises `NoStory`."""
+    _, tag, rest = text.partition(_START_TAG)
+    try:
+        content = json.loads(rest.partition(b"</script>")[0] if tag else text)
+        return _story(content, content["events"])
+    except (KeyError, TypeError, ValueError, IndexError, AttributeError, RecursionError) as error:
+        raise NoStory(f"it holds no story: {type(error).__name__}") from None
+
+
+def _story(content: Mapping[str, Any], columns: Mapping[str, Sequence[Any]]) -> Story:
+    story, lanes, kinds = Story(), content["lanes"], content["kinds"]
+    names = ("at", "lane", "kind", "text", "causes", "details")
+    rows = zip(*(columns[name] for name in names), strict=True)
+    last_ns = 0
+    for number, (at_ns, lane, kind, text, causes, details) in enumerate(rows, start=1):
+        is_right = (
+            type(at_ns) is int and at_ns >= last_ns and number <= EVENTS_MAX and lane >= 0 and kind >= 0
+        )
+        if not (is_right and all(type(cause) is int and 0 < cause < number for cause in causes)):
+            raise NoStory("its events are out of order")
+        last_ns = at_ns
+        about = {str(name): _detail(value) for name, value in details.items()}
+        event = Event(number, at_ns, str(lanes[lane]), Kind(kinds[kind]), str(text), tuple(causes), about)
+        story.events.append(event)
+    return story
+
+
+def _detail(value: Any) -> Any:
+    return value if type(value) is int else str(value)

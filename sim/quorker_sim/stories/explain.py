@@ -133,12 +133,12 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     yield ""
     width = len(str(event.number))
     before = causal_past(story, event.number)
-    place = 0
+    position = 0
     for each in shown:
         left_out = 0
-        while before[place] != each:
-            left_out, place = left_out + 1, place + 1
-        place += 1
+        while before[position] != each:
+            left_out, position = left_out + 1, position + 1
+        position += 1
         if left_out:
             yield f"{'':{width + 1}}  … {left_out} more"
         yield _line(story[each], width)

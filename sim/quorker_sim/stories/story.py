@@ -1,6 +1,6 @@
 """What happened in a run, as data: events with a time, lane, kind and causes.
 
-Recording a story changes nothing in the run. `storyteller` carries causes through everything
+Recording a story changes nothing in the run. `recording` carries causes through everything
 scheduled, and `words` puts messages into text. This module knows no simulator, so recordings of
 real members become stories too.
 """
@@ -113,7 +113,7 @@ class Story:
     def add(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
         """Records an event. `causes` join the current one. Returns its number."""
         number = self.append(lane, kind, text, causes, **details)
-        self.tell(number)
+        self.emit(number)
         return number
 
     def append(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
@@ -142,7 +142,7 @@ class Story:
         self.cause, self._pending = NOTHING, None
         return self.begin(lane, kind, text, **details)
 
-    def tell(self, number: int) -> None:
+    def emit(self, number: int) -> None:
         if self.sink is not None:
             self.sink(line_of(self[number]))
 
@@ -168,13 +168,13 @@ class Story:
         """Event `number` requests these (session, sequence) pairs."""
         self._requests.update(dict.fromkeys(requests, number))
 
-    def asked(self, requests: Iterable[tuple[int, int]]) -> list[int]:
+    def requested(self, requests: Iterable[tuple[int, int]]) -> list[int]:
         """Return the events that last requested these pairs of session and sequence."""
         return [self._requests[request] for request in requests if request in self._requests]
 
     # ------------------------------------------------------------------ members
 
-    def look(self, node_id: int, term: int, commit_index: int) -> None:
+    def observe(self, node_id: int, term: int, commit_index: int) -> None:
         """Record a member's term and commit index after a step."""
         lane = f"n{node_id}"
         if term != self._terms.get(lane):
@@ -233,7 +233,7 @@ class Story:
         text = f"write {seq} is durable"
         self._last_durable[f"n{node_id}"] = self.begin(f"d{node_id}", Kind.DURABLE, text, seq=seq)
 
-    def told_durable(self, node_id: int) -> None:
+    def notified_durable(self, node_id: int) -> None:
         """The process learns of the current write, which also causes its next event."""
         self._written[f"n{node_id}"] = self.cause
 

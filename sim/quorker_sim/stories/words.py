@@ -104,7 +104,7 @@ def _vote_response(message: m.VoteResponse) -> str:
     return "votes for you" if message.granted else "does not vote for you"
 
 
-_SAID: Final[dict[type, Callable[[Any], str]]] = {
+_DESCRIPTIONS: Final[dict[type, Callable[[Any], str]]] = {
     m.AppendEntries: _append,
     m.AppendResponse: _append_response,
     m.Heartbeat: lambda message: f"commit {message.commit_index}{_round(message)}",
@@ -123,9 +123,9 @@ _SAID: Final[dict[type, Callable[[Any], str]]] = {
 def message_words(message: Any) -> str:
     """Describe a message between members."""
     kind = message.__class__
-    said = _SAID.get(kind)
-    if said is not None:
-        return f"{kind.__name__} of term {message.term}: {said(message)}"
+    describe = _DESCRIPTIONS.get(kind)
+    if describe is not None:
+        return f"{kind.__name__} of term {message.term}: {describe(message)}"
     if kind is Foreign:
         return repr(message.said)
     group = getattr(message, "group", None)

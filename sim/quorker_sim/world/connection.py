@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeAlias
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.stories.storyteller import across
+from quorker_sim.stories.recording import across
 from quorker_sim.world.kernel import Call
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 from quorker_sim.world.world import World

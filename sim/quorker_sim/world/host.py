@@ -20,8 +20,8 @@ from quorker_core.raft.messages import DataLoss, InstallSnapshot, NodeId, Snapsh
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import NEMESIS, Kind
-from quorker_sim.stories.storyteller import inbox_for
 from quorker_sim.stories.words import conf_words, persist_words
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
@@ -176,7 +176,7 @@ class Host(ABC):
         """Freezes the process. Network buffers fill, and the disk finishes its writes."""
         self.paused = self.raft is not None
         if self.paused and not self.crawling:
-            self.tell(Kind.PAUSE, "is frozen")
+            self.record_event(Kind.PAUSE, "is frozen")
 
     def resume(self) -> None:
         """Handles what arrived meanwhile as one batch, as the real loop does."""
@@ -184,7 +184,7 @@ class Host(ABC):
             return
         self.paused = False
         if not self.crawling:
-            self.tell(Kind.RESUME, "resumes")
+            self.record_event(Kind.RESUME, "resumes")
         inbox = list(self.inbox)
         self.inbox.clear()
         self._catching_up = True
@@ -329,12 +329,12 @@ class Host(ABC):
             ):  # these are all that it looks at
                 self._oracles.after_step(self.id, raft, raft.role is e.Role.LEADER)
             if self._thorough:
-                self._look_inside(raft)
+                self._check_invariants(raft)
             if self._catching_up:
                 return
             effects = self.drain()
             if story is not None:
-                story.look(self.id, raft.term, raft.commit_index)
+                story.observe(self.id, raft.term, raft.commit_index)
             for effect in effects:
                 perform[type(effect)](effect)
                 if self.raft is not raft:
@@ -348,16 +348,16 @@ class Host(ABC):
         if deadline is not None and deadline < self._timer_ms:
             self._arm(deadline)
 
-    def tell_applied(self, index: int) -> None:
+    def record_applied(self, index: int) -> None:
         if self._story is not None:
             self._story.applied(self.id, index)
 
-    def tell(self, kind: Kind, text: str) -> None:
+    def record_event(self, kind: Kind, text: str) -> None:
         """Records a rare event for the story."""
         if self._story is not None:
             self._story.begin(f"n{self.id}", kind, text)
 
-    def _look_inside(self, raft: Raft) -> None:
+    def _check_invariants(self, raft: Raft) -> None:
         """Checks the core's invariants."""
         now = invariants.view(raft)
         broken = invariants.check_state(raft)
@@ -442,7 +442,7 @@ class Host(ABC):
     def _read_ready(self, effect: e.ReadReady) -> None:
         floor = self.reads.pop(effect.context, None)
         if floor is not None:
-            self.tell(Kind.READ, f"may read at {effect.index}")
+            self.record_event(Kind.READ, f"may read at {effect.index}")
             self._oracles.on_read(self.id, effect.index, floor)
             self.on_read(self.id, effect.context)
 
@@ -451,7 +451,7 @@ class Host(ABC):
 
     def _config_changed(self, effect: e.ConfigChanged) -> None:
         self.world.elections.on_config(self.id, effect.conf_state)
-        self.tell(Kind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
+        self.record_event(Kind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
 
     def _disk_went_back(self, effect: e.DiskWentBack) -> None:
         if effect.node == self.id and not self.disk.may_have_lost:
@@ -461,11 +461,11 @@ class Host(ABC):
             )
         self.world.note("disk went back")
         went = f"went back from {effect.remembered} to {effect.found}"
-        self.tell(Kind.NOTE, f"sees that the disk of n{effect.node} {went}")
+        self.record_event(Kind.NOTE, f"sees that the disk of n{effect.node} {went}")
 
     def _rejoin_changed(self, effect: e.RejoinChanged) -> None:
         self.world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
-        self.tell(Kind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
+        self.record_event(Kind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
 
     def _fatal(self, effect: e.Fatal) -> None:
         raise Violation("fatal", f"n{self.id} {effect.invariant}: {effect.detail}")
@@ -518,7 +518,7 @@ class Host(ABC):
         if self.reaches(RELEASED):
             return
         if self._story is not None:
-            self._story.told_durable(self.id)
+            self._story.notified_durable(self.id)
         self.observe()
         assert self.raft is not None
         self.raft.persisted(seq)

@@ -78,7 +78,7 @@ class Network:
         self.size_of: Callable[[Any], int] = size_of
         self._links: dict[tuple[int, int], Link] = {}
         self.lost = self.duplicated = self.torn = 0
-        self.on_duplicated: Callable[[int], None] = _unheard  # told the name of what arrives twice
+        self.on_duplicated: Callable[[int], None] = _ignore  # told the name of what arrives twice
         self.set_knobs(knobs)
 
     def set_knobs(self, knobs: NetworkKnobs) -> None:
@@ -259,5 +259,5 @@ class Network:
             self._schedule(link, delay, payload, 1)
 
 
-def _unheard(_: int) -> None:
+def _ignore(_: int) -> None:
     """Do nothing. This is the default callback."""

@@ -74,16 +74,16 @@ class Wire:
         message."""
         expected = records_of(*said)
         try:
-            heard = self._heard(data, word)
+            received = self._received(data, word)
         except ProtocolError as error:
             raise Violation(ORACLE, f"{expected} was refused: {error}") from error
-        if heard != expected:
-            raise Violation(ORACLE, f"{expected} was heard as {heard}")
+        if received != expected:
+            raise Violation(ORACLE, f"{expected} was heard as {received}")
 
-    def _heard(self, data: bytes, word: int) -> list[Any]:
+    def _received(self, data: bytes, word: int) -> list[Any]:
         frames: list[Frame] = []
-        for piece in pieces(data, word):
-            frames += self._reader.feed(piece)
+        for chunk in pieces(data, word):
+            frames += self._reader.feed(chunk)
         return [decode(kind, payload) for kind, payload in frames]
 
     def tear(self, data: bytes, word: int) -> None:

@@ -49,7 +49,7 @@ def test_nothing_runs_before_drain(app: App, quorker: AppUnderTest) -> None:
     assert quorker.drain() == 0
 
 
-def test_async_tasks_and_plain_ones_run_on_this_thread(app: App, quorker: AppUnderTest) -> None:
+def test_async_tasks_and_sync_ones_run_on_this_thread(app: App, quorker: AppUnderTest) -> None:
     threads: list[threading.Thread] = []
 
     @app.task
@@ -236,7 +236,7 @@ def test_tasks_enqueue_further_jobs(app: App, quorker: AppUnderTest) -> None:
     assert on_trio.result() == 2
 
 
-def test_plain_task_can_run_its_own_event_loop(app: App, quorker: AppUnderTest) -> None:
+def test_sync_task_can_run_its_own_event_loop(app: App, quorker: AppUnderTest) -> None:
     @app.task
     async def leaf() -> int:
         return 5
@@ -254,7 +254,7 @@ def test_plain_task_can_run_its_own_event_loop(app: App, quorker: AppUnderTest) 
     assert app.job(job.result()).result() == 5
 
 
-def test_plain_task_cannot_wait_for_another_job(app: App, quorker: AppUnderTest) -> None:
+def test_sync_task_cannot_wait_for_another_job(app: App, quorker: AppUnderTest) -> None:
     @app.task
     def leaf() -> None: ...
 

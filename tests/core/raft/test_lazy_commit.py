@@ -42,19 +42,19 @@ def test_next_entries_carry_it(raft):
     assert told(raft) == [(2, raft.last_index - 1), (3, raft.last_index - 1)]
 
 
-def test_removed_member_hears_of_it_at_once(raft):
+def test_removed_member_is_notified_at_once(raft):
     raft.propose_config(ConfigChange((ChangeStep(ChangeKind.REMOVE, 3),)), 1)
     assert (3, raft.last_index) in commit(raft, 2)
 
 
-def test_late_acknowledgement_is_no_news(raft):
+def test_late_acknowledgement_needs_no_drain(raft):
     raft.propose([b"one"], 1)
     flush(raft)
     accept(raft, 2, raft.last_index)
-    assert raft.has_news
+    assert raft.needs_drain
     flush(raft)
     accept(raft, 3, raft.last_index)
-    assert not raft.has_news
+    assert not raft.needs_drain
 
 
 def test_write_goes_before_what_is_to_be_applied(raft):

@@ -350,7 +350,7 @@ def test_8_the_accepted_position_is_known_before_the_outcome_is() -> None:
     assert raft.commit_index < raft.last_index
 
 
-def test_explicit_joint_configuration_is_left_only_when_told() -> None:
+def test_explicit_joint_configuration_is_left_only_on_request() -> None:
     cluster = Cluster(3)
     raft = cluster.elect(1)
     raft.propose_config(ConfigChange(remove(3).changes, Transition.EXPLICIT), 1)

@@ -24,7 +24,7 @@ async def listen(client, *prefixes):
     return channel
 
 
-async def test_listeners_of_each_member_hear_their_topics(cluster):
+async def test_listeners_of_each_member_receive_their_topics(cluster):
     first = cluster[1].replica.raft.last_index + 1
     async with client_of(cluster, 2) as sender, client_of(cluster, 3, observer=True) as far:
         everything, news = await listen(sender, ""), await listen(sender, "news")

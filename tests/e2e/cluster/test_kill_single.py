@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorker_jepsen_like.kill_single import Asked, judge_calls, kill_single
+from quorker_jepsen_like.kill_single import CallOutcomes, judge_calls, kill_single
 
 KILLS = 20
 
@@ -26,18 +26,18 @@ def record(*tags: str) -> dict[str, Any]:
 
 
 def test_one_job_for_each_acknowledged_call_is_good() -> None:
-    assert judge_calls(Asked({"A": 1}, unknown={2}), {"A": record("1"), "B": record("2")}) == (0, 0)
-    assert judge_calls(Asked({"A": 1}, unknown={2}, refused={3}), {"A": record("1")}) == (0, 0)
+    assert judge_calls(CallOutcomes({"A": 1}, unknown={2}), {"A": record("1"), "B": record("2")}) == (0, 0)
+    assert judge_calls(CallOutcomes({"A": 1}, unknown={2}, refused={3}), {"A": record("1")}) == (0, 0)
 
 
 def test_second_job_of_one_call_is_reported() -> None:
-    assert judge_calls(Asked({"A": 1}), {"A": record("1"), "B": record("1")}) == (1, 0)
+    assert judge_calls(CallOutcomes({"A": 1}), {"A": record("1"), "B": record("1")}) == (1, 0)
 
 
 def test_job_of_a_refused_or_unknown_call_is_reported() -> None:
-    assert judge_calls(Asked(refused={3}), {"A": record("3")}) == (0, 1)
-    assert judge_calls(Asked(), {"A": record("9")}) == (0, 1)
+    assert judge_calls(CallOutcomes(refused={3}), {"A": record("3")}) == (0, 1)
+    assert judge_calls(CallOutcomes(), {"A": record("9")}) == (0, 1)
 
 
 def test_reply_with_the_job_of_another_call_is_reported() -> None:
-    assert judge_calls(Asked({"A": 1, "B": 2}), {"A": record("2"), "B": record("1")}) == (0, 2)
+    assert judge_calls(CallOutcomes({"A": 1, "B": 2}), {"A": record("2"), "B": record("1")}) == (0, 2)

@@ -168,12 +168,12 @@ def test_removed_leader_applies_its_removal_before_it_steps_down() -> None:
 def test_renewal_is_lost_when_it_is_sent_again_after_it_applied() -> None:
     notes: list[str] = []
     gaps = LeaseGaps(0, notes.append)
-    gaps.on_asked_again(7, [3])
+    gaps.on_reconnected(7, [3])
     gaps.on_renewal(7, 3)
-    gaps.on_asked_again(8, [3])
-    gaps.on_asked_again(7, [4])
+    gaps.on_reconnected(8, [3])
+    gaps.on_reconnected(7, [4])
     assert notes == []
-    gaps.on_asked_again(7, [2, 3])
+    gaps.on_reconnected(7, [2, 3])
     assert notes == ["renewal lost but applied"]
 
 

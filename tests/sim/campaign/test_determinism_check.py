@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from quorker_sim.campaign.determinism import ChildFailed, Place, check, everywhere, interpreters
+from quorker_sim.campaign.determinism import ChildFailed, Interpreter, check, everywhere, interpreters
 from quorker_sim.cases.expansion import CHURN, JOBS, LONG, expand
 from quorker_sim.world.trace import CHECKPOINT_EVENTS
 
@@ -30,12 +30,14 @@ def test_hash_seeds_change_nothing() -> None:
 @pytest.mark.slow
 @pytest.mark.skipif(not ALSO_SUPPORTED, reason="no other interpreter from 3.11 on is installed")
 def test_other_interpreters_change_nothing() -> None:
-    assert check(CASES, [Place(), *(Place(python) for python in ALSO_SUPPORTED)]) == []
+    assert check(CASES, [Interpreter(), *(Interpreter(python) for python in ALSO_SUPPORTED)]) == []
 
 
 @pytest.mark.slow
 def test_planted_randomness_is_found_at_its_first_event() -> None:
-    (found,) = check(ONE, [Place(hash_seed="1", setup=PLANTED), Place(hash_seed="2", setup=PLANTED)])
+    (found,) = check(
+        ONE, [Interpreter(hash_seed="1", setup=PLANTED), Interpreter(hash_seed="2", setup=PLANTED)]
+    )
     assert found.events[0] != found.events[1]
     assert "PYTHONHASHSEED=2" in found.places[1]
     assert f"seed 11 differs first at event {found.event}" in str(found)
@@ -53,7 +55,8 @@ def apply_entry(self, entry, plain=JobStore._apply_entry):
 JobStore._apply_entry = apply_entry
 """
     (found,) = check(
-        {"jobs": expand(13, JOBS)}, [Place(hash_seed="1", setup=salted), Place(hash_seed="2", setup=salted)]
+        {"jobs": expand(13, JOBS)},
+        [Interpreter(hash_seed="1", setup=salted), Interpreter(hash_seed="2", setup=salted)],
     )
     (one, *first), (other, *second) = (event.rsplit(" ", 1)[::-1] for event in found.events)
     assert first == second
@@ -69,11 +72,11 @@ def schedule(self, link, delay, payload, rank, schedule=Network._schedule):
     schedule(self, link, delay + (self.sent == 1_500), payload, rank)
 Network._schedule = schedule
 """
-    (found,) = check({"long": expand(0, LONG)}, [Place(), Place(setup=late)])
+    (found,) = check({"long": expand(0, LONG)}, [Interpreter(), Interpreter(setup=late)])
     assert found.event > CHECKPOINT_EVENTS
     assert found.events[0] != found.events[1]
 
 
 def test_place_that_cannot_run_says_why() -> None:
     with pytest.raises(ChildFailed, match="no such thing"):
-        check(ONE, [Place(setup="raise SystemExit('no such thing')")])
+        check(ONE, [Interpreter(setup="raise SystemExit('no such thing')")])

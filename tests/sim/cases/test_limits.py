@@ -23,9 +23,9 @@ from quorker_sim.cases.case import (
     Target,
 )
 from quorker_sim.cases.data import slots_of
-from quorker_sim.cases.dealt import dealt
 from quorker_sim.cases.expansion import PROFILES, Profile, expand
-from quorker_sim.cases.limits import ELECTIONS_IN_CALM, check_case
+from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY, check_case
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
@@ -44,7 +44,7 @@ BARE = Case(
 JOBS = replace(
     BARE,
     raft=RaftKnobs(election_ms=180, heartbeat_ms=36),
-    ops=tuple(dealt(at * MS, OpKind.ENQUEUE, 1, 77 * at) for at in range(100, 400, 20)),
+    ops=tuple(op_from_number(at * MS, OpKind.ENQUEUE, 1, 77 * at) for at in range(100, 400, 20)),
     jobs=JobsKnobs(),
 )
 
@@ -63,7 +63,7 @@ def with_knob(section: str, name: str, value: int) -> Case:
     on_files = name in ("segment_bytes", "reserve_bytes")
     changes: dict[str, Any] = {section: replace(getattr(case, section), **{name: value}, **beside)}
     case = replace(case, **changes)
-    calm_ns = max(case.calm_ns, ELECTIONS_IN_CALM * case.raft.election_ms * MS)
+    calm_ns = max(case.calm_ns, ELECTIONS_IN_RECOVERY * case.raft.election_ms * MS)
     events_max = case.events_max * calm_ns // case.calm_ns
     disk = replace(case.disk, files=on_files)
     return replace(case, calm_ns=calm_ns, events_max=events_max, disk=disk)

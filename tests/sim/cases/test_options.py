@@ -9,7 +9,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import AcquireLock, EnqueueJobs, FetchJobs, SetQueuePaused
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
 from quorker_sim.cases.data import from_table, to_table
-from quorker_sim.cases.dealt import dealt
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.scenario import parse
 from quorker_sim.clients.client import POISON
 from quorker_sim.runs.cluster import run_case
@@ -92,7 +92,7 @@ def test_amounts_of_0_1_0_keep_their_meaning(former, named):
 def test_every_number_survives_its_names():
     for kind in OpKind:
         for number in range(0, 1 << 17, 997):
-            op = dealt(1, kind, 1, number)
+            op = op_from_number(1, kind, 1, number)
             assert from_table(Op, to_table(op), "op") == op
 
 

@@ -20,21 +20,21 @@ from quorker_sim.cases.case import (
     FaultKind,
     OpKind,
 )
-from quorker_sim.cases.dealt import parts_of
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.numbered_ops import parts_of
 from quorker_sim.cases.strategies import (
-    ASKED_OF_CLIENTS,
-    ASKED_OF_MEMBERS,
     CHANGES,
     CHOICES,
-    asked_of_clients,
-    asked_of_members,
+    CLIENT_OP_KINDS,
+    MEMBER_OP_KINDS,
     bounds_of,
+    client_ops,
     details_of,
     faults,
     jobs_cases,
     kinds_of_faults,
+    member_ops,
     raft_cases,
 )
 from quorker_sim.disks.disk import DurableLog
@@ -156,12 +156,12 @@ def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
 
 @pytest.mark.slow
 def test_every_kind_of_operation_is_drawn() -> None:
-    assert {*ASKED_OF_MEMBERS, *CHANGES, *ASKED_OF_CLIENTS} == {*OpKind}
+    assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind}
     for asked, kinds in (
-        (asked_of_members(500, 4, 0), ASKED_OF_MEMBERS),
-        (asked_of_members(500, 4, 1), (*ASKED_OF_MEMBERS, *CHANGES)),
-        (asked_of_clients(500, 2, 4, 0), ASKED_OF_CLIENTS),
-        (asked_of_clients(500, 2, 4, 1), (*ASKED_OF_CLIENTS, *CHANGES)),
+        (member_ops(500, 4, 0), MEMBER_OP_KINDS),
+        (member_ops(500, 4, 1), (*MEMBER_OP_KINDS, *CHANGES)),
+        (client_ops(500, 2, 4, 0), CLIENT_OP_KINDS),
+        (client_ops(500, 2, 4, 1), (*CLIENT_OP_KINDS, *CHANGES)),
     ):
         found = {op.kind for op in drawn(asked, 100)}
         assert found <= {*kinds}

@@ -341,7 +341,7 @@ def test_time_of_a_callback_begins_with_the_end_of_its_batch(pair):
 
 
 @pytest.mark.parametrize("gone", [["waiting"], [], ["ended", "waiting"]])
-def test_only_ended_jobs_make_room(pair, gone):
+def test_only_ended_jobs_are_evicted(pair, gone):
     """Neither waiting ones nor more than it takes."""
     pair.do(c.SetLimits((2,)))
     waiting, ended = pair.jobs(2)
@@ -355,7 +355,7 @@ def test_only_ended_jobs_make_room(pair, gone):
     )
 
 
-def test_full_store_refuses_only_what_finds_no_room(pair):
+def test_full_store_refuses_only_what_does_not_fit(pair):
     pair.do(c.SetLimits((1,)))
     (job,) = pair.jobs(1)
     pair.do(c.EnqueueJobs((c.NewJob("t"),)))  # refused, as the model expects

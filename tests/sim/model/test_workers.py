@@ -67,7 +67,7 @@ def test_job_out_of_the_wrong_queue_is_rejected(pair):
     rejects(lambda: pair.do(*opening), "grants at ")
 
 
-def test_paused_server_gets_jobs_again_when_it_is_resumed(pair):
+def test_paused_worker_gets_jobs_again_when_it_is_resumed(pair):
     session = pair.worker(2)
     (one,) = pair.jobs(1)
     assert pair.do(c.SetServerPaused("worker", paused=True)) is True
@@ -84,7 +84,7 @@ def test_paused_server_gets_jobs_again_when_it_is_resumed(pair):
     pair.model.compare(pair.store)
 
 
-def test_tasks_of_a_server_are_compared(pair):
+def test_tasks_of_a_worker_are_compared(pair):
     session = pair.worker(1)
     pair.do(c.Subscribe(("default",), 1, tasks=("send", "report")), session=session)
     pair.model.compare(pair.store)
@@ -92,7 +92,7 @@ def test_tasks_of_a_server_are_compared(pair):
     rejects(lambda: pair.model.compare(pair.store), f"session {session}")
 
 
-def test_job_goes_to_a_server_that_has_its_task(pair):
+def test_job_goes_to_a_worker_that_has_its_task(pair):
     old, new = pair.worker(3), pair.worker(1)
     pair.do(c.Subscribe(("default",), 3, tasks=("old",)), session=old)
     pair.do(c.Subscribe(("default",), 1, tasks=("t",)), session=new)
@@ -103,7 +103,7 @@ def test_job_goes_to_a_server_that_has_its_task(pair):
     pair.model.compare(pair.store)
 
 
-def test_wait_for_a_server_with_the_task_is_foreseen(pair):
+def test_wait_for_a_worker_with_the_task_is_foreseen(pair):
     session = int(pair.do(c.OpenSession("worker", DAY_MS)))
     pair.do(c.Subscribe(("default",), 2, tasks=("other",)), session=session)
     late, found = pair.jobs(2)

@@ -15,7 +15,7 @@ import pytest
 
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.determinism import Place, interpreters
+from quorker_sim.campaign.determinism import Interpreter, interpreters
 from quorker_sim.cases.expansion import JOBS, SHORT, expand
 from quorker_sim.mutants import catalogue
 from quorker_sim.mutants.catalogue import AREAS, MUTANTS, fast
@@ -180,18 +180,18 @@ def test_failing_seed_replays_bit_for_bit():
 
 
 def test_failing_seed_replays_with_other_hash_seeds():
-    assert digests_in(Place(hash_seed="4711"), seeds()) == wanted()
+    assert digests_in(Interpreter(hash_seed="4711"), seeds()) == wanted()
 
 
 @pytest.mark.skipif(not OTHERS, reason="no other interpreter from 3.11 on is installed")
 def test_failing_seed_replays_on_other_interpreters():
     """Runs there are slow without msgpack's C part."""
     for python in OTHERS:
-        assert digests_in(Place(python), seeds()) == wanted(), python
+        assert digests_in(Interpreter(python), seeds()) == wanted(), python
 
 
 def test_run_that_does_not_replay_is_named():
-    name, place = FAST[0], Place(hash_seed="1")
+    name, place = FAST[0], Interpreter(hash_seed="1")
     row = measure(name)
     assert replayed([row], [place], 1) == []
     (told,) = replayed([replace(row, digest="another")], [place], 1)

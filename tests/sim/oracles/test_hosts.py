@@ -59,9 +59,9 @@ def test_member_in_an_impossible_state_is_rejected(node: Any) -> None:
 def test_core_that_contradicts_itself_is_rejected(node: Any) -> None:
     raft = node.raft
     assert raft is not None
-    node._look_inside(raft)
+    node._check_invariants(raft)
     raft.commit_index = raft.last_index + 1
-    rejects("invariant", lambda: node._look_inside(raft))
+    rejects("invariant", lambda: node._check_invariants(raft))
 
 
 def test_disks_that_lead_to_no_store_are_rejected() -> None:

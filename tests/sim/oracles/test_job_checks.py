@@ -108,10 +108,12 @@ def test_time_that_goes_back_is_rejected(log, name):
 
 def test_only_the_log_ends_a_session(log):
     session = log.apply(OpenSession("c", 1_000))
-    rejects("told ends are true", lambda: log.jobs.told_ends.on_told("n1", session, "it is unknown here"))
+    rejects(
+        "told ends are true", lambda: log.jobs.reported_ends.on_reported("n1", session, "it is unknown here")
+    )
     log.now_ms = log.lt = 1_000
     log.apply(ExpireSessions((session,)))
-    log.jobs.told_ends.on_told("n1", session, "it is unknown here")
+    log.jobs.reported_ends.on_reported("n1", session, "it is unknown here")
 
 
 def test_lease_counts_from_the_command_that_was_acknowledged_last(log):
@@ -144,7 +146,7 @@ def test_stores_and_snapshots_that_differ_are_rejected(log):
 
 def test_store_that_contradicts_its_records_is_rejected(log):
     log.store.jobs._bytes += 1
-    rejects("store invariant", lambda: log.jobs.look_inside(1, log.store))
+    rejects("store invariant", lambda: log.jobs.check_invariants(1, log.store))
 
 
 # ---------------------------------------------------------------------- the end

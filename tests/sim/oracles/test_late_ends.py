@@ -44,7 +44,7 @@ class Throne:
         self.late.on_applied(self.reign, index, at_ms * MS)
 
     def look(self, at_ms: int, *, hindered: bool = False) -> None:
-        self.late.look(self.reign, at_ms * MS, hindered=hindered)
+        self.late.check(self.reign, at_ms * MS, hindered=hindered)
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def test_slowest_clock_is_that_of_any_member_at_any_time() -> None:
     assert slowest_ppm(replace(case, clocks=clocks[:1])) == 0
 
 
-def test_one_entry_may_block_the_next_when_there_is_little_room() -> None:
+def test_one_entry_may_block_the_next_when_there_is_little_capacity() -> None:
     case = Case(seed=1, jobs=JobsKnobs(rounds=8))
     assert pace_of(case, 10).rounds == 8
     assert pace_of(replace(case, raft=RaftKnobs(max_uncommitted_bytes=1024)), 10).rounds == 1
@@ -92,47 +92,47 @@ def test_one_entry_may_block_the_next_when_there_is_little_room() -> None:
 
 
 def test_idle_leader_that_lets_a_session_live_on_is_rejected(throne: Throne) -> None:
-    throne.look(END_MS + 30)
-    rejects("nothing has blocked its end", lambda: throne.look(LATE_MS))
+    throne.check(END_MS + 30)
+    rejects("nothing has blocked its end", lambda: throne.check(LATE_MS))
 
 
 def test_renewed_or_ended_session_is_not_late(throne: Throne) -> None:
     throne.sessions[7].expires = 1_400
-    throne.look(LATE_MS)
+    throne.check(LATE_MS)
     del throne.sessions[7]
-    throne.look(LATE_MS + 1_000)
+    throne.check(LATE_MS + 1_000)
 
 
 def test_leader_that_proposes_the_end_is_accepted(throne: Throne) -> None:
     throne.make(END_MS + 12, ExpireSessions((7,)))
-    throne.look(LATE_MS + 10_000)  # it takes as long as there is no majority
+    throne.check(LATE_MS + 10_000)  # it takes as long as there is no majority
 
 
 def test_leader_is_excused_only_while_all_rounds_are_under_way(throne: Throne) -> None:
     throne.make(END_MS, KeepAlive(), session=8)
-    rejects("nothing has blocked its end", lambda: throne.look(LATE_MS))
+    rejects("nothing has blocked its end", lambda: throne.check(LATE_MS))
     throne.make(END_MS, KeepAlive(), session=8)
-    throne.look(LATE_MS)
+    throne.check(LATE_MS)
 
 
 def test_leader_that_was_free_again_for_a_while_is_rejected(throne: Throne) -> None:
     made = [throne.make(END_MS, KeepAlive(), session=8) for _ in range(2)]
-    throne.look(LATE_MS + 50)
+    throne.check(LATE_MS + 50)
     throne.apply(LATE_MS + 100, made[0])
-    throne.look(LATE_MS + 120)
-    rejects("nothing has blocked its end", lambda: throne.look(LATE_MS + 150))
+    throne.check(LATE_MS + 120)
+    rejects("nothing has blocked its end", lambda: throne.check(LATE_MS + 150))
 
 
 def test_leader_that_hands_over_or_has_just_begun_is_excused(throne: Throne) -> None:
-    throne.look(LATE_MS, hindered=True)
+    throne.check(LATE_MS, hindered=True)
     throne.make(LATE_MS + 5, KeepAlive(), session=8)
-    throne.look(LATE_MS + 20)
-    rejects("nothing has blocked its end", lambda: throne.look(LATE_MS + 50))
+    throne.check(LATE_MS + 20)
+    rejects("nothing has blocked its end", lambda: throne.check(LATE_MS + 50))
 
 
 def test_leader_that_was_frozen_is_excused(throne: Throne) -> None:
     throne.reign.free_ns = LATE_MS * MS
-    throne.look(LATE_MS)
+    throne.check(LATE_MS)
 
 
 def test_other_proposal_before_a_late_end_is_rejected(throne: Throne) -> None:
@@ -140,8 +140,8 @@ def test_other_proposal_before_a_late_end_is_rejected(throne: Throne) -> None:
     rejects("another entry is proposed", lambda: throne.make(LATE_MS, KeepAlive(), session=8))
 
 
-def test_other_proposal_between_pieces_of_upkeep_is_accepted(throne: Throne) -> None:
-    throne.late.on_upkeep((LATE_MS - 10) * MS)
+def test_other_proposal_between_maintenance_entries_is_accepted(throne: Throne) -> None:
+    throne.late.on_maintenance((LATE_MS - 10) * MS)
     throne.make(LATE_MS, KeepAlive(), session=8)
     rejects("another entry is proposed", lambda: throne.make(LATE_MS + 40, KeepAlive(), session=8))
 
@@ -166,4 +166,4 @@ def test_entry_applied_in_time_excuses_nothing(throne: Throne) -> None:
 def test_former_leader_is_not_judged(throne: Throne) -> None:
     throne.late.on_takeover(TERM + 1, 200 * MS)
     throne.late.on_batch(TERM + 1, 200, 300 * MS)
-    throne.look(LATE_MS)
+    throne.check(LATE_MS)

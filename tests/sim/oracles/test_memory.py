@@ -145,6 +145,6 @@ def test_client_that_is_never_answered_is_rejected() -> None:
     rejects("c1 waits for 17", lambda: weigh_client(1, session))
 
 
-def test_some_runs_have_hardly_any_room() -> None:
+def test_some_runs_have_hardly_any_capacity() -> None:
     rooms = {expand(seed, JOBS).jobs.pending_groups for seed in range(100)}  # type: ignore[union-attr]
     assert rooms == {0, 1, 2, 3, 4}

@@ -32,25 +32,25 @@ class Watch:
         self.punctual.on_batch(self.lone.store.applied_index, PLANNED * MS)
 
     def look(self, at_ms, term=1):
-        self.punctual.look(at_ms * MS, term, self.lone.store)
+        self.punctual.check(at_ms * MS, term, self.lone.store)
 
     def rejects(self, at_ms):
         with pytest.raises(Violation, match=re.escape("due jobs do not wait [T6]")):
-            self.look(at_ms)
+            self.check(at_ms)
 
 
 def test_job_that_waits_after_its_delay_is_rejected():
     watch = Watch(delay_ms=1_000)
-    watch.look(0)
-    watch.look(PLANNED + 1_100 + LAG_MS)
+    watch.check(0)
+    watch.check(PLANNED + 1_100 + LAG_MS)
     watch.rejects(PLANNED + 1_101 + LAG_MS)
 
 
 def test_job_that_waits_after_its_instant_is_rejected():
     watch = Watch(at_wt=FIRST_WT + YEAR_MS)
     due_ms = FIRST_WT + YEAR_MS - EPOCH_MS
-    watch.look(0)
-    watch.look(due_ms + LAG_MS)
+    watch.check(0)
+    watch.check(due_ms + LAG_MS)
     watch.rejects(due_ms + LAG_MS + 1)
 
 
@@ -58,23 +58,23 @@ def test_job_that_a_storage_api_call_calls_scheduled_is_not_judged():
     watch = Watch(delay_ms=1_000)
     (job_id,) = watch.lone.store.jobs
     watch.lone.do(c.SetJobState(job_id, "Scheduled", "", ()))
-    watch.look(0)
-    watch.look(YEAR_MS)
+    watch.check(0)
+    watch.check(YEAR_MS)
 
 
 def test_lag_begins_with_each_leader():
     watch = Watch(delay_ms=1_000)
-    watch.look(20_000)
-    watch.look(20_000 + LAG_MS)
-    watch.look(30_000, term=2)
-    watch.look(30_000 + LAG_MS, term=2)
+    watch.check(20_000)
+    watch.check(20_000 + LAG_MS)
+    watch.check(30_000, term=2)
+    watch.check(30_000 + LAG_MS, term=2)
     assert not watch.punctual.judged
 
 
 def test_level_that_waits_for_wrong_clocks_is_not_judged():
     watch = Watch(level=3, delay_ms=1_000)
-    watch.look(0)
-    watch.look(YEAR_MS)
+    watch.check(0)
+    watch.check(YEAR_MS)
     assert not watch.punctual.judged
 
 
@@ -83,10 +83,10 @@ def test_recurring_job_that_does_not_fire_is_rejected():
     for cron, every_ms in (("* * * * * *", 0), ("", 1_000)):
         command = c.SetRecurring("r", c.NewJob("t"), cron, "UTC", every_ms)
         watch.schedules.on_command(command, (0, True), EPOCH_MS + 500, 1)
-        watch.look(0, term=every_ms)
-        watch.look(1_500 + LAG_MS, term=every_ms)
+        watch.check(0, term=every_ms)
+        watch.check(1_500 + LAG_MS, term=every_ms)
         with pytest.raises(Violation, match="have not fired"):
-            watch.look(1_501 + LAG_MS, term=every_ms)
+            watch.check(1_501 + LAG_MS, term=every_ms)
 
 
 @pytest.mark.parametrize(("target", "wrong"), [(Target.ANY, [2]), (Target.ALL, [1, 2, 3])])

@@ -4,30 +4,30 @@ from __future__ import annotations
 
 import pytest
 
-from quorker_sim.oracles.answers import ToldEnds
+from quorker_sim.oracles.answers import ReportedEnds
 from quorker_sim.oracles.checks import Violation
 
 LIVES = r"^told ends are true: n2: session 9 ended \(expired\), but it lives"
 
 
-def test_told_end_of_a_living_session_is_rejected() -> None:
-    ends = ToldEnds()
+def test_reported_end_of_a_living_session_is_rejected() -> None:
+    ends = ReportedEnds()
     ends.on_ended(8, 20)
     with pytest.raises(Violation, match=LIVES):
-        ends.on_told("n2", 9, "expired")
+        ends.on_reported("n2", 9, "expired")
 
 
-def test_end_that_comes_after_it_was_told_is_rejected() -> None:
-    ends = ToldEnds()
+def test_end_that_comes_after_it_was_reported_is_rejected() -> None:
+    ends = ReportedEnds()
     with pytest.raises(Violation, match=LIVES):
-        ends.on_told("n2", 9, "expired")
+        ends.on_reported("n2", 9, "expired")
     ends.on_ended(9, 20)
-    ends.on_told("n2", 9, "expired")
+    ends.on_reported("n2", 9, "expired")
 
 
-def test_end_may_be_told_late_and_repeatedly() -> None:
-    ends = ToldEnds()
+def test_end_may_be_reported_late_and_repeatedly() -> None:
+    ends = ReportedEnds()
     ends.on_ended(9, 20)
     for who in ("n1", "n2", "c1"):
-        ends.on_told(who, 9, "expired")
+        ends.on_reported(who, 9, "expired")
     assert ends.told == 3

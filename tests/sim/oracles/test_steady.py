@@ -91,7 +91,7 @@ def test_steps_at_the_end_do_not_change_the_run_before() -> None:
 
 
 def test_leader_that_one_follower_unseats_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(election, "_hears_leader", always(False))
+    monkeypatch.setattr(election, "_has_live_leader", always(False))
 
     def hasty(raft: RaftState) -> None:
         election.campaign(raft, election.Campaign.ELECTION)

@@ -29,10 +29,10 @@ RUNS: Final = 5
 
 
 def test_clients_use_everything_in_every_run() -> None:
-    asked_of_clients = set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD}  # it doubles the cost
+    client_ops = set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD}  # it doubles the cost
     for seed in range(50):
         asked = Counter(op.kind for op in expand(seed, EVERYTHING).ops)
-        assert asked_of_clients <= set(asked)
+        assert client_ops <= set(asked)
         assert set(OF_LEADERS) & set(asked), "and the membership changes"
 
 

@@ -309,7 +309,7 @@ def test_next_event_follows_from_a_finished_write() -> None:
     story = Story()
     story.persist(1, 1, "write 1")
     story.durable(1, 1)
-    story.told_durable(1)
+    story.notified_durable(1)
     asked = story.enter("n1", Kind.OPERATION, "is asked")
     story.add("n1", Kind.SEND, "-> n2 answer", to="n2")
     story.add("n1", Kind.SEND, "-> n3 answer", to="n3")

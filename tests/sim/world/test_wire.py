@@ -69,7 +69,7 @@ def test_partly_read_frame_is_rejected(
         wire.tear(wire.write(SAID[0]), 20)
 
 
-def test_pieces_add_up_to_the_message() -> None:
+def test_chunks_add_up_to_the_message() -> None:
     for word in range(0, 1 << 62, (1 << 62) // 97):
         assert b"".join(pieces(b"0123456789", word)) == b"0123456789"
 

@@ -23,7 +23,7 @@ from quorker_transport.network.handshake import (
     Credentials,
     CutShort,
     Distrusted,
-    greet_dialled,
+    handshake_dialled,
 )
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.stream import ConnectionLost, FrameStream, pipe_over
@@ -81,7 +81,7 @@ async def enter(
     """Dial as node 2, or as a client."""
     party = party_of(2) if role is Role.PEER else PeerIdentity(CLUSTER)
     credentials = Credentials(secrets, tls)
-    return await greet_dialled(server.memory.connect(), credentials, Hello(role, party, to=1), host)
+    return await handshake_dialled(server.memory.connect(), credentials, Hello(role, party, to=1), host)
 
 
 async def assert_serves(server: ListeningNode, authority: Authority) -> None:

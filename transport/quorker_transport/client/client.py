@@ -397,7 +397,7 @@ class Client:
                 await self.route.wait_sent()
                 self._flush()
 
-    def send_without_hurry(self) -> None:
+    def send_deferrable(self) -> None:
         """Send the commands so far. The leader may keep them for a tick: see `SubmitLater`."""
         self._flush(SubmitLater)
 

@@ -31,7 +31,7 @@ from quorker_transport.network.handshake import (
     Credentials,
     CutShort,
     Distrusted,
-    greet_dialled,
+    handshake_dialled,
 )
 from quorker_transport.network.peers import PAUSE_MAX, Backoff, dialled
 from quorker_transport.network.reachability import reason_of
@@ -270,7 +270,7 @@ class Route:
         host = LOCALHOST if isinstance(address, Path) else address.host
         hello = Hello(self._role, self._party, name=self._name)
         async with dialled(dial_unix(address) if isinstance(address, Path) else dial_tcp(address)) as stream:
-            yield await greet_dialled(stream, self._credentials, hello, host, private=private)
+            yield await handshake_dialled(stream, self._credentials, hello, host, private=private)
 
     async def _use(self, framed: FrameStream) -> None:
         self._stream, self.remote = framed, framed.established.remote

@@ -297,7 +297,11 @@ class Driver:
         if self._eager_peers:
             for peer in self._eager_peers:
                 self.replica.announce_commit(peer)
-            if self.replica.raft.has_news and self._perform_effects() and (self._unwritten or self._outbox):
+            if (
+                self.replica.raft.needs_drain
+                and self._perform_effects()
+                and (self._unwritten or self._outbox)
+            ):
                 self.wake()
 
     def _forward(self, effect: Forward) -> None:

@@ -16,7 +16,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
 from quorker_core.wire.requests import Role
 from quorker_transport.member.identity import with_advice
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.handshake import ConnectionRefused, Credentials, greet_dialled
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
 from quorker_transport.network.peers import dialled
 from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost
@@ -70,7 +70,7 @@ class Joining:
     async def _ask(self, address: Endpoint) -> NodeId:
         hello = Hello(Role.PEER, self._party)
         async with dialled(dial_tcp(address)) as stream:
-            framed = await greet_dialled(stream, self._credentials, hello, address.host)
+            framed = await handshake_dialled(stream, self._credentials, hello, address.host)
             return framed.established.remote.node_id
 
     def _on_refused(self, address: Endpoint, refusal: Refusal) -> None:

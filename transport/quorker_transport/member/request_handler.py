@@ -126,7 +126,7 @@ class RequestHandler:
                 case _:
                     replica.receive(message)
         last = messages[-1]
-        if type(last) is not AppendResponse or len(messages) > 1 or replica.raft.has_news:
+        if type(last) is not AppendResponse or len(messages) > 1 or replica.raft.needs_drain:
             self._node.driver.pump_now(has_entries=type(last) is AppendEntries and bool(last.entries))
 
     # ------------------------------------------------------------------ clients

@@ -93,7 +93,7 @@ class _Machine(Protocol):
     def receive(self, kind: int, payload: bytes | memoryview) -> Outgoing | None: ...
 
 
-async def greet_dialled(
+async def handshake_dialled(
     stream: trio.abc.Stream,
     credentials: Credentials,
     hello: Hello,
@@ -138,7 +138,7 @@ async def handshake_accepted(
     admit: Admit,
     host_of: Callable[[NodeId], str | None],
 ) -> FrameStream:
-    """Run the handshake as the accepting side. Raises what `greet_dialled` raises. `host_of`
+    """Run the handshake as the accepting side. Raises what `handshake_dialled` raises. `host_of`
     returns the host of a member."""
     limits = credentials.limits
     with _deadline(limits):

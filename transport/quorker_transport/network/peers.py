@@ -28,7 +28,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
 from quorker_core.wire.requests import RAFT, Encoder, PeerMessage, Propose, Role
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
-from quorker_transport.network.handshake import ConnectionRefused, Credentials, greet_dialled
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
 from quorker_transport.network.reachability import reason_of
 from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost, FrameStream
@@ -358,7 +358,7 @@ class PeerLinks:
         async with dialled(self._dial(link.endpoint)) as stream:
             address, since = self.introduce()
             hello = Hello(Role.PEER, self._party, to=link.peer, address=address, member_since=since)
-            framed = await greet_dialled(
+            framed = await handshake_dialled(
                 stream, self._credentials, hello, link.endpoint.host, self._roster.admit_member
             )
             await self._use(link, framed)

@@ -39,7 +39,7 @@ from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, dump, 
 from quorker_sim.cases.units import duration_text
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
-from quorker_sim.recordings.story import Told, ending_of, merged, tell
+from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.runs.cluster import Report, run_case
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
@@ -387,7 +387,7 @@ def replay_recording(
     return EXIT_REFUSED if any(replayed.difference for replayed in parts) else EXIT_OK
 
 
-def _row(recording: Recording, replayed: Told) -> tuple[object, ...]:
+def _row(recording: Recording, replayed: MemberStory) -> tuple[object, ...]:
     outcome = f"differs at {replayed.difference}" if replayed.difference else "the same"
     return recording.name, replayed.node_id, len(recording.inputs), ending_of(recording), outcome
 

@@ -289,7 +289,7 @@ class _Session:
             if report.then is not None and not report.lease.lost_reason:
                 self._client.submit_nowait(report.then, _log_refusal)
         if may_wait and all(isinstance(report.outcome, CompleteJob) for report in reports):
-            self._client.send_without_hurry()
+            self._client.send_deferrable()
 
     def _on_reported(self, lease: Lease, _: object, error: Exception | None) -> None:
         """End the lease in another way if the report was refused, so that no slot stays taken."""

@@ -19,7 +19,7 @@ from quorker.worker.backlog import GrantedJob, Run
 from quorker.worker.children import Done
 
 
-class TellsRunning(Strikes, Protocol):
+class AttemptObserver(Strikes, Protocol):
     """The run that the attempts belong to."""
 
     def running(self, caller: Caller, again: str = "") -> AbstractContextManager[None]: ...
@@ -30,7 +30,7 @@ class GreenletExecutor:
 
     run_on_asyncio = None
 
-    def __init__(self, run: TellsRunning, process: Process, result_bytes_max: int) -> None:
+    def __init__(self, run: AttemptObserver, process: Process, result_bytes_max: int) -> None:
         self._run = run
         self._process = process
         self._result_bytes_max = result_bytes_max

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 import greenback
 import trio
 
-from quorker.client.gateway import Request, plain_code
+from quorker.client.gateway import Request, sync_code
 from quorker.testing.faults.event_loops import (
     NO_LOOP,
     VirtualLoop,
@@ -71,7 +71,7 @@ class Strikes(Protocol):
     story: Story
 
     def fault_at(self, caller: Caller, when: When, what: str, subject: Subject | None) -> str: ...
-    def mend_later(self, process: Process, seconds: float) -> None: ...
+    def heal_later(self, process: Process, seconds: float) -> None: ...
     def refuse(self, why: str) -> NoReturn: ...
     def check(self) -> None: ...
 
@@ -94,7 +94,7 @@ class Caller:
         self._has_lost_process = False
         self._is_cancelled = False  # an asyncio task that cleans up
         self._on_trio = NO_LOOP
-        self._is_plain = True
+        self._is_sync = True
 
     @property
     def is_dead(self) -> bool:
@@ -106,7 +106,7 @@ class Caller:
     def observed(self, what: str, subject: Subject) -> Generator[Event]:
         """Record a call to the outside or the store, and let faults strike before and after it."""
         self.reach("before", what, subject)
-        event = self.run.story.tell(self.who, subject, what, user_line())
+        event = self.run.story.record(self.who, subject, what, user_line())
         try:
             yield event
         except Exception as error:
@@ -121,8 +121,8 @@ class Caller:
             raise Died
         fault = self.run.fault_at(self, when, what, subject)
         if fault:
-            told = fault_text(fault, when, what or f"of {self.label}", subject)
-            self.run.story.tell(self.who, "fault", told, user_line())
+            text = fault_text(fault, when, what or f"of {self.label}", subject)
+            self.run.story.record(self.who, "fault", text, user_line())
         if fault == "raises":
             raise error_at(when, what, subject)
         self._strike(fault)
@@ -141,7 +141,7 @@ class Caller:
                 raise Died
             case "is cut off" | "freezes":
                 self.process.connection.cut()
-                self.run.mend_later(self.process, FROZEN_SECONDS)
+                self.run.heal_later(self.process, FROZEN_SECONDS)
                 if fault == "freezes":
                     self._pause(FROZEN_SECONDS)
             case _:
@@ -151,7 +151,7 @@ class Caller:
         """Stop the job as a shutdown does: async code is cancelled at its next await, and the
         process of a sync task is killed."""
         self.process.scope.cancel()
-        if self._is_plain:
+        if self._is_sync:
             self.wait(trio.sleep_forever)
 
     def _pause(self, seconds: float) -> None:
@@ -174,7 +174,7 @@ class Caller:
         return self.wait(partial(self.perform, request))
 
     def wait(self, step: Callable[[], Awaitable[T]]) -> T:
-        """Await `step` in plain code. If the worker stops the job, its process is killed."""
+        """Await `step` in sync code. If the worker stops the job, its process is killed."""
         if self.is_dead:
             raise Died
         try:
@@ -195,7 +195,7 @@ class Caller:
         """Run the code. Raises what it raises, but never returns once it is dead."""
         here.set(self)
         self._on_trio = current_state()
-        self._is_plain = not inspect.iscoroutinefunction(function)
+        self._is_sync = not inspect.iscoroutinefunction(function)
         self.has_process = runs_in == "process"
         if self.has_process:
             enter_worker_process()
@@ -204,7 +204,7 @@ class Caller:
             if runs_in == "trio":
                 value = await greenback.with_portal_run_tree(self._on_points, run)
             else:
-                value = await greenback.with_portal_run_sync(self._call_plain, run)
+                value = await greenback.with_portal_run_sync(self._call_sync, run)
         except BaseException:
             await self._end()
             raise
@@ -224,8 +224,8 @@ class Caller:
         self.reach("at the end")
         return value
 
-    def _call_plain(self, run: Callable[[], Any]) -> Any:
-        with plain_code(), seeming(NO_LOOP):
+    def _call_sync(self, run: Callable[[], Any]) -> Any:
+        with sync_code(), seeming(NO_LOOP):
             self.reach("at the start")
             value = run()
             if inspect.iscoroutine(value):

@@ -1,6 +1,6 @@
 """Runs user code of any kind in the trio loop of a simulated run, in virtual time.
 
-The code runs in greenlets (through greenback), so even a plain function can be stopped in the
+The code runs in greenlets (through greenback), so even a sync function can be stopped in the
 middle of a call while others run.
 """
 
@@ -19,7 +19,7 @@ import greenback
 import sniffio
 import trio
 
-from quorker.client.gateway import plain_code
+from quorker.client.gateway import sync_code
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ def _change(old: LoopState, new: LoopState) -> None:
 
 
 def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState) -> T:
-    """Await `step` on trio, from the middle of plain code."""
+    """Await `step` on trio, from the middle of sync code."""
     with seeming(on_trio):
         return greenback.await_(step())
 
@@ -101,8 +101,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def call_without_loop(function: Callable[..., T], *args: Any) -> T:
-    """Call a plain function as if in a thread of its own."""
-    with plain_code(), seeming(NO_LOOP):
+    """Call a sync function as if in a thread of its own."""
+    with sync_code(), seeming(NO_LOOP):
         return function(*args)
 
 

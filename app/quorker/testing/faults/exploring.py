@@ -179,8 +179,8 @@ def report(ran: Ran, number: int, *, is_steady: bool) -> str:
     """Return the story of a run, and how to repeat it."""
     events = ran.simulation.story.events
     struck = sum(event.kind == "fault" for event in events)
-    told = {0: "It fails without any fault", 1: "One fault is enough"}
-    lines = [f"{told.get(struck, f'{struck} faults are needed')} (run {number}):", str(ran.simulation.story)]
+    text = {0: "It fails without any fault", 1: "One fault is enough"}
+    lines = [f"{text.get(struck, f'{struck} faults are needed')} (run {number}):", str(ran.simulation.story)]
     if struck:
         lines.append(f"Usual cure: {usual_cure(events)}")
         lines.append(f"Again: replay={to_replay(ran.plan)!r}")
@@ -193,9 +193,9 @@ def one_more_fault(ran: Ran, points: Sequence[Point]) -> list[Plan]:
     """Return the plans that add a fault at one of these points to the run, the simplest first."""
     return [
         {**ran.plan, point.name: fault}
-        for fault, places in FAULTS.items()
+        for fault, positions in FAULTS.items()
         for point in points
-        if point.place in places and (point.has_process or fault != LOST_PROCESS)
+        if point.place in positions and (point.has_process or fault != LOST_PROCESS)
     ]
 
 

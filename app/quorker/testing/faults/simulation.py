@@ -82,7 +82,7 @@ class Simulation:
         self.later: list[Point] = []  # those after the last fault
         self.unstruck = dict(plan)
         self.checks: list[Callable[[], object]] = []
-        self._is_calm = not plan
+        self._is_idle = not plan
         self._app = app
         self._workers = workers
         self._times_seen = Counter[str]()
@@ -108,7 +108,7 @@ class Simulation:
         self.later.clear()
         return self.unstruck.pop(name)
 
-    def mend_later(self, process: Process, seconds: float) -> None:
+    def heal_later(self, process: Process, seconds: float) -> None:
         """Reconnect a process later. Its code resumes first, before its connection notices that
         jobs were lost."""
 
@@ -156,7 +156,7 @@ class Simulation:
         if self._refusal is not None:
             raise self._refusal
         for request in requests:
-            if request.error is not None and self._is_calm:
+            if request.error is not None and self._is_idle:
                 raise request.error
 
     async def _run(self, requests: Sequence[Request], least_ms: int, clock: MockClock) -> None:
@@ -256,12 +256,12 @@ class Simulation:
 
     @contextmanager
     def running(self, caller: Caller, again: str = "") -> Generator[None]:
-        self.story.tell(caller.who, "start", f"starts {caller.label}{again}")
+        self.story.record(caller.who, "start", f"starts {caller.label}{again}")
         self._running.add(caller)
         try:
             yield
         except Exception as error:
-            self.story.tell(caller.who, "end", f"{caller.label} raises {type(error).__name__}")
+            self.story.record(caller.who, "end", f"{caller.label} raises {type(error).__name__}")
             raise
         finally:
             self._running.remove(caller)

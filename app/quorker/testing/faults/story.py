@@ -46,8 +46,8 @@ class Event:
 
     def __str__(self) -> str:
         mark = {"fault": "X ", "start": "", "end": ""}.get(self.kind, "  ")
-        told = f"{self.ms / 1000:9.3f} s  {self.who.process:<9} {mark}{self.text}"
-        return f"{told:<70}  {self.place}".rstrip()
+        text = f"{self.ms / 1000:9.3f} s  {self.who.process:<9} {mark}{self.text}"
+        return f"{text:<70}  {self.place}".rstrip()
 
 
 class Story:
@@ -57,7 +57,7 @@ class Story:
         self.events: list[Event] = []
         self._now_ms = now_ms
 
-    def tell(self, who: Who, kind: Kind, text: str, place: str = "") -> Event:
+    def record(self, who: Who, kind: Kind, text: str, place: str = "") -> Event:
         event = Event(self._now_ms(), who, kind, text, place)
         self.events.append(event)
         return event

@@ -132,10 +132,10 @@ def open_world(
     simulation = Simulation(app, plan, workers)
     connection = simulation.memory.connect("test")
     app.load_imports()
-    with ExitStack() as places:
-        world = World(app, simulation, connection, places, seen)
+    with ExitStack() as positions:
+        world = World(app, simulation, connection, positions, seen)
         of_test = MemoryGateway(simulation.memory, connection, RunsJobs(False, world.run))
         gateway = WorldGateway(of_test)
         app.add_gateway(gateway)
-        places.callback(app.remove_gateway, gateway)
+        positions.callback(app.remove_gateway, gateway)
         yield world, simulation

@@ -104,8 +104,8 @@ def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, ent
 def test_leader_may_keep_acknowledgements_only_while_slots_are_free(url, channel, monkeypatch, waiting, kept):
     monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
     deferred, name, held = [], f"kept-{waiting}", []
-    flush = Client.send_without_hurry
-    monkeypatch.setattr(Client, "send_without_hurry", lambda client: deferred.append(flush(client)))
+    flush = Client.send_deferrable
+    monkeypatch.setattr(Client, "send_deferrable", lambda client: deferred.append(flush(client)))
     for number in range(waiting):
         send(channel, name, number)
     with Connection(url) as connection:

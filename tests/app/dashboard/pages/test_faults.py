@@ -9,8 +9,7 @@ import pytest
 
 from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
-from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.reading import read_story
+from quorker_sim.stories.diagram import page_of, read_story
 from quorker_sim.stories.story import NEMESIS, Kind, Story
 from tests.support.local_cluster import local_cluster
 

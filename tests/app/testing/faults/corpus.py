@@ -110,7 +110,7 @@ def note_as_refused(order):
 
 
 @app.task
-def ask_once(order):
+def enqueue_once(order):
     """Its second attempt asks the bank; a third one believes that it has been paid."""
     before = town.db[order]
     if before == "open":

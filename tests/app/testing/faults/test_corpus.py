@@ -11,9 +11,9 @@ from quorker.testing.faults.plan import FAULTS
 from tests.app.testing.faults.corpus import (
     PAIRS,
     app,
-    ask_once,
     charge,
     charged_once,
+    enqueue_once,
     order_is_paid_once,
 )
 
@@ -47,7 +47,7 @@ def test_right_twin_survives(scenario, bug, twin, fault):
 @pytest.mark.slow
 def test_bug_that_needs_two_faults_is_found():
     with pytest.raises(AssertionError) as caught:
-        try_faults(app, lambda world: order_is_paid_once(world, ask_once))
+        try_faults(app, lambda world: order_is_paid_once(world, enqueue_once))
     (report,) = caught.value.__notes__
     assert report.startswith("2 faults are needed (run ")
     assert report.count("  X ") == 2

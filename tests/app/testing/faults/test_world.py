@@ -231,7 +231,7 @@ def test_each_process_has_its_own_globals(app):
     assert "X dies" in caught.value.__notes__[0]
 
 
-def test_process_of_a_plain_task_dies_alone(app):
+def test_process_of_a_sync_task_dies_alone(app):
     @app.task(retry=NO_RETRY)
     def write():
         away.log.note("written")
@@ -481,7 +481,7 @@ def test_client_with_threads_does_not_hang(app):
         try_faults(app, scenario)
 
 
-def test_failed_request_fails_the_calm_run(app):
+def test_failed_request_fails_the_run_without_faults(app):
     def scenario(world):
         world.request(lambda: 1 / 0)
         world.run()

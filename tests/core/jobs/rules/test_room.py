@@ -96,7 +96,7 @@ def test_refused_command_evicts_nothing() -> None:
     assert ended not in lone.store.jobs
 
 
-def test_jobs_that_have_not_ended_make_no_room() -> None:
+def test_jobs_that_have_not_ended_free_no_capacity() -> None:
     lone = store_for(5)
     lone.worker(slots=1)
     running, waiting = lone.enqueue(NewJob("a"), NewJob("b"))

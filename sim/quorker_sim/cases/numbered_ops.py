@@ -75,8 +75,8 @@ def parts_of(kind: OpKind) -> Parts:
     return PARTS.get(kind, DRAWN)
 
 
-def dealt(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
+def op_from_number(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
     """Return the operation of this number."""
     parts = parts_of(kind).items()
-    said = {name: values[number >> shift & len(values) - 1] for name, (shift, values) in parts}
-    return Op(at_ns, kind, node, **said)
+    given = {name: values[number >> shift & len(values) - 1] for name, (shift, values) in parts}
+    return Op(at_ns, kind, node, **given)

@@ -15,7 +15,7 @@ from quorker_sim.world.kernel import Call, Kernel
 from quorker_sim.world.network import Network
 
 
-class TellingKernel(Kernel):
+class RecordingKernel(Kernel):
     """An event queue in which the current event becomes the cause of whatever is scheduled."""
 
     def __init__(self, story: Story) -> None:
@@ -29,26 +29,26 @@ class TellingKernel(Kernel):
         super().after(delay_ns, self._story.within(function), payload, rank)
 
 
-class Told(tuple[Any, ...]):
+class TracedMessage(tuple[Any, ...]):
     """A message with the number of the event that sent it."""
 
     number: int
 
     def __new__(cls, number: int, item: Any) -> Self:
-        told = super().__new__(cls, item)
-        told.number = number
-        return told
+        traced = super().__new__(cls, item)
+        traced.number = number
+        return traced
 
 
-class TellingNetwork(Network):
+class RecordingNetwork(Network):
     """Records when each message is sent and when it arrives."""
 
     def __init__(
         self, story: Story, kernel: Kernel, seed: int, knobs: NetworkKnobs, deliver: Callable[[Call], None]
     ) -> None:
-        super().__init__(kernel, seed, knobs, self._hear)
+        super().__init__(kernel, seed, knobs, self._receive)
         self._story = story
-        self._told = deliver
+        self._deliver_untraced = deliver
         self._cutting: dict[tuple[int, int], list[int]] = {}
 
     def send(
@@ -58,11 +58,11 @@ class TellingNetwork(Network):
         text = f"-> n{target} {message_words(message)}"
         number = story.append(f"n{source}", Kind.SEND, text, to=f"n{target}", **message_details(message))
         before, story.cause = story.cause, number
-        arrives = super().send(source, target, name, Told(number, item), size_delay_ns, once=once)
+        arrives = super().send(source, target, name, TracedMessage(number, item), size_delay_ns, once=once)
         story.cause = before
         if not arrives:
             self._mark_lost(number, source, target)
-        story.tell(number)
+        story.emit(number)
         return arrives
 
     def cut(self, pairs: Iterable[tuple[int, int]], by: int = 1) -> None:
@@ -93,7 +93,7 @@ class TellingNetwork(Network):
             self._story[item.number].details["lost"] = "its connection broke"
         super()._arrive(call)
 
-    def _hear(self, call: Call) -> None:
+    def _receive(self, call: Call) -> None:
         source, target, item = call.payload
         story, number = self._story, item.number
         released, story.cause = story.cause, number
@@ -103,10 +103,10 @@ class TellingNetwork(Network):
             text += "  (the process is down)"
         about = message_details(message)
         story.begin(lane, Kind.DELIVER, text, _released_by(released, number), sent=number, **about)
-        self._told(call)
+        self._deliver_untraced(call)
 
 
-class TellingInbox(list[Callable[[], None]]):
+class RecordingInbox(list[Callable[[], None]]):
     """Holds what arrives at a frozen process. All of it becomes the cause of what the process does
     next."""
 
@@ -125,7 +125,7 @@ class TellingInbox(list[Callable[[], None]]):
 
 
 def kernel_for(story: Story | None) -> Kernel:
-    return Kernel() if story is None else TellingKernel(story)
+    return Kernel() if story is None else RecordingKernel(story)
 
 
 def network_for(
@@ -133,11 +133,11 @@ def network_for(
 ) -> Network:
     if story is None:
         return Network(kernel, seed, knobs, deliver)
-    return TellingNetwork(story, kernel, seed, knobs, deliver)
+    return RecordingNetwork(story, kernel, seed, knobs, deliver)
 
 
 def inbox_for(story: Story | None) -> list[Callable[[], None]]:
-    return [] if story is None else TellingInbox(story)
+    return [] if story is None else RecordingInbox(story)
 
 
 def across(
@@ -153,8 +153,8 @@ def across(
     """
     source, target = ends
     words, details = line_words(act.__name__, arguments)
-    asked = story.asked(answered(act.__name__, arguments))
-    number = story.add(source, Kind.SEND, f"-> {target} {words}", asked, to=target, **details)
+    requested = story.requested(answered(act.__name__, arguments))
+    number = story.add(source, Kind.SEND, f"-> {target} {words}", requested, to=target, **details)
     story.remember(asks(act.__name__, arguments), number)
 
     def deliver(*given: Any) -> None:

@@ -30,7 +30,7 @@ class Probe:
     age: int = 0
 
 
-class Calm:
+class RaftRecovery:
     """Watches the last phase. `done` when each participating member of `core` has recovered."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Calm:
             node.on_read = self._on_read
 
     def start(self) -> None:
-        self._world.kernel.after(self._interval_ns, self._look)
+        self._world.kernel.after(self._interval_ns, self._poll)
 
     def verdict(self) -> Violation:
         """Return the violation that says why the cluster has not recovered in time."""
@@ -61,7 +61,7 @@ class Calm:
     def _on_read(self, node_id: NodeId, _: int) -> None:
         self._probes[node_id].read_answered = True
 
-    def _look(self, _: Call) -> None:
+    def _poll(self, _: Call) -> None:
         self._see_commits()
         leader = leader_of(self._nodes)
         if leader is not None and leader.id in self._nodes and leader.raft is not None:
@@ -74,7 +74,7 @@ class Calm:
         if self.done:
             self._world.kernel.stop()
         else:
-            self._world.kernel.after(self._interval_ns, self._look)
+            self._world.kernel.after(self._interval_ns, self._poll)
 
     def _all_read(self, members: list[SimNode]) -> bool:
         owed = [node for node in members if not self._probes[node.id].read_answered]

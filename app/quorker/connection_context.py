@@ -74,11 +74,11 @@ class OpenConnection:
     def set_address(self, address: str) -> None:
         self.address = address
 
-    def report_to(self, monitor: Monitor, settings: WorkerSettings) -> None:
+    def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
         """Show what its worker does, if it has one."""
         self.monitor = monitor
         if self._worker is not None:
-            monitor.watch_worker(self._worker, settings.slots)
+            monitor.watch_worker(self._worker, plan.slots)
 
     @property
     def running_tasks(self) -> list[str]:

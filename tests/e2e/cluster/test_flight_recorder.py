@@ -23,7 +23,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import AppendEntries, Message
 from quorker_core.wire.recording import InputKind, Recording, read_recording
 from quorker_sim.recordings.replay import replay
-from quorker_sim.recordings.story import Told, merged, tell
+from quorker_sim.recordings.story import MemberStory, merged, tell
 from quorker_sim.stories.explain import causal_past
 from quorker_sim.stories.story import Kind, Story
 from quorker_transport.directory.flight_recorder import RecordedReplica, Recorder
@@ -46,7 +46,7 @@ class Recorded:
     def recordings(self) -> list[Recording]:
         return [read_recording(path.read_bytes(), path.name) for path in self.files]
 
-    def told(self) -> list[Told]:
+    def told(self) -> list[MemberStory]:
         return [tell(recording) for recording in self.recordings]
 
 
@@ -341,9 +341,9 @@ def test_drivers_do_not_call_raft_directly() -> None:
     assert [path.name for path in folder.glob("*.py") if told.search(path.read_text())] == []
 
 
-def part_of(node_id: int, *events: tuple[int, str, int]) -> Told:
+def part_of(node_id: int, *events: tuple[int, str, int]) -> MemberStory:
     """Events are (time, "sent" or "heard", peer), all with the same message."""
-    part = Told(node_id)
+    part = MemberStory(node_id)
     for at_ns, way, peer in events:
         part.story.now = partial(int, at_ns)
         kind = Kind.SEND if way == "sent" else Kind.DELIVER

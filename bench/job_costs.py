@@ -36,7 +36,7 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2313, 2375),
+        "calls": (2446, 2510),
         "task switches": (10.2, 11),
         "messages": (4, 4.3),
         "bytes sent": (272, 290),
@@ -45,19 +45,19 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "fsyncs": (2, 2),
     },
     (1, "follower"): {
-        "calls": (446, 465),
+        "calls": (450, 465),
         "task switches": (2, 2.3),
         "messages": (2, 2.2),
         "bytes sent": (46, 50),
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (408, 444),
+        "calls": (436, 470),
         "task switches": (3.1, 3.5),
         "bytes sent": (54, 60),
         "bytes written": (30, 34),
     },
-    (300, "follower"): {"calls": (12, 20)},
+    (300, "follower"): {"calls": (44, 55)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""

@@ -53,6 +53,10 @@ def _lines(text: str) -> Markup:
     return escape("\n".join(map(printable, text.expandtabs().rstrip().split("\n"))))
 
 
+def _count(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def _until(at_wt: int) -> str:
     return duration_text(max(0, at_wt - wall_ms()))
 
@@ -86,7 +90,7 @@ TEMPLATES: Final = Environment(
 
 FILTERS: Final[dict[str, Any]] = {
     "age": age_text,
-    "count": lambda count, noun: f"{count:,} {noun}{'' if count == 1 else 's'}",
+    "count": _count,
     "duration": duration_text,
     "exact_duration": exact_duration_text,
     "instant": instant_text,

@@ -98,7 +98,7 @@ async def _apply_all(
     while pending:
         before = len(changed)
         await change_all(connection, lambda job_id: verb.apply(job_id, expected[job_id]), pending, note)
-        pending = []
+        pending = list[str]()
         for result in skipped:
             if result.id in changed:
                 on_result(ChangeResult(result.id, "changed"))

@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Literal, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import trio
 from cyclopts import App as Program
@@ -26,6 +26,11 @@ from quorker_core.errors import (
     QuorkerError,
 )
 
+if TYPE_CHECKING:
+    from cyclopts.help import HelpPanel
+    from rich.console import Console, ConsoleOptions
+
+OTHER: Final = "Other"
 EXIT_PIPE: Final = 141  # as a shell shows a program that SIGPIPE ended
 
 
@@ -38,7 +43,30 @@ def default_text(value: object) -> str | None:
     return "on" if value is True else str(value)
 
 
-OTHER: Final = Group("Other commands", sort_key=3)
+def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
+    """Print the list of commands in the help, under the headings of `COMMANDS`."""
+    from cyclopts.help import DefaultFormatter
+    from rich.console import Group as Lines  # late: only the help needs rich
+    from rich.panel import Panel
+    from rich.table import Column, Table
+
+    entries = {entry.names[0]: entry for entry in panel.entries}
+    if not entries.keys() >= PARTS.keys():  # subcommands inherit this formatter
+        DefaultFormatter()(console, options, panel)
+        return
+    groups = {
+        heading: [entries.pop(name) for name in commands if name in entries] for heading, commands in COMMANDS
+    }
+    groups[OTHER] += entries.values()
+    lines: list[Table | str] = []
+    for heading, group in groups.items():
+        table = Table.grid(Column(width=12, style="cyan"), Column())
+        for entry in group:
+            table.add_row(" ".join([*entry.names, *entry.shorts]), entry.description)
+        lines += ["", f"[bold]{heading}:", table]
+    console.print(Panel(Lines(*lines[1:]), title=panel.title, title_align="left"))
+
+
 program = Program(
     name="quorker",
     help="A background job queue for Python that needs no Redis, database or broker.",
@@ -46,11 +74,11 @@ program = Program(
     "7 removed from the cluster.",
     default_parameter=Parameter(show_default=default_text),
     result_action="return_value",
-    group_commands=OTHER,
+    group_commands=Group("Commands", help_formatter=_print_commands),
 )
 COMMANDS: Final = (
     (
-        Group("Run your app", sort_key=0),
+        "Run your app",
         {
             "dev": "quorker.cli.local:dev_program",
             "worker": "quorker.cli.worker:worker_program",
@@ -59,7 +87,7 @@ COMMANDS: Final = (
         },
     ),
     (
-        Group("Inspect and change jobs", sort_key=1),
+        "Inspect and change jobs",
         {
             "status": "quorker.cli.status:status_program",
             "job": "quorker.cli.jobs:job_program",
@@ -74,7 +102,7 @@ COMMANDS: Final = (
         },
     ),
     (
-        Group("Operate the cluster", sort_key=2),
+        "Operate the cluster",
         {
             "doctor": "quorker.cli.doctor:doctor_program",
             "audit": "quorker.cli.cluster:audit_program",
@@ -86,7 +114,7 @@ COMMANDS: Final = (
             "wal": "quorker.cli.local:wal_program",
         },
     ),
-    (OTHER, {"demo": "quorker.cli.local:demo"}),
+    (OTHER, {"demo": "quorker.cli.local:demo", "server": "quorker.cli.cluster:server_program"}),
 )
 """The commands in the order of the help. Only the module of the command that is called is imported,
 because importing all of them takes a second."""
@@ -114,18 +142,10 @@ def run(arguments: Sequence[str]) -> int:
     if hasattr(stdout, "reconfigure"):
         stdout.reconfigure(errors="backslashreplace")  # an ASCII locale must not end a command
     arguments = [each.encode(errors="surrogateescape").decode(errors="surrogateescape") for each in arguments]
-    if arguments[:1] == ["server"]:  # the name in 0.2.0
-        arguments[0] = "workers"
     if not arguments or arguments[0] in program.help_flags:
-        _arrange_help()
+        for name in PARTS:  # loads each command, because the help shows its first line
+            program[name]
     return exit_code_of(lambda: program(arguments, exit_on_error=False, print_error=False, backend="trio"))
-
-
-def _arrange_help() -> None:
-    """Load every command, because the help shows its first line, and put it into its group."""
-    for group, commands in COMMANDS:
-        for rank, name in enumerate(commands):
-            program[name].group, program[name].sort_key = (group,), rank
 
 
 def exit_code_of(act: Callable[[], Any]) -> int:

@@ -60,7 +60,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
             "queues": [row.reply for row in queues],
             "untaken_tasks": untaken,
             "stored_jobs": {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN},
-            "findings": [*map(asdict, findings)],
+            "findings": [asdict(each) for each in findings],
         }
         print_json(document, client.output)
     else:

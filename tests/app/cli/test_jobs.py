@@ -401,7 +401,7 @@ def test_enqueueing_to_an_unserved_queue_is_noted(quorker: Quorker) -> None:
     assert "no worker" not in quorker("job", "enqueue", "send", "1", "--queue", "mail").err
 
 
-def test_servers_are_processes_that_run_jobs(quorker: Quorker) -> None:
+def test_workers_are_processes_that_run_jobs(quorker: Quorker) -> None:
     rows = documents(quorker("workers", "ls", "-o", "jsonl"))
     assert [(row["name"], row["slots"], row["queues"]) for row in rows] == [
         ("node-1", 4, ["mail", "default"])

@@ -107,7 +107,7 @@ def _watch_exits(stack: ExitStack) -> int:
     reader, writer = _open_pipe(stack, stack)
     os.set_blocking(writer, False)
     stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(writer, warn_on_full_buffer=False))
-    before = signal.signal(signal.SIGCHLD, lambda *_: None)
+    before = signal.signal(signal.SIGCHLD, lambda number, frame: None)
     stack.callback(signal.signal, signal.SIGCHLD, before or signal.SIG_DFL)
     return reader
 

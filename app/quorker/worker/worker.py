@@ -300,12 +300,14 @@ class Worker:
 
     async def _release_when_overdue(self) -> None:
         while self._backlog.held:
-            if (seconds := self._backlog.release_at - time.monotonic()) <= 0:
-                self._recent = RecentJobs()
-                break
-            await trio.sleep(seconds)
+            await trio.sleep(max(0.0, self._backlog.release_at - time.monotonic()))
+            self._release_if_overdue(time.monotonic())
         self._watches_held = False
-        self._release_held()
+
+    def _release_if_overdue(self, now: float) -> None:
+        if now >= self._backlog.release_at:
+            self._recent = RecentJobs()
+            self._release_held()
 
     def _release_held(self) -> None:
         """Return all held jobs to their queues, the newest first, so that they keep their order."""
@@ -313,6 +315,7 @@ class Worker:
             grant = self._backlog.held.pop().grant
             self._forget(grant)
             self._handle.release_nowait(grant)
+        self._send_successes()
 
     def _forget(self, grant: JobGrant) -> None:
         del self._jobs[grant.token]
@@ -348,6 +351,7 @@ class Worker:
                 self._turn_ends = 0.0
                 await trio.lowlevel.cancel_shielded_checkpoint()
         self._turn_ends = 0.0
+        self._release_if_overdue(now)
 
     def _before_job_waits(self) -> None:
         self._turn_ends = 0.0

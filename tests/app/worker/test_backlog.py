@@ -86,6 +86,15 @@ async def test_held_job_takes_no_slot_and_never_starts_once_it_is_cancelled(app,
     assert started == [number for number in range(30) if number != 25]
 
 
+async def test_free_slot_does_not_wait_for_the_timer_of_overdue_jobs(app, tmp_path, monkeypatch):
+    async with stuck_worker(app, tmp_path) as (worker, jobs, started, proceed):
+        await wait_until(lambda: worker._backlog.held, "jobs are prefetched")
+        monkeypatch.setattr(backlog, "HOLD_SECONDS", 0)
+        proceed.set()
+        await jobs[-1].aresult(timeout=60)
+    assert started == list(range(30))
+
+
 async def test_shutdown_returns_held_jobs(app, tmp_path, caplog):
     async with stuck_worker(app, tmp_path) as (_, jobs, started, _):
         assert await jobs[-1].astate() == "Processing"

@@ -9,15 +9,17 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields
 from itertools import groupby, repeat
-from marshal import dumps
 from operator import attrgetter, call
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, Check, array, decoding_level, refuse
 
 Wire: TypeAlias = list[Any]
 RecordT = TypeVar("RecordT")
+_codec: Any = msgpack
 _call: Any = call
 _SCALARS: Final = frozenset({str, int, bytes, float, bool, type(None)})
 
@@ -123,7 +125,7 @@ def all_from_wire(record_type: type[RecordT], rows: Sequence[Any]) -> tuple[Reco
             return None
         try:
             columns = [*map(_checked_column, shape.checks, zip(*alike, strict=True))]
-        except ValueError:  # `BadCommand`, or a type that no command has
+        except (ValueError, TypeError, OverflowError):  # `BadCommand`, or a type that no command has
             return None
         records += map(
             new_tuple, repeat(record_type), zip(*columns, *map(repeat, shape.defaults[size:]), strict=False)
@@ -133,9 +135,9 @@ def all_from_wire(record_type: type[RecordT], rows: Sequence[Any]) -> tuple[Reco
 
 def _checked_column(check: Check[Any], values: tuple[Any, ...]) -> Sequence[Any]:
     # Equal values are not enough: True and 1.0 equal 1, but a check may accept only one of them.
-    # Version 2 of marshal encodes types and contents, and not which objects are identical.
+    pack = _codec.Packer().pack
     same = values[:1] * len(values)
-    if dumps(values[0], 2) == dumps(values[-1], 2) and dumps(values, 2) == dumps(same, 2):
+    if pack(values[0]) == pack(values[-1]) and pack(values) == pack(same):
         return [check(values[0])] * len(values)
     return [*map(check, values)]
 

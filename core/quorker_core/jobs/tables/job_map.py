@@ -140,6 +140,14 @@ class JobMap(MutableMapping[str, Job]):
             key=_CREATED,
         )
 
+    def _lookup(self) -> JobMap:
+        """Return a map for looking up these jobs by id, which shares their containers. An index can
+        hold it without a reference cycle, which would keep a replaced store in memory."""
+        other = JobMap()
+        other.recent, other._numbered, other._named = self.recent, self._numbered, self._named
+        other._option_sets = self._option_sets
+        return other
+
     def _insert(self, jobs: Mapping[str, Job], *, is_named: bool) -> None:
         self.recent.update(jobs)
         self._count += len(jobs)
@@ -161,7 +169,8 @@ class JobMap(MutableMapping[str, Job]):
             else:
                 numbered[number_of(job.id)] = data
         self._numbered.extend([*numbered], [*numbered.values()])
-        self.recent = {job.id: job for job in filter(_TOKEN, self.recent.values())}
+        for job in jobs:
+            del self.recent[job.id]
 
     def _share(self, options: Row) -> int | Row:
         """Return a number for a new set of options, or the options if there are too many sets."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final
-from weakref import proxy
 
 from quorker_core.jobs.commands.journal import CHARS_MAX, LINES_MAX, JobProgress, Journal, JournalLine
 from quorker_core.jobs.ordered import Timers
@@ -36,7 +35,7 @@ class Jobs(JobMap, Table):
 
     def __init__(self, queues: Queues) -> None:
         super().__init__()
-        self.index = JobIndex(proxy(self))  # a cycle would keep a replaced store in memory
+        self.index = JobIndex(self._lookup())
         self.row_names: frozenset[str] = frozenset()
         self._queues = queues
         self._pack_above = RECENT_MAX

@@ -97,7 +97,7 @@ _LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
     (DELETED, ()),
 )
 """The usual states with the keys of their data. A packed record has the index instead."""
-_LAYOUT_NUMBERS: Final = {layout: number for number, layout in enumerate(_LAYOUTS)}
+_LAYOUT_NUMBERS: Final[dict[Row, int]] = {layout: number for number, layout in enumerate(_LAYOUTS)}
 
 
 @lru_cache(maxsize=256)

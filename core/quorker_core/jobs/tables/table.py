@@ -61,7 +61,7 @@ class Table:
     freely, but change it only through the table's methods, which maintain the indexes."""
 
     weights = FIRST_WEIGHTS
-    _bytes = 0
+    _bytes: int = 0
 
     def size(self) -> int:
         """Return the bytes that count against the memory limit, the same on every member."""
@@ -105,7 +105,7 @@ def without_defaults(record: Any, *first_optional: str) -> Row:
     all have their default. A new field therefore leaves the rows of older levels unchanged."""
     names, defaults = record._fields, record._field_defaults
     for end in map(names.index, first_optional):
-        if record[end:] == tuple(map(defaults.get, names[end:])):
+        if record[end:] == tuple([defaults[name] for name in names[end:]]):
             return tuple(record[:end])
     return tuple(record)
 

@@ -432,6 +432,7 @@ class Worker:
                 ended = None if filtered is None else await filtered.begin()
                 ended = ended or await self._executor.run(task, job, run)
         except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
+            job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
             if filtered is not None and part_for_worker(error) is not None:
                 await filtered.follow_at_shutdown("the worker is shutting down")
             ended = self._failure(job, error)

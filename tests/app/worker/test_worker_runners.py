@@ -8,6 +8,7 @@ import trio
 import trio.testing
 
 from quorker import NO_RETRY, JobCancelled, JobFailed, current_job
+from quorker.worker.watchdog import LeaseOver
 
 pytestmark = pytest.mark.trio
 
@@ -62,6 +63,20 @@ async def test_stopping_a_job_stops_no_other(app, serve, returns_anyway):
         with pytest.raises(JobCancelled):
             await hanging.aresult()
     assert stopped == [hanging.id]
+
+
+async def test_job_that_is_returned_after_its_attempt_does_not_cancel_the_next_one(app, serve):
+    errors = [LeaseOver("the lease has ended")]
+
+    @app.task(retry=NO_RETRY)
+    async def work() -> int:
+        await trio.lowlevel.checkpoint()
+        if errors:
+            raise errors.pop()
+        return current_job.attempt
+
+    async with serve(app, workers=1):
+        assert await (await work.aenqueue()).aresult() == 1
 
 
 async def test_thread_that_outlives_its_job_leaves_no_journal_open(app, serve):

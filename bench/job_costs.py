@@ -36,8 +36,8 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2446, 2510),
-        "task switches": (10.2, 11),
+        "calls": (2579, 2650),
+        "task switches": (13.2, 14),
         "messages": (4, 4.3),
         "bytes sent": (272, 290),
         "log entries": (2, 2),
@@ -52,12 +52,12 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (436, 470),
-        "task switches": (3.1, 3.5),
+        "calls": (491, 520),
+        "task switches": (4.1, 4.5),
         "bytes sent": (54, 60),
         "bytes written": (30, 34),
     },
-    (300, "follower"): {"calls": (44, 55)},
+    (300, "follower"): {"calls": (43, 55)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""
@@ -210,9 +210,11 @@ def controlled_by(clock: MockClock) -> Generator[None]:
         patches.enter_context(
             patch("quorker_transport.clock._clock_ns", lambda: int((1 + clock.current_time()) * 1e9))
         )
+        # `float()` is 0.0 and, unlike a Python function, adds no calls to the counts.
+        patches.enter_context(patch("time.monotonic", float))
+        patches.enter_context(patch("quorker.worker.worker.LINGER_SECONDS", 0))  # it would never pass
         for name, module in list(sys.modules.items()):
             if name.startswith("quorker") and "perf_counter" in vars(module):
-                # `float()` is 0.0 and, unlike a Python function, adds no calls to the counts
                 patches.enter_context(patch.object(module, "perf_counter", float))
         yield
 

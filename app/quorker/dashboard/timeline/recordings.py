@@ -6,13 +6,13 @@ member that serves the dashboard. Only the picture comes back, and its size is b
 
 from __future__ import annotations
 
-import pickle
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 import trio
+from msgspec import msgpack
 
 from quorker.dashboard.timeline.picture import Picture, picture_of
 from quorker_core.errors import CorruptionError, InvalidInput
@@ -38,15 +38,14 @@ async def picture_in(files: Mapping[str, bytes]) -> Picture:
         raise InvalidInput(f"cannot join {names}: give one simulated run, or recordings of members")
     with trio.move_on_after(REPLAY_SECONDS):  # which also ends the process
         child = await trio.run_process(
-            [sys.executable, "-m", __name__],
-            stdin=pickle.dumps(list(files.values())),
+            [sys.executable, "-P", "-m", __name__],
+            stdin=msgpack.encode(list(files.values())),
             capture_stdout=True,
             stderr=subprocess.DEVNULL,
             check=False,
         )
         if child.returncode == 0:
-            picture: Picture = pickle.loads(child.stdout)  # `main` pickled it, not the uploader
-            return picture
+            return msgpack.decode(child.stdout, type=Picture)
         why = child.stdout.decode() if child.returncode == REFUSED else "it cannot be replayed"
         raise InvalidInput(f"cannot read {names}: {why}")
     raise InvalidInput(
@@ -63,12 +62,12 @@ def _story_in(files: Sequence[bytes]) -> Story:
 def main() -> int:
     """Read the files from standard input, and write their picture or why there is none."""
     try:
-        story = _story_in(pickle.load(sys.stdin.buffer))
+        story = _story_in(msgpack.decode(sys.stdin.buffer.read(), type=list[bytes]))
     except (CorruptionError, NoStory) as error:
         print(f"{error}: give what `quorker sim html` or `quorker node --record` wrote", end="")
         return REFUSED
     from_ns, to_ns = (story.events[0].at_ns, story.events[-1].at_ns) if story.events else (0, 1)
-    pickle.dump(picture_of(story, from_ns, to_ns), sys.stdout.buffer)
+    sys.stdout.buffer.write(msgpack.encode(picture_of(story, from_ns, to_ns)))
     return 0
 
 

@@ -173,7 +173,7 @@ async def open_member(
         ) as opened,
         declaring(app, share.connection),
     ):
-        share.tell_address(opened.set_address)
+        share.announce_address(opened.set_address)
         if monitor is not None:
             opened.report_to(monitor, settings)
         yield opened

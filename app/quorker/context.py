@@ -23,7 +23,7 @@ from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import JobGrant, WriteJournal
-from quorker_core.jobs.commands.journal import (
+from quorker_core.jobs.commands.job_log import (
     CHARS_MAX,
     LINE_CHARS_MAX,
     LINES_MAX,
@@ -373,19 +373,19 @@ class JobLogs:
 
     def close(self, grant: JobGrant) -> None:
         """Send the last notes of a job now, before its outcome."""
-        journal = self._open.pop(grant.token, None)
-        if journal is not None and journal.writer.has_notes:
-            self._send(journal)
+        job_log = self._open.pop(grant.token, None)
+        if job_log is not None and job_log.writer.has_notes:
+            self._send(job_log)
 
     async def send_all(self) -> None:
         """Send new notes at intervals, until the worker ends."""
         while True:
             await self._has_notes.wait()
-            for journal in [*self._open.values()]:
-                if not journal.is_sending:
-                    self._send(journal)
+            for job_log in [*self._open.values()]:
+                if not job_log.is_sending:
+                    self._send(job_log)
             await trio.sleep(PAUSE_SECONDS)
-            if not any(journal.writer.has_notes for journal in [*self._open.values()]):
+            if not any(job_log.writer.has_notes for job_log in [*self._open.values()]):
                 self._has_notes = trio.Event()
 
     def _send(self, journal: OpenJobLog) -> None:

@@ -52,7 +52,7 @@ from quorker_core.jobs.commands.catalogue import (
     RescheduleJob,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_SERVER, UNFINISHED
+from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -393,7 +393,7 @@ def known_text(found: Mapping[str, Any], hint: str = "") -> str:
     match found["state"]:
         case "Scheduled" if found["due_wt"]:
             about = f", {_retry_text(found)}at {instant(found['due_wt']):%Y-%m-%d %H:%M:%S} UTC"
-            about += f": {NO_SERVER}" if found["history"][0]["reason"] == NO_SERVER else ""
+            about += f": {NO_WORKER}" if found["history"][0]["reason"] == NO_WORKER else ""
         case "Enqueued":
             about = f" in queue {found['queue']}"
         case "Processing" if lease:

@@ -129,9 +129,9 @@ class Retry:
     def headers(self) -> tuple[tuple[str, str], ...]:
         """Return the part that the worker applies, as headers of the job: names of exception types,
         and whether to call the function."""
-        asked = "" if self.function is None else str(self.max)
+        requested = "" if self.function is None else str(self.max)
         on, not_on = _names("Retry(on)", self.on), _names("Retry(not_on)", self.not_on)
-        found = ((RETRY_ON, on), (RETRY_NOT_ON, not_on), (RETRIES_ASKED_FOR, asked))
+        found = ((RETRY_ON, on), (RETRY_NOT_ON, not_on), (RETRIES_ASKED_FOR, requested))
         headers = tuple((name, value) for name, value in found if value)
         checked_option("Retry(on, not_on)", headers, bounds.HEADERS)
         return headers

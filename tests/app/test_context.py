@@ -16,7 +16,7 @@ from quorker import NO_RETRY, App, JobLogHandler, JobNotFound, NotInJob, OpenCon
 from quorker.context import JobLogWriter, Notes
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.catalogue import WriteJournal
-from quorker_core.jobs.commands.journal import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
+from quorker_core.jobs.commands.job_log import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
 from quorker_transport.member.memory import MemoryStore
 
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]

@@ -26,8 +26,8 @@ class _OwnThreads(trio.abc.HostnameResolver):
         self, host: bytes | None, port: bytes | str | int | None,
         family: int = 0, type: int = 0, proto: int = 0, flags: int = 0,  # noqa: A002  # its name in trio
     ) -> Any:  # fmt: skip
-        asked = host, port, family, type, proto, flags
-        return await in_thread(socket.getaddrinfo, *asked, may_abandon=True)
+        requested = host, port, family, type, proto, flags
+        return await in_thread(socket.getaddrinfo, *requested, may_abandon=True)
 
     async def getnameinfo(self, sockaddr: Any, flags: int) -> Any:
         return await in_thread(socket.getnameinfo, sockaddr, flags, may_abandon=True)

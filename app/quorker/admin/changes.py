@@ -34,7 +34,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetServerPaused,
 )
 from quorker_core.jobs.commands.recurring import PauseRecurring, RemoveRecurring, TriggerRecurring
-from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, SCHEDULED, UNFINISHED
 from quorker_core.jobs.tables.limits import Limits
 

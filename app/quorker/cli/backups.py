@@ -111,7 +111,7 @@ async def _copy(connection: Client, write: Write, *, stale: bool) -> tuple[int, 
         # A slow pipe must not block the event loop: the member closes a connection that is silent.
         await trio.to_thread.run_sync(write, data, abandon_on_cancel=True)
 
-    async def send_pieces(pieces: AsyncIterator[Answer]) -> None:
+    async def send_chunks(pieces: AsyncIterator[Answer]) -> None:
         nonlocal index, size
         async for piece in pieces:
             await send(encoder.chunk(piece.value))
@@ -119,10 +119,10 @@ async def _copy(connection: Client, write: Write, *, stale: bool) -> tuple[int, 
             _show_progress(size)
 
     await send(encoder.header)
-    await send_pieces(connection.copy_store(consistency="local" if stale else "linearizable"))
+    await send_chunks(connection.copy_store(consistency="local" if stale else "linearizable"))
     if stale:
         await send(encoder.end_of_store())
-        await send_pieces(_log_tail(connection))
+        await send_chunks(_log_tail(connection))
     await send(encoder.footer())
     return index, size
 

@@ -64,7 +64,7 @@ def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel)
         for entry in group:
             table.add_row(" ".join([*entry.names, *entry.shorts]), entry.description)
         lines += ["", f"[bold]{heading}:", table]
-    console.print(Panel(Lines(*lines[1:]), title=panel.title, title_align="left"))
+    console.print(Panel(Lines(*lines[1:]), title=str(panel.title), title_align="left"))
 
 
 program = Program(

@@ -109,7 +109,7 @@ def print_status(
     rejoining = (
         found.rejoining and f", rejoins without a vote: may have lost its {found.rejoining.replace('_', ' ')}"
     )
-    heard = "" if age_ms is None else f", heard {age_ms} ms ago"
+    received = "" if age_ms is None else f", heard {age_ms} ms ago"
     behind = "unknown without a leader" if found.lag is None else found.lag
     print_fields(
         {
@@ -118,7 +118,7 @@ def print_status(
             "cluster": found.cluster_id,
             "version": found.version and f"{found.version}, level {found.level}",
             "upgrade": raise_text(found),
-            "leader": "none known" if found.leader == NOBODY else f"{found.leader}{heard}",
+            "leader": "none known" if found.leader == NOBODY else f"{found.leader}{received}",
             "members": f"{', '.join(map(str, found.members))}: {len(found.members)} vote, {spare} may fail",
             "learners": ", ".join(map(str, found.learners)),
             "missing": out_of_reach(found),

@@ -138,7 +138,7 @@ class Executor:
         self._pool = pool
         self._asyncio_loop = asyncio_loop
         self.run_on_asyncio = asyncio_loop.run
-        self._answer_ask = answer_request
+        self._answer_request = answer_request
         self._result_bytes_max = result_bytes_max
         # Slots limit the threads of tasks. Hanging ones would use up trio's 40, which the worker
         # needs.
@@ -167,7 +167,7 @@ class Executor:
         """Answer a request of a worker process. All but one kind are passed on to the store."""
         if request == IS_SHUTTING_DOWN:
             return ["value", stopping.is_shutting_down]
-        return await self._answer_ask(request)
+        return await self._answer_request(request)
 
     async def _run_on_asyncio(
         self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]

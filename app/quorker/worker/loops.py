@@ -343,7 +343,7 @@ def watch_steps(
     while True:
         since = time.monotonic()
         try:
-            asked = perform(step, value)
+            requested = perform(step, value)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
         finally:
@@ -351,7 +351,7 @@ def watch_steps(
                 _warn_about_blocking(task, seconds)
         before_wait()
         try:
-            step, value = attempt.send, (yield asked)
+            step, value = attempt.send, (yield requested)
         except BaseException as error:  # noqa: BLE001  # the attempt decides what comes of it
             step, value = attempt.throw, error
 

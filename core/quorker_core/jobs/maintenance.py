@@ -24,13 +24,13 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, done, rejected
 from quorker_core.jobs.recurring_plan import due_steps, next_slot_due
+from quorker_core.jobs.rules.capacity import drop_unused_queues, evict
 from quorker_core.jobs.rules.clocks import CLOCK_ERROR_MS, next_delay, set_back_ms
 from quorker_core.jobs.rules.dispatch import expire_late
 from quorker_core.jobs.rules.enqueue import delete_waiting, resolve
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, time_out
 from quorker_core.jobs.rules.locks import expire_locks
-from quorker_core.jobs.rules.room import drop_unused_queues, evict
 from quorker_core.jobs.rules.transitions import enter
 from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_core.jobs.tables.limits import Limits

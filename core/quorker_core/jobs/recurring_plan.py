@@ -14,9 +14,9 @@ from quorker_core.jobs import cron
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, REASON_CHARS_MAX
 from quorker_core.jobs.commands.recurring import SLOTS_MAX, STEPS_MAX, Step
 from quorker_core.jobs.cron import BadSchedule
+from quorker_core.jobs.rules.capacity import check_capacity
 from quorker_core.jobs.rules.clocks import NOT_PLANNED, has_fired
 from quorker_core.jobs.rules.recurring import has_capacity
-from quorker_core.jobs.rules.room import check_capacity
 from quorker_core.jobs.tables.records import Recurring, Stretches
 from quorker_core.jobs.tables.tables import Tables
 

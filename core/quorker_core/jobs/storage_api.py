@@ -17,11 +17,11 @@ from quorker_core.jobs.commands.compound import Transaction
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, Value, done, rejected
 from quorker_core.jobs.maintenance import maintain
+from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacity, evict, evict_for
 from quorker_core.jobs.rules.dispatch import may_start, started_under
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import free, release, revoke
 from quorker_core.jobs.rules.locks import try_lock, unlock
-from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict, evict_for
 from quorker_core.jobs.rules.transitions import add_record, create, expiry_of, set_state
 from quorker_core.jobs.tables.collections import ServerRow
 from quorker_core.jobs.tables.lifecycle import PROCESSING

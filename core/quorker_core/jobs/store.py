@@ -28,11 +28,11 @@ from quorker_core.jobs.commands.catalogue import Wire
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
 from quorker_core.jobs.levels import RULES
 from quorker_core.jobs.queries import catalogue as queries
+from quorker_core.jobs.rules.capacity import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import open_due, settle
 from quorker_core.jobs.rules.enqueue import resolve
 from quorker_core.jobs.rules.prefetch import serve_prefetches
-from quorker_core.jobs.rules.room import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
 from quorker_core.jobs.snapshot import SnapshotView, load, take
@@ -135,12 +135,12 @@ class JobStore(Tables):
         assert self.applied_index < index <= INDEX_MAX
         self.begin(index, ApplyResult())
         self.applied_index = index
-        followed, made_room = self.follows_clock, self.makes_room
+        followed, has_evicted = self.follows_clock, self.makes_room
         self.obey(max(self.level, level))
         self.limits = self.rules.add_limits(self.limits)
         if self.follows_clock and not followed:
             carry_over(self)
-        if self.makes_room and not made_room:
+        if self.makes_room and not has_evicted:
             begin_ages(self)
         self.chain = link(self, bytes([level]))
 

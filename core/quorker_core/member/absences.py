@@ -29,9 +29,9 @@ class Absences:
 
     def on_gone(self, session_ids: Iterable[int]) -> None:
         """Suspend these sessions, whose connections have ended."""
-        store, heard, taking = self._replica.store, self._replica.heard_through, list[int]()
+        store, received, taking = self._replica.store, self._replica.connected_through, list[int]()
         for each in session_ids:
-            heard.pop(each, None)  # until it speaks again
+            received.pop(each, None)  # until it speaks again
             if each in store.sessions and store.sessions[each].slots:
                 taking.append(each)
         if taking and SuspendSessions.OP in store.rules.commands:
@@ -41,8 +41,8 @@ class Absences:
 
     def on_member_gone(self, peer: NodeId) -> None:
         """Suspend the sessions of a disconnected member until they return through another one."""
-        heard = self._replica.heard_through
-        self.on_gone([session_id for session_id, through in heard.items() if through == peer])
+        received = self._replica.connected_through
+        self.on_gone([session_id for session_id, through in received.items() if through == peer])
 
     def on_leader_changed(self) -> None:
         """Suspend all sessions until they send a command: workers may have died with the old
@@ -59,5 +59,5 @@ class Absences:
     def check(self) -> None:
         self.check_at_ms = NEVER
         if self._replica.is_leader:
-            heard = self._replica.heard_through
-            self.on_gone([each for each in self._replica.store.sessions if each not in heard])
+            received = self._replica.connected_through
+            self.on_gone([each for each in self._replica.store.sessions if each not in received])

@@ -250,7 +250,7 @@ class Member(Generic[ClientT]):
     def next_deadline(self) -> int:
         """Return the time at which to call `replica.tick` or `drain`, far away if nothing is
         due."""
-        checks = self.waits.ask_at_ms, self.upgrade.check_at_ms, self.absences.check_at_ms
+        checks = self.waits.request_at_ms, self.upgrade.check_at_ms, self.absences.check_at_ms
         deadline, own = self.replica.next_deadline(), min(checks)
         if not self.replica.has_space and self._wants_successor():
             own = min(own, self._offer_at_ms)
@@ -261,7 +261,7 @@ class Member(Generic[ClientT]):
         messages."""
         replica, waits = self.replica, self.waits
         now_ms = replica.now_ms
-        if now_ms >= waits.ask_at_ms:
+        if now_ms >= waits.request_at_ms:
             waits.ask()
         if now_ms >= self.upgrade.check_at_ms:
             self.upgrade.check()

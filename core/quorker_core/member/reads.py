@@ -13,7 +13,7 @@ from quorker_core.raft.effects import ReadFailed, ReadReady
 
 UNKNOWN: Final = -1
 UNDER_WAY_MAX: Final = 64
-ASK_AGAIN_MS: Final = 100
+RETRY_REQUEST_MS: Final = 100
 NEVER: Final = 1 << 62
 
 
@@ -31,22 +31,22 @@ class Freshness:
     _older_ms: int | None = None  # the proof before it, used until the state reaches `_index`
     _older_index: int = 0
     _asked: dict[int, int] = field(default_factory=dict[int, int])  # context -> request time
-    _last_asked_ms: int | None = None
+    _last_requested_ms: int | None = None
 
     def on_asked(self, context: int, now_ms: int) -> None:
         """A read was requested from Raft. Forgets the oldest of too many unconfirmed ones."""
         if len(self._asked) >= UNDER_WAY_MAX:
             del self._asked[next(iter(self._asked))]
-        self._asked[context] = self._last_asked_ms = now_ms
+        self._asked[context] = self._last_requested_ms = now_ms
 
     def on_confirmed(self, context: int, index: int, reached: int) -> None:
         """`index` covers everything acknowledged before the request; the state is at `reached`."""
-        asked_ms = self._asked.pop(context, None)
-        if asked_ms is None or (self._proven_ms is not None and asked_ms <= self._proven_ms):
+        requested_ms = self._asked.pop(context, None)
+        if requested_ms is None or (self._proven_ms is not None and requested_ms <= self._proven_ms):
             return
         if self._index <= reached:
             self._older_ms, self._older_index = self._proven_ms, self._index
-        self._proven_ms, self._index = asked_ms, index
+        self._proven_ms, self._index = requested_ms, index
 
     def on_failed(self, context: int) -> None:
         self._asked.pop(context, None)
@@ -61,7 +61,7 @@ class Freshness:
 
     def is_stale(self, now_ms: int) -> bool:
         """Return whether to request another read: the last request, answered or not, is too old."""
-        return self._last_asked_ms is None or now_ms - self._last_asked_ms >= self.refresh_ms
+        return self._last_requested_ms is None or now_ms - self._last_requested_ms >= self.refresh_ms
 
 
 def _do_nothing() -> None: ...
@@ -86,7 +86,7 @@ class Waits:
     """All callers that wait at one member, grouped by what they wait for."""
 
     def __init__(self, replica: Replica) -> None:
-        self.ask_at_ms = NEVER  # when to call `ask`
+        self.request_at_ms = NEVER  # when to call `ask`
         self.over: list[Wait] = []
         self._replica = replica
         self._freshness = Freshness(replica.config.raft.heartbeat_interval)
@@ -102,7 +102,7 @@ class Waits:
             wait.index = max(wait.index, PLACEHOLDER_INDEX + 1)
         if wait.is_linearizable:
             self._unasked[wait] = None
-            self.ask_at_ms = 0
+            self.request_at_ms = 0
             return False
         return self._is_over(wait)
 
@@ -130,13 +130,13 @@ class Waits:
     def age_ms(self, now_ms: int) -> int:
         """Return how old an answer may be. Requests a new read if the last one is too old."""
         if self._freshness.is_stale(now_ms):
-            self.ask_at_ms = 0
+            self.request_at_ms = 0
         return self._freshness.age_ms(self._replica.store_index, now_ms)
 
     def ask(self) -> None:
         """Request one read from Raft for all waits that need one."""
         self._reads += 1
-        self.ask_at_ms = NEVER
+        self.request_at_ms = NEVER
         if self._unasked:
             self._asked[self._reads], self._unasked = self._unasked, {}
         self._freshness.on_asked(self._reads, self._replica.now_ms)
@@ -155,11 +155,11 @@ class Waits:
         for wait in self._asked.pop(read.context, ()):
             wait.refused = read.reason.value
             self._unasked[wait] = None
-            self.ask_at_ms = self._replica.now_ms + ASK_AGAIN_MS
+            self.request_at_ms = self._replica.now_ms + RETRY_REQUEST_MS
 
     def on_leader(self) -> None:
         if self._unasked:
-            self.ask_at_ms = 0
+            self.request_at_ms = 0
 
     # ------------------------------------------------------------------ what was applied
 

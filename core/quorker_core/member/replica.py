@@ -87,7 +87,7 @@ class Replica:
     clock: LogClock = field(default_factory=LogClock)
     loading: SnapshotMeta | None = None
     saving: SnapshotMeta | None = None
-    heard_through: dict[int, NodeId] = field(default_factory=dict[int, NodeId])
+    connected_through: dict[int, NodeId] = field(default_factory=dict[int, NodeId])
     """At the leader, by session: the member that passed on its last commands in this term."""
     has_space: bool = True  # whether this node's disk has room for new work
     level: int = FIRST_LEVEL  # what the log or a snapshot here needs: the store's level or higher
@@ -142,10 +142,12 @@ class Replica:
             )
 
     def _note_route(self, session_id: int, origin: NodeId) -> None:
-        heard, known = self.heard_through, self.store.sessions
-        if session_id not in heard and len(heard) > 2 * len(known) + SESSIONS_SPARE:
-            self.heard_through = heard = {each: node for each, node in heard.items() if each in known}
-        heard[session_id] = origin
+        received, known = self.connected_through, self.store.sessions
+        if session_id not in received and len(received) > 2 * len(known) + SESSIONS_SPARE:
+            self.connected_through = received = {
+                each: node for each, node in received.items() if each in known
+            }
+        received[session_id] = origin
 
     def _has_leader_contact(self) -> bool:
         """Return whether to forward to the leader: a silent one may get our groups, but its replies
@@ -322,10 +324,10 @@ class Replica:
         if not self.has_space and not fits_full_disk(group.bytes):
             self._refuse(group, DropReason.DISK_FULL)
             return
-        if self._has_room(group, config.pending_groups_max, config.pending_bytes_max):
+        if self._has_capacity(group, config.pending_groups_max, config.pending_bytes_max):
             self._groups.append(group)
         elif (
-            self._has_room(
+            self._has_capacity(
                 group,
                 config.pending_groups_max + config.reserved_groups,
                 config.pending_bytes_max + config.reserved_bytes,
@@ -338,7 +340,7 @@ class Replica:
             return
         self._groups_bytes += len(group.bytes)
 
-    def _has_room(self, group: PendingGroup, groups_max: int, bytes_max: int) -> bool:
+    def _has_capacity(self, group: PendingGroup, groups_max: int, bytes_max: int) -> bool:
         return len(self._groups) < groups_max and self._groups_bytes + len(group.bytes) <= bytes_max
 
     def _refuse(self, group: PendingGroup, reason: DropReason) -> None:
@@ -460,7 +462,7 @@ class Replica:
         self._groups_bytes = self._maintenance_context = 0
         for group in waiting:
             self._refuse(group, DropReason.LEADER_CHANGED)
-        self.heard_through.clear()
+        self.connected_through.clear()
         if effect.role is Role.LEADER:
             self._led_term = effect.term
             self._reclaimer = SpaceReclaimer(self.now_ms)

@@ -13,14 +13,14 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.queries.monitoring import waiting_since_wt
-from quorker_core.jobs.rules.room import (
+from quorker_core.jobs.rules.capacity import (
     FAILED_EVICTED_RECENTLY,
     check_capacity,
     least_retention_ms,
     unused_queues,
 )
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import DELETED, NO_SERVER, QUARANTINED, SCHEDULED, SUCCEEDED
+from quorker_core.jobs.tables.lifecycle import DELETED, NO_WORKER, QUARANTINED, SCHEDULED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job, Queue
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding
@@ -179,7 +179,7 @@ def _jobs(store: JobStore) -> Iterator[Finding]:
     due_next = [job_id for _, _, job_id in islice(store.index.schedule, SAMPLE_JOBS)]
     jobs = [store.jobs[job_id] for job_id in dict.fromkeys((*newest, *due_next))]
     postponed = {
-        job.spec.task: job.spec.queue for job in jobs if job.current and job.current.reason == NO_SERVER
+        job.spec.task: job.spec.queue for job in jobs if job.current and job.current.reason == NO_WORKER
     }
     for task, queue in sorted(postponed.items()):
         if not store.query("has_task", {"task": task, "queue": queue}):

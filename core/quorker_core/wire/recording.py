@@ -31,7 +31,7 @@ _UNIONS = (Union, get_origin(int | None))
 ENTIRE_STORE = "state"  # written instead of a whole state machine, which is compared separately
 
 
-def to_plain(value: Any) -> Any:
+def to_primitive(value: Any) -> Any:
     """Return a value that msgpack can pack. A dataclass becomes a list: its name, then its
     fields."""
     if value is None or (isinstance(value, (bool, int, str, bytes, float)) and not isinstance(value, Enum)):
@@ -41,15 +41,15 @@ def to_plain(value: Any) -> Any:
     if isinstance(value, SnapshotView):
         return ENTIRE_STORE
     if isinstance(value, dict):
-        return [[to_plain(key), to_plain(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # of anything
+        return [[to_primitive(key), to_primitive(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # of anything
     if isinstance(value, (list, tuple)):
-        return [to_plain(each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # of anything
+        return [to_primitive(each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # of anything
     name = getattr(value, "NAME", type(value).__name__)  # a renamed class keeps the former one
-    return [name, *(to_plain(getattr(value, field.name)) for field in fields(value))]
+    return [name, *(to_primitive(getattr(value, field.name)) for field in fields(value))]
 
 
-def from_plain(wanted: type[T], plain: Any) -> T:
-    """Return the reverse of `to_plain`, for this class. Raises `ProtocolError`."""
+def from_primitive(wanted: type[T], plain: Any) -> T:
+    """Return the reverse of `to_primitive`, for this class. Raises `ProtocolError`."""
     try:
         record: T = _value(wanted, plain)
     except (TypeError, ValueError, AttributeError, KeyError) as error:
@@ -158,7 +158,7 @@ class Input:
 
 def encode_beginning(beginning: Beginning) -> bytes:
     values = (getattr(beginning, name) for name in Beginning.__slots__)
-    packed: bytes = _codec.packb([to_plain(value) for value in values])
+    packed: bytes = _codec.packb([to_primitive(value) for value in values])
     return packed
 
 
@@ -195,7 +195,7 @@ def state_fingerprint(raft: Raft, store_index: int) -> int:
 
 def effects_fingerprint(effects: Sequence[object]) -> int:
     """Return a fingerprint of effects and their order."""
-    packed = _codec.packb([to_plain(effect) for effect in effects])
+    packed = _codec.packb([to_primitive(effect) for effect in effects])
     return int.from_bytes(blake2b(packed, digest_size=7).digest(), "big")
 
 
@@ -257,7 +257,7 @@ def _beginning(payload: bytes, name: str) -> Beginning:
     try:
         values = _codec.unpackb(payload, strict_map_key=False)
         named = dict(zip(Beginning.__slots__, values, strict=True))
-        named["durable"] = from_plain(DurableState, named["durable"])
+        named["durable"] = from_primitive(DurableState, named["durable"])
         return Beginning(**named)
     except (*REFUSALS, ProtocolError) as error:
         why = f"its beginning was written by another version: {error}"

@@ -16,7 +16,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
-from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_core.worker import Worker

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
-from quorker_sim.model import journals
+from quorker_sim.model import job_logs
 from quorker_sim.model.batches import (
     finish_creating,
     join_batch,
@@ -105,7 +105,7 @@ class ModelCommands:
             c.AdvanceRecurring: self._advance_recurring,
             c.EnqueueBatch: self._enqueue_batch,
             c.CancelBatch: self._cancel_batch,
-            c.WriteJournal: self._write_journal,
+            c.WriteJournal: self._write_job_log,
             c.SetServerPaused: self._pause_worker,
         }
 
@@ -444,8 +444,8 @@ class ModelCommands:
             return self._report(command, lambda job: postpone(self.state, job, command.delay_ms))
         return self._report(command, lambda job: release(self.state, job))
 
-    def _write_journal(self, command: c.WriteJournal) -> Reply:
-        return self._report(command, lambda job: journals.write(job, command))
+    def _write_job_log(self, command: c.WriteJournal) -> Reply:
+        return self._report(command, lambda job: job_logs.write(job, command))
 
     # ------------------------------------------------------------------ recurring jobs
 

@@ -21,9 +21,9 @@ from typing import Any, Final, TypeAlias
 from quorker_core.jobs.commands.batch import CommandBatch, decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
-from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
-from quorker_sim.model import journals
+from quorker_sim.model import job_logs
 from quorker_sim.model.commands import ANY_ANSWER, ModelCommands
 from quorker_sim.model.dispatch import dispatch, give_slots, what_forbids
 from quorker_sim.model.eviction import begin_evicting, check_no_more_evicted, set_minimum_retention
@@ -217,7 +217,7 @@ class ReferenceModel(ModelCommands):
             self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
             actual: Any = store.query("job_journal", {"job_id": job_id})
             lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
-            self._agree(f"lines of {job_id}", lines, journals.kept(job))
+            self._agree(f"lines of {job_id}", lines, job_logs.kept(job))
             self._agree(
                 f"lines of {job_id} that are gone", actual["dropped"], len(job.log_lines) - len(lines)
             )

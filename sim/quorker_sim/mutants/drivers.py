@@ -169,7 +169,7 @@ REPLICA: Final = (
         keeping(Replica, "_on_dropped", "_maintenance_context"),
         oracles=LATE, budget=150, case=cases.handing_over),
     bug("the-queue-has-no-end", "A leader accepts any number of commands.",
-        instead(Replica, "_has_room", always(True)), oracles=TOO_MUCH, budget=40, case=cases.overloaded),
+        instead(Replica, "_has_capacity", always(True)), oracles=TOO_MUCH, budget=40, case=cases.overloaded),
     bug("bytes-leave-the-queue-uncounted", "Refused commands stay counted, until there is no room any more.",
         keeping(Replica, "_propose", "_groups_bytes"), oracles=TOO_MUCH, budget=40, case=cases.overloaded),
     bug("logs-are-kept-for-the-slowest", "The log is kept for a lagging follower, however long it lags.",
@@ -385,7 +385,7 @@ ANSWERS: Final = (
         oracles=TOO_NEW, budget=60, case=cases.asking),
     bug("age-since-any-question", "A confirmed read proves the age of the newest one that was asked for.",
         after(Freshness, "on_confirmed", lambda freshness, _, __, ___:
-            setattr(freshness, "_proven_ms", freshness._last_asked_ms)),
+            setattr(freshness, "_proven_ms", freshness._last_requested_ms)),
         oracles=TOO_NEW, budget=60, case=cases.asking),
     bug("age-stands-still", "The age stands still while no read is confirmed.",
         around(Freshness, "age_ms", lambda age_ms, freshness, reached, now_ms:

@@ -15,12 +15,12 @@ from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
 from quorker_core.jobs.levels import Rules
 from quorker_core.jobs.rules import (
+    capacity,
     control,
     dispatch,
     enqueue,
     leases,
     recurring,
-    room,
     sessions,
     transitions,
 )
@@ -139,7 +139,7 @@ def _view_later(take: Any, store: JobStore) -> SimpleNamespace:
 FENCED: Final = ("fenced [T4]",)
 ONE_HOLDER: Final = "one holder [J3]"
 UNFINISHED: Final = ("liveness", "store invariant")
-ROOM: Final = ("only ended jobs make room [J24]",)
+EVICTION: Final = ("only ended jobs make room [J24]",)
 
 STORE: Final = (
     bug("stale-reports-are-accepted", "A completion is accepted from any former holder of the job.",
@@ -210,12 +210,12 @@ STORE: Final = (
     bug("replies-are-sorted", "The replies of an entry are sorted by session, not by command.",
         around(JobStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
     bug("waiting-jobs-make-room", "A full store evicts jobs that have not ended.",
-        instead(room, "_candidates", lambda tables, most, *_: [each for each in tables.jobs.values() if not each.token][:most]),
-        oracles=ROOM, case=cases.crowded, known="Redis as a broker: eviction under maxmemory"),
+        instead(capacity, "_candidates", lambda tables, most, *_: [each for each in tables.jobs.values() if not each.token][:most]),
+        oracles=EVICTION, case=cases.crowded, known="Redis as a broker: eviction under maxmemory"),
     bug("the-least-retention-is-ignored", "A full store evicts jobs that have just ended.",
-        instead(room, "_is_old", always(True)), oracles=ROOM, case=cases.crowded),
+        instead(capacity, "_is_old", always(True)), oracles=EVICTION, case=cases.crowded),
     bug("results-that-are-needed-make-room", "A full store evicts a job whose result its continuation may read.",
-        instead(index, "_reads_parent", always(False)), oracles=(*ROOM, *MODEL), case=cases.crowded),
+        instead(index, "_reads_parent", always(False)), oracles=(*EVICTION, *MODEL), case=cases.crowded),
     bug("first-entries-are-not-found", "The queue entry that a job got when it was created cannot be removed.",
         instead(Queues, "entries_of", lambda queues, job: queues.tracked.get(job.id, ())),
         oracles=("entries make sense", *UNFINISHED, *MODEL), budget=40, case=cases.editing),
@@ -476,7 +476,7 @@ BATCHES: Final = (
         around(COMMAND_HANDLERS, c.EnqueueBatch.OP, _make_first),
         oracles=("batches are whole [J19]", *MODEL), budget=60, case=cases.in_batches),
     bug("expired-members-do-not-count", "An expired member no longer counts: a failed batch succeeds.",
-        instead(room, "forget_member", _uncount),
+        instead(capacity, "forget_member", _uncount),
         oracles=(LAST, *MODEL, "store invariant"), budget=200, case=cases.in_batches),
     bug("members-are-stood-for-by-others", "A member may share a key with a job outside of its batch.",
         instead(enqueue, "check_batch_keys", always(None)),

@@ -45,7 +45,7 @@ class AbsentSessions:
             return
         if SuspendSessions.OP not in store.rules.commands:
             return
-        for session_id, through in replica.heard_through.items():
+        for session_id, through in replica.connected_through.items():
             session = store.sessions.get(session_id)
             if through == peer and session is not None and session.slots:
                 self._gone[session_id] = (now_ns, replica.raft.term, 0)
@@ -55,7 +55,7 @@ class AbsentSessions:
         """Return whether the session has reached the leader by another route. It then counts as
         connected, even if its commands were refused."""
         leader, peer = self._ways[session_id]
-        return leader.heard_through.get(session_id, peer) != peer
+        return leader.connected_through.get(session_id, peer) != peer
 
     def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
         """Check the grants of an entry. `spoke` lists the sessions with commands in it, with 0 for

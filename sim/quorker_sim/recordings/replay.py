@@ -22,7 +22,7 @@ from quorker_core.wire.recording import (
     InputKind,
     Recording,
     effects_fingerprint,
-    from_plain,
+    from_primitive,
     state_fingerprint,
 )
 
@@ -65,8 +65,8 @@ def start(recording: Recording) -> Replica:
     """Return the core at the start of the recording. Raises `CorruptionError`."""
     beginning = recording.beginning
     try:
-        config = from_plain(ReplicaConfig, beginning.config)
-        limits = None if beginning.limits is None else from_plain(Limits, beginning.limits)
+        config = from_primitive(ReplicaConfig, beginning.config)
+        limits = None if beginning.limits is None else from_primitive(Limits, beginning.limits)
         store = restored(beginning.store, beginning.epoch, limits)
     except (ProtocolError, BadSnapshot) as error:
         raise CorruptionError(recording.name, 0, f"its beginning makes no sense here: {error}") from None
@@ -87,10 +87,10 @@ def perform(replica: Replica, each: Input) -> Sequence[ReplicaEffect]:
         case InputKind.RECEIVE, (message,):
             replica.receive(raft_codec.decode(message))
         case InputKind.SNAPSHOT_SAVED, (meta,):
-            replica.snapshot_saved(from_plain(SnapshotMeta, meta))
+            replica.snapshot_saved(from_primitive(SnapshotMeta, meta))
         case InputKind.SNAPSHOT_LOADED, (meta, content, epoch):
             store = restored(content, epoch, replica.store.wanted)
-            replica.snapshot_loaded(from_plain(SnapshotMeta, meta), store)
+            replica.snapshot_loaded(from_primitive(SnapshotMeta, meta), store)
         case InputKind.SNAPSHOT_STATUS, (peer, ok):
             replica.snapshot_status(peer, ok=ok)
         case InputKind.CHANGE_MEMBERS, (change, group):

@@ -221,7 +221,7 @@ def test_tasks_enqueue_further_jobs(app: App, quorker: AppUnderTest) -> None:
         return x
 
     @app.task
-    def from_plain() -> str:
+    def from_primitive() -> str:
         return leaf.enqueue(1).id
 
     @app.task
@@ -230,7 +230,7 @@ def test_tasks_enqueue_further_jobs(app: App, quorker: AppUnderTest) -> None:
             leaf.enqueue(3)
         return await (await leaf.aenqueue(2)).aresult()
 
-    plain, on_trio = from_plain.enqueue(), from_trio.enqueue()
+    plain, on_trio = from_primitive.enqueue(), from_trio.enqueue()
     assert quorker.drain() == 4
     assert app.job(plain.result()).result() == 1
     assert on_trio.result() == 2

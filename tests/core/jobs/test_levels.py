@@ -25,7 +25,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 
 from quorker_core.jobs import levels, snapshot
-from quorker_core.jobs.commands import bounds, compound, journal, new_job, recurring
+from quorker_core.jobs.commands import bounds, compound, job_log, new_job, recurring
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import encode_entry
 from quorker_core.jobs.levels import NEWEST, RULES, Rules
@@ -53,7 +53,7 @@ def command_lines(rules: Rules) -> Iterator[str]:
 
 def bound_lines(rules: Rules) -> Iterator[str]:
     is_narrow = rules.level == bounds.FIRST_LEVEL
-    for module in (bounds, compound, recurring, journal):
+    for module in (bounds, compound, recurring, job_log):
         for name, value in sorted(vars(module).items()):
             if type(value) is int and name != "FIRST_LEVEL" and not (is_narrow and name.startswith("WIDE_")):
                 yield f"bound {name} {value}"
@@ -82,7 +82,7 @@ def row_lines(rules: Rules) -> Iterator[str]:
     for name, value in sorted(row_constants().items()):
         if name not in later:
             yield f"row {name} {value}"
-    named = {**vars(journal), **vars(new_job), **vars(records), "Limits": Limits}
+    named = {**vars(job_log), **vars(new_job), **vars(records), "Limits": Limits}
     for _, value in sorted(named.items()):
         if value is records.Recurring and commands.SetDatedRecurring.OP not in rules.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"

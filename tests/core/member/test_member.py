@@ -254,7 +254,7 @@ def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers:
 def test_leader_does_not_take_its_own_worker_for_gone(cluster: Any) -> None:
     leader, session_id = cluster.replicas[1], cluster.sessions[1].session_id
     assert leader.raise_level(NEWEST)
-    leader.heard_through.clear()  # as at the begin of a term
+    leader.connected_through.clear()  # as at the begin of a term
     cluster.submit(1, Subscribe(("default",), 1))
     cluster.members[1].absences.check()
     cluster.settle()

@@ -7,9 +7,9 @@ from quorker_core.member.reads import UNDER_WAY_MAX, UNKNOWN, Freshness
 REFRESH_MS = 50
 
 
-def proven(asked_ms: int, index: int) -> Freshness:
+def proven(requested_ms: int, index: int) -> Freshness:
     freshness = Freshness(REFRESH_MS)
-    freshness.on_asked(1, asked_ms)
+    freshness.on_asked(1, requested_ms)
     freshness.on_confirmed(1, index, reached=index)
     return freshness
 
@@ -25,13 +25,13 @@ def test_age_is_unknown_before_a_confirmed_read() -> None:
 
 
 def test_age_counts_from_the_request_and_grows() -> None:
-    freshness = proven(asked_ms=100, index=7)
+    freshness = proven(requested_ms=100, index=7)
     assert freshness.age_ms(7, 130) == 30
     assert freshness.age_ms(9, 5_130) == 5_030
 
 
 def test_confirmed_read_counts_once_its_index_is_applied() -> None:
-    freshness = proven(asked_ms=100, index=7)
+    freshness = proven(requested_ms=100, index=7)
     freshness.on_asked(2, 200)
     freshness.on_confirmed(2, 9, reached=8)
     assert freshness.age_ms(8, 210) == 110
@@ -39,9 +39,9 @@ def test_confirmed_read_counts_once_its_index_is_applied() -> None:
 
 
 def test_of_two_reads_not_yet_applied_the_first_is_kept() -> None:
-    freshness = proven(asked_ms=100, index=7)
-    for context, asked_ms in ((2, 200), (3, 300)):
-        freshness.on_asked(context, asked_ms)
+    freshness = proven(requested_ms=100, index=7)
+    for context, requested_ms in ((2, 200), (3, 300)):
+        freshness.on_asked(context, requested_ms)
         freshness.on_confirmed(context, 9, reached=8)
     assert freshness.age_ms(8, 310) == 210
     assert freshness.age_ms(9, 310) == 10

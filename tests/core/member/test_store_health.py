@@ -4,7 +4,7 @@ import pytest
 
 from quorker_core.jobs.commands.catalogue import CompleteJob, NewJob, SetRangeInHash
 from quorker_core.jobs.levels import RULES
-from quorker_core.jobs.rules.room import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.member.store_health import SUBJECTS_MAX, store_findings

@@ -19,14 +19,14 @@ from quorker_core.wire.recording import (
     effects_fingerprint,
     encode_beginning,
     encode_input,
-    from_plain,
+    from_primitive,
     read_recording,
-    to_plain,
+    to_primitive,
 )
 
 META = SnapshotMeta(3, 2, ConfState((1, 2, 3), (4,)))
 DURABLE = DurableState(HardState(5, 1, 3), META, (Entry(5, 4, b"x", EntryKind.CONFIG), Entry(5, 5)))
-BEGINNING = Beginning(1, to_plain(ReplicaConfig(RaftConfig(1))), DURABLE, b"store", 7, [], 10, 20, 30, 40)
+BEGINNING = Beginning(1, to_primitive(ReplicaConfig(RaftConfig(1))), DURABLE, b"store", 7, [], 10, 20, 30, 40)
 
 
 def recording(*kinds: InputKind, ended: str = "") -> bytes:
@@ -40,7 +40,7 @@ def recording(*kinds: InputKind, ended: str = "") -> bytes:
 def test_recording_is_read_back() -> None:
     found = read_recording(recording(InputKind.TICK, InputKind.DRAIN, ended="as asked"), "n1.rec")
     assert found.beginning == BEGINNING
-    assert from_plain(ReplicaConfig, found.beginning.config) == ReplicaConfig(RaftConfig(1))
+    assert from_primitive(ReplicaConfig, found.beginning.config) == ReplicaConfig(RaftConfig(1))
     assert [
         (each.number, each.kind, each.monotonic_ns, each.wall_ns, each.fingerprint) for each in found.inputs
     ] == [
@@ -118,13 +118,13 @@ def test_recording_of_another_version_is_reported() -> None:
     ],
 )
 def test_plain_records_are_read_back(wanted: type[Any], record: Any) -> None:
-    assert from_plain(wanted, to_plain(record)) == record
+    assert from_primitive(wanted, to_primitive(record)) == record
 
 
 def test_malformed_plain_records_are_refused() -> None:
     for plain in (None, 3, ["HardState", 1], ["Entry", 1, 2, b"", 0], ["HardState", "1", 0, 0]):
         with pytest.raises(ProtocolError, match="not a HardState"):
-            from_plain(HardState, plain)
+            from_primitive(HardState, plain)
 
 
 def test_fingerprints_differ_for_other_effects() -> None:

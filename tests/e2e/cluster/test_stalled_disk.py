@@ -197,11 +197,11 @@ async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch
             node.snapshots.receiver.on_begin(
                 2, SnapshotBegin(1, InstallSnapshot(2, 1, term, SnapshotMeta(99, term)))
             )
-            node.snapshots.receiver.on_piece(2, SnapshotChunk(1, 0, piece))
+            node.snapshots.receiver.on_chunk(2, SnapshotChunk(1, 0, piece))
             await wait_until(lambda: syncs.waiting > 0, "the snapshot waits for the disk")
             for offset in range(len(piece), snapshot_receiver.WAITING_BYTES_MAX + 1, len(piece)):
                 assert not said
-                node.snapshots.receiver.on_piece(2, SnapshotChunk(1, offset, piece))
+                node.snapshots.receiver.on_chunk(2, SnapshotChunk(1, offset, piece))
             assert [(each.done, each.ok) for each in said] == [(True, False)]
         await wait_until(lambda: not node.snapshots.disk_thread.users, "the transfer is given up")
         assert not [*tmp_path.glob("*/snap/*.tmp")]
@@ -213,7 +213,7 @@ async def test_chunk_that_is_too_large_ends_only_its_transfer(tmp_path, monkeypa
         monkeypatch.setattr(node.links, "send_now", lambda _, record: said.append(record))
         term, receiver = node.replica.raft.term, node.snapshots.receiver
         receiver.on_begin(2, SnapshotBegin(1, InstallSnapshot(2, 1, term, SnapshotMeta(99, term))))
-        receiver.on_piece(2, SnapshotChunk(1, 0, bytes(CHUNK_BYTES_MAX + 1)))
+        receiver.on_chunk(2, SnapshotChunk(1, 0, bytes(CHUNK_BYTES_MAX + 1)))
         await wait_until(lambda: bool(said), "it is refused")
         assert (said[0].done, said[0].ok) == (True, False)
         await enqueue(node)

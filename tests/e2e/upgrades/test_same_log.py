@@ -20,7 +20,7 @@ import msgpack
 import pytest
 
 import quorker_core
-from quorker_core.jobs.commands import bounds, compound, journal, recurring
+from quorker_core.jobs.commands import bounds, compound, job_log, recurring
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
@@ -48,7 +48,7 @@ TRAFFIC_ENTRIES = 300
 
 # Values around bounds ---------------------------------------------------------------------------
 
-MODULES = (bounds, compound, journal, recurring)
+MODULES = (bounds, compound, job_log, recurring)
 TABLE = {value for each in MODULES for value in vars(each).values() if type(value) is int and value > 0}
 POINTS = sorted({*range(65), *(2**n for n in range(64)), 2**64 - 1, *TABLE})
 NUMBERS = [*(-each for each in reversed(POINTS[1:-1])), *POINTS]

@@ -29,7 +29,7 @@ def told(lone: LoneStore, session: int, leader: Leader) -> AbsentSessions:
     """The leader has just noticed that member 3, which passed on the session, is gone."""
     raft = SimpleNamespace(acting_as=leader, term=TERM)
     config = ReplicaConfig(RaftConfig(1))
-    replica: Any = SimpleNamespace(raft=raft, store=lone.store, heard_through={session: 3}, config=config)
+    replica: Any = SimpleNamespace(raft=raft, store=lone.store, connected_through={session: 3}, config=config)
     absent = AbsentSessions()
     absent.on_member_gone(replica, 3, GONE_NS)
     return absent

@@ -30,7 +30,7 @@ from quorker_core.wire.recording import (
     encode_beginning,
     encode_input,
     state_fingerprint,
-    to_plain,
+    to_primitive,
 )
 
 log = logging.getLogger("quorker.transport.recorder")
@@ -143,7 +143,7 @@ class RecordedReplica(Replica):
     def snapshot_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:
         loaded = (store_bytes(store), store.epoch)  # before the replica applies more to it
         super().snapshot_loaded(meta, store)
-        self.remember(InputKind.SNAPSHOT_LOADED, to_plain(meta), *loaded)
+        self.remember(InputKind.SNAPSHOT_LOADED, to_primitive(meta), *loaded)
 
     def drain(self) -> list[ReplicaEffect]:
         """Flushes the file if there are effects, because the driver acts on them next."""
@@ -178,7 +178,7 @@ def _recorded(name: str) -> Callable[..., Any]:
 def _plain(argument: Any) -> Any:
     if isinstance(argument, ConfigChange):
         return encode_change(argument)
-    return to_plain(argument) if isinstance(argument, SnapshotMeta) else argument
+    return to_primitive(argument) if isinstance(argument, SnapshotMeta) else argument
 
 
 for _name in _INPUTS:
@@ -197,11 +197,11 @@ def start_recorded(
     recorder.begin(
         Beginning(
             config.raft.node_id,
-            to_plain(config),
+            to_primitive(config),
             durable,
             store_bytes(store),
             store.epoch,
-            to_plain(store.wanted),
+            to_primitive(store.wanted),
             now_ms,
             wall_ms,
             time.monotonic_ns(),

@@ -83,7 +83,7 @@ class SnapshotReceiver:
         incoming = self._incoming = _Incoming(sender, begin)
         self._start(lambda: self._receive(incoming))
 
-    def on_piece(self, sender: NodeId, piece: SnapshotChunk | SnapshotEnd) -> None:
+    def on_chunk(self, sender: NodeId, piece: SnapshotChunk | SnapshotEnd) -> None:
         incoming = self._incoming
         if incoming is None or (incoming.sender, incoming.begin.transfer) != (sender, piece.transfer):
             self._refuse(sender, piece.transfer, "it did not begin here, or was given up")

@@ -316,10 +316,10 @@ class Driver:
 
     def _announce_notices_eagerly(self, effect: Applied) -> None:
         """Announce this commit at once to the followers whose clients get a job or lock from it."""
-        heard_through = self.replica.heard_through
-        if heard_through and effect.outcome.notices:
+        connected_through = self.replica.connected_through
+        if connected_through and effect.outcome.notices:
             for session_id in set(map(_SESSION, effect.outcome.notices)):
-                self.announce_eagerly(heard_through.get(session_id, NOBODY))
+                self.announce_eagerly(connected_through.get(session_id, NOBODY))
 
     def _change(self, effect: object) -> None:
         self.links.flush_late()  # before a removed member loses its connection

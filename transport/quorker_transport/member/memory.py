@@ -171,9 +171,9 @@ class MemoryConnection:
         self._renewed_lt = memory.lt
         self._seq = 0
         self._receiver: JobReceiver | None = None
-        self._mended: trio.Event | None = None  # set at the end of a cut
+        self._healed: trio.Event | None = None  # set at the end of a cut
         self._held_back: list[tuple[Command, Resolve]] = []
-        self._unheard: list[Notice] = []
+        self._undelivered: list[Notice] = []
 
     @property
     def session_id(self) -> int:
@@ -181,7 +181,7 @@ class MemoryConnection:
 
     async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
         """See `Connection`. Replies come at once, so the timeout is ignored."""
-        await self.wait_mended()
+        await self.wait_healed()
         return self.submit_now(command)
 
     def submit_now(self, command: Command) -> Any:
@@ -190,7 +190,7 @@ class MemoryConnection:
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
         """Apply now, or after a cut, and pass the outcome to `resolve`."""
-        if self._mended is not None:
+        if self._healed is not None:
             self._held_back.append((command, resolve))
             return
         reply = self._apply(command)
@@ -215,7 +215,7 @@ class MemoryConnection:
         self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
     ) -> QueryResult:
         """See `Connection`. Values pass through msgpack, as on a cluster."""
-        await self.wait_mended()
+        await self.wait_healed()
         return QueryResult(self.query_now(name, args), self._memory.store.applied_index, 0)
 
     def query_now(self, name: str, args: dict[str, Any]) -> Any:
@@ -282,16 +282,16 @@ class MemoryConnection:
     def cut(self) -> None:
         """Hold back all commands and notices until `mend`. The session expires if that takes too
         long."""
-        self._mended = self._mended or trio.Event()
+        self._healed = self._healed or trio.Event()
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Deliver what was held back. A session that has expired is replaced, and its jobs are
         stopped."""
-        if self._mended is None:
+        if self._healed is None:
             return
-        self._mended.set()
-        self._mended = None
-        unheard, self._unheard = self._unheard, []
+        self._healed.set()
+        self._healed = None
+        unheard, self._undelivered = self._undelivered, []
         if self._session_id in self._memory.store.sessions:
             for notice in unheard:
                 self.on_notice(notice)
@@ -309,31 +309,31 @@ class MemoryConnection:
             self._receiver.on_lost("its session has expired")
             self._receiver.subscribe()
 
-    async def wait_mended(self) -> None:
+    async def wait_healed(self) -> None:
         """Wait until the store can be reached."""
         await trio.lowlevel.checkpoint()
-        while self._mended is not None:
-            await self._mended.wait()
+        while self._healed is not None:
+            await self._healed.wait()
 
     # ------------------------------------------------------------------ called by the store
 
     @property
     def renewal_lt(self) -> int:
         """Return when to renew the session; during a cut never."""
-        since = self._renewed_lt if self._mended is None else self._memory.lt
+        since = self._renewed_lt if self._healed is None else self._memory.lt
         return since + self._ttl_ms // 3
 
     @property
     def is_connected(self) -> bool:
-        return self._mended is None
+        return self._healed is None
 
     def renew(self) -> None:
         if self._memory.lt >= self.renewal_lt:
             self._apply(KeepAlive())
 
     def on_notice(self, notice: Notice) -> None:
-        if self._mended is not None:
-            self._unheard.append(notice)
+        if self._healed is not None:
+            self._undelivered.append(notice)
             return
         if self._receiver is None:
             return

@@ -115,7 +115,7 @@ class RequestHandler:
                 case SnapshotBegin():
                     self.mover.receiver.on_begin(peer, message)
                 case SnapshotChunk() | SnapshotEnd():
-                    self.mover.receiver.on_piece(peer, message)
+                    self.mover.receiver.on_chunk(peer, message)
                 case SnapshotResult():
                     self.mover.sender.on_result(message)
                 case ForwardRead():

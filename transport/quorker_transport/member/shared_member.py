@@ -44,7 +44,7 @@ class SharedMember:
         self.address = address  # where the member listens, while it is in this process; else ""
         self._on_member: OnMember | None = None
 
-    def tell_address(self, on_member: OnMember) -> None:
+    def announce_address(self, on_member: OnMember) -> None:
         """Call `on_member` now, and when this process becomes the member."""
         self._on_member = on_member
         on_member(self.address)

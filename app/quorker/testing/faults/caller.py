@@ -167,7 +167,7 @@ class Caller:
 
     async def perform(self, request: Request) -> Any:
         """Carry out a request, once the store can be reached."""
-        await self.process.connection.wait_mended()
+        await self.process.connection.wait_healed()
         return await self.process.gateway.request_among_jobs(request)
 
     def perform_blocking(self, request: Request) -> Any:

@@ -112,12 +112,12 @@ class Simulation:
         """Reconnect a process later. Its code resumes first, before its connection notices that
         jobs were lost."""
 
-        async def mend() -> None:
+        async def heal() -> None:
             await trio.sleep(seconds + 0.001)
             if not process.died.is_set():
-                process.connection.mend()
+                process.connection.heal()
 
-        self._nursery.start_soon(mend)
+        self._nursery.start_soon(heal)
 
     def refuse(self, why: str) -> NoReturn:
         self._stop(TestingStopped(why))

@@ -13,7 +13,7 @@ from typing import Any
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.compound import *
 from quorker_core.jobs.commands.declaration import *
-from quorker_core.jobs.commands.journal import *
+from quorker_core.jobs.commands.job_log import *
 from quorker_core.jobs.commands.new_job import *
 from quorker_core.jobs.commands.recurring import *
 from quorker_core.jobs.commands.storage_api import *
@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.wire_form import *
 def encode(command: Command) -> Wire:
     """Return the wire form of a command: `[OP, *fields]`, as values that msgpack can pack."""
     if type(command) is EnqueueJobs:
-        jobs = [*map(plain_to_wire, command.jobs)]
+        jobs = [*map(compact_to_wire, command.jobs)]
         if all(jobs):
             return [EnqueueJobs.OP, jobs]
     elif type(command) is CompleteJobs:

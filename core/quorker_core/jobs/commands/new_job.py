@@ -177,7 +177,7 @@ def new_jobs_from_wire(value: Any) -> tuple[NewJob, ...]:
 _one_by_one: Final = bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
 
 
-def plain_to_wire(job: NewJob) -> Wire | None:
+def compact_to_wire(job: NewJob) -> Wire | None:
     """Encode a job without options faster than `to_wire` does. Return None for other jobs."""
     if _options(job) != _NO_OPTIONS or not job.args:
         return None

@@ -14,7 +14,7 @@ from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, TaskName
-from quorker_core.jobs.commands.journal import EMPTY
+from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
 from quorker_core.jobs.ordered import Timeline
@@ -165,14 +165,14 @@ def job_journal(
     found = tables.jobs.get(job_id)
     if found is None:
         return None
-    journal = tables.journals.get(job_id, EMPTY)
-    skipped = max(0, after - journal.dropped)
-    lines = enumerate(journal.lines[skipped:], journal.dropped + skipped + 1)
+    job_log = tables.job_logs.get(job_id, EMPTY)
+    skipped = max(0, after - job_log.dropped)
+    lines = enumerate(job_log.lines[skipped:], job_log.dropped + skipped + 1)
     return {
         "state": found.state,
-        "progress": None if journal.progress is None else journal.progress._asdict(),
+        "progress": None if job_log.progress is None else job_log.progress._asdict(),
         "lines": [{"number": number, **line._asdict()} for number, line in lines],
-        "dropped": max(0, journal.dropped - after),
+        "dropped": max(0, job_log.dropped - after),
     }
 
 

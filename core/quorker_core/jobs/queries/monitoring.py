@@ -13,7 +13,7 @@ from quorker_core.jobs.commands.bounds import Key, TaskName, Token
 from quorker_core.jobs.ordered import OrderedRows
 from quorker_core.jobs.queries.form import AnyQueue, Count, Fields, Start, fields_of, page_end, query
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
-from quorker_core.jobs.rules.room import (
+from quorker_core.jobs.rules.capacity import (
     FAILED_EVICTED,
     FAILED_EVICTED_RECENTLY,
     LEAST_RETENTION,

@@ -19,10 +19,10 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.outcome import NO, OK, YES, Reply, done, rejected
 from quorker_core.jobs.ordered import Timeline
+from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import revoke
-from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.rules.transitions import KEEP, enter
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, FAILURES, SCHEDULED, WAITING
 from quorker_core.jobs.tables.limits import Limits

@@ -22,7 +22,7 @@ from quorker_core.jobs.rules.isolation import is_suspect, postpone_suspect, sess
 from quorker_core.jobs.rules.transitions import enter, enter_all, forget_records, release_key, retake_key
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
-    NO_SERVER,
+    NO_WORKER,
     PROCESSING,
     QUARANTINED,
     SCHEDULED,
@@ -200,12 +200,12 @@ def defer(tables: Tables, job: Job) -> None:
     waited_ms = tables.lt - since_lt
     tables.queues.remove_job(job)
     if waited_ms >= tables.limits.untaken_ms:
-        enter(tables, job, QUARANTINED, f"{NO_SERVER} for {waited_ms // 1000} s")
+        enter(tables, job, QUARANTINED, f"{NO_WORKER} for {waited_ms // 1000} s")
         return
     delay_ms = min(max(waited_ms, OFFERED_AGAIN_MS), OFFERED_AGAIN_MS_MAX)
     due_wt = tables.wt + delay_ms
     data = (*due_data(tables, due_wt, delay_ms), ("since_lt", since_lt))
-    enter(tables, job, SCHEDULED, NO_SERVER, data, due_wt=due_wt)
+    enter(tables, job, SCHEDULED, NO_WORKER, data, due_wt=due_wt)
 
 
 def _data_before(job: Job) -> StateData:

@@ -16,15 +16,15 @@ from typing import Any, Final
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueFollowUps, EnqueueJobs, EnqueueUnique
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
-from quorker_core.jobs.rules.clocks import due_data
-from quorker_core.jobs.rules.handlers import handles
-from quorker_core.jobs.rules.room import (
+from quorker_core.jobs.rules.capacity import (
     check_batch_capacity,
     check_capacity,
     check_queue_capacity,
     evict_for,
     evict_for_batch,
 )
+from quorker_core.jobs.rules.clocks import due_data
+from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.transitions import (
     create,
     enter,

@@ -16,13 +16,13 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, FailJob, ReleaseJob, WriteJournal
-from quorker_core.jobs.commands.journal import EMPTY, written
+from quorker_core.jobs.commands.job_log import EMPTY, written
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
+from quorker_core.jobs.rules.capacity import check_capacity, evict_for
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.dispatch import offer_slots, undo_start
 from quorker_core.jobs.rules.handlers import handles
-from quorker_core.jobs.rules.room import check_capacity, evict_for
 from quorker_core.jobs.rules.transitions import add_record, enter, enter_all
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
@@ -198,7 +198,7 @@ def release_job(tables: Tables, command: ReleaseJob) -> Reply:
 
 
 @handles(WriteJournal)
-def write_journal(tables: Tables, command: WriteJournal) -> Reply:
+def write_job_log(tables: Tables, command: WriteJournal) -> Reply:
     """Add progress and lines to the log of a running job. A full store refuses them."""
     held = _held(tables, command)
     if held is None:
@@ -208,9 +208,9 @@ def write_journal(tables: Tables, command: WriteJournal) -> Reply:
     if refusal is not None:
         return refusal
     evict_for(tables, 0)
-    journal = tables.journals.get(job.id, EMPTY)
+    job_log = tables.job_logs.get(job.id, EMPTY)
     report = command.progress, command.lines, command.dropped
-    tables.journals.put(job.id, written(journal, *report, job.failures + 1, tables.wt))
+    tables.job_logs.put(job.id, written(job_log, *report, job.failures + 1, tables.wt))
     return OK
 
 

@@ -24,10 +24,10 @@ from quorker_core.jobs.commands.recurring import (
     TriggerRecurring,
     dates_of,
 )
+from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.rules.clocks import NOT_PLANNED, advance_plan, has_fired
 from quorker_core.jobs.rules.enqueue import make
 from quorker_core.jobs.rules.handlers import handles
-from quorker_core.jobs.rules.room import check_capacity, check_queue_capacity, evict_for
 from quorker_core.jobs.tables.records import Recurring
 from quorker_core.jobs.tables.tables import Tables
 

@@ -11,9 +11,9 @@ from typing import Final
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, UNTIL_START
 from quorker_core.jobs.commands.catalogue import RestoreJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
+from quorker_core.jobs.rules.capacity import check_queue_capacity
 from quorker_core.jobs.rules.enqueue import is_taken, make_available
 from quorker_core.jobs.rules.handlers import handles
-from quorker_core.jobs.rules.room import check_queue_capacity
 from quorker_core.jobs.rules.transitions import enter, retake_key
 from quorker_core.jobs.tables.lifecycle import (
     AWAITING,

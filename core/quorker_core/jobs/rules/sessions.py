@@ -21,12 +21,12 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import grant_to_wire
 from quorker_core.jobs.commands.outcome import NO, OK, YES, ApplyResult, Notice, Reply, Value, done, rejected
+from quorker_core.jobs.rules.capacity import check_queue_capacity
 from quorker_core.jobs.rules.dispatch import grant, held_grants, offer_slots, take_next, withdraw_slots
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, release
 from quorker_core.jobs.rules.locks import release_locks
-from quorker_core.jobs.rules.room import check_queue_capacity
-from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, ServerPause, Session, Shares
+from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, Session, Shares, WorkerPause
 from quorker_core.jobs.tables.tables import Tables
 
 PAUSES_MAX: Final = 1000  # of servers that are gone
@@ -155,7 +155,7 @@ def subscribe(tables: Tables, command: Subscribe) -> Reply:
 
 
 @handles(SetServerPaused)
-def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
+def set_worker_paused(tables: Tables, command: SetServerPaused) -> Reply:
     """Pause or resume a worker, and reply whether that changed it. Pausing again replaces reason
     and author."""
     name, pauses = command.name, tables.paused_workers
@@ -167,7 +167,7 @@ def set_server_paused(tables: Tables, command: SetServerPaused) -> Reply:
         return YES if before else NO
     if before is None and name not in tables.sessions.by_name:
         return rejected("not_found", f"no server {name} is connected")
-    pauses[name] = ServerPause(command.reason, command.author, before.since_wt if before else tables.wt)
+    pauses[name] = WorkerPause(command.reason, command.author, before.since_wt if before else tables.wt)
     if before is None:
         _forget_pauses(tables)
         _give_slots_to_all(tables, name)

@@ -36,7 +36,7 @@ UNFINISHED: Final = tuple(state for state in STATES if state not in ENDED)
 WAITING: Final = (ENQUEUED, SCHEDULED, AWAITING)
 """No worker has such a job, unless a storage API call fetched it."""
 
-NO_SERVER: Final = "no server has its task"
+NO_WORKER: Final = "no server has its task"
 """The reason of a job that is Scheduled because no worker has its task."""
 
 POSTPONED: Final = "put off by its worker"

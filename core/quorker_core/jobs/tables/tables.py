@@ -56,7 +56,7 @@ class Tables:
         self.unique_keys = self._declare(UniqueKeys())
         self.collections = self._declare(Collections())
         self.batches = self._declare(Batches(self.jobs))
-        self.journals = self._declare(JobLogs(self.jobs))
+        self.job_logs = self._declare(JobLogs(self.jobs))
         self.start_by = self._declare(StartDeadlines(self.jobs))
         self.unresolved = self._declare(UnresolvedParents())
         self.recurring = self._declare(RecurringJobs())
@@ -149,7 +149,7 @@ class Tables:
         """Remove a job with all that belongs to it, and return how many queue entries it had."""
         entries = self.queues.remove_job(job)
         self.jobs.remove(job)
-        self.journals.discard(job.id)
+        self.job_logs.discard(job.id)
         if job.id in self.start_by:
             self.start_by.put(job.id, 0)
         return entries

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_core.jobs.tables.lifecycle import NO_SERVER
+from quorker_core.jobs.tables.lifecycle import NO_WORKER
 from quorker_core.jobs.tables.records import Job
 
 WAITING: Final = -1
@@ -19,7 +19,7 @@ def could_start_wt(job: Job, at: int = WAITING) -> int:
     if behind < 0:
         return job.created_wt
     since_wt = history[at].at_wt
-    if behind and history[at - 1].reason == NO_SERVER:
+    if behind and history[at - 1].reason == NO_WORKER:
         data = dict(history[at - 1].data)  # see `dispatch.defer`
         since_lt, due_lt, due_wt = data.get("since_lt"), data.get("due_lt"), data.get("due_wt")
         if type(since_lt) is int and type(due_lt) is int and type(due_wt) is int:

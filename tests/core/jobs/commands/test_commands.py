@@ -50,7 +50,7 @@ from quorker_core.jobs.commands.catalogue import (
     grant_from_wire,
     grant_to_wire,
 )
-from quorker_core.jobs.commands.new_job import plain_to_wire
+from quorker_core.jobs.commands.new_job import compact_to_wire
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.jobs.commands.wire_form import to_wire
 
@@ -412,7 +412,7 @@ def test_completions_of_many_jobs_have_bounds(fields: list[Any]) -> None:
 @pytest.mark.parametrize("job", [job for job, fits in JOBS if fits])
 def test_fast_encoding_of_plain_jobs_gives_the_same_wire_form(job: list[Any]) -> None:
     made = NewJob(*job)
-    assert plain_to_wire(made) in (to_wire(made), None)
+    assert compact_to_wire(made) in (to_wire(made), None)
 
 
 def test_fast_encoding_of_completions_gives_the_same_wire_form() -> None:
@@ -421,8 +421,8 @@ def test_fast_encoding_of_completions_gives_the_same_wire_form() -> None:
 
 
 def test_plain_jobs_are_encoded_the_fast_way() -> None:
-    assert plain_to_wire(NewJob("t", b"a")) == ["t", b"a"]
-    assert plain_to_wire(NewJob("t", b"a", "q")) == ["t", b"a", "q"]
+    assert compact_to_wire(NewJob("t", b"a")) == ["t", b"a"]
+    assert compact_to_wire(NewJob("t", b"a", "q")) == ["t", b"a", "q"]
 
 
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])

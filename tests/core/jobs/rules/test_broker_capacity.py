@@ -4,7 +4,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
-from quorker_core.jobs.rules.room import LEAST_RETENTION, OLD_RESULT_MS, SETTINGS_KEY
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, OLD_RESULT_MS, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.keyed import EVICTABLE_FIELD
 from quorker_core.member.job_counts import JobCounts

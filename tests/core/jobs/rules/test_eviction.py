@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules.room import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
 from tests.support.store_and_model import RestartingPair

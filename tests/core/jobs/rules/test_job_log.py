@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import CompleteJob, DeleteJob, FailJob, RequeueJob, WriteJournal
-from quorker_core.jobs.commands.journal import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
+from quorker_core.jobs.commands.job_log import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
@@ -39,7 +39,7 @@ def running(lone: LoneStore, *jobs: NewJob) -> tuple[int, str, int]:
 def test_job_without_progress_or_lines_has_an_empty_journal(lone: LoneStore) -> None:
     _, job_id, _ = running(lone)
     assert journal(lone, job_id) == {"state": "Processing", "progress": None, "lines": [], "dropped": 0}
-    assert not lone.store.journals
+    assert not lone.store.job_logs
     assert journal(lone, "nobody") is None
 
 
@@ -83,7 +83,7 @@ def test_journal_continues_over_attempts_and_is_deleted_with_its_job(lone: LoneS
     assert texts(lone, job_id) == ["first", "second"]
     lone.pass_time(2 * DAY_MS)
     assert journal(lone, job_id) is None
-    assert not lone.store.journals
+    assert not lone.store.job_logs
 
 
 def test_oldest_lines_are_dropped_and_counted(lone: LoneStore) -> None:

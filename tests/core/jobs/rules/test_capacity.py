@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
 )
 from quorker_core.jobs.levels import NEWEST, RULES
-from quorker_core.jobs.rules.room import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY, SURPLUS_MAX
+from quorker_core.jobs.rules.capacity import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY, SURPLUS_MAX
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore, declare, every, slots
 

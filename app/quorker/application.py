@@ -124,14 +124,16 @@ class Includable(Protocol):
 class App(WorkerHooks):
     """An App holds the tasks of an application, and sends its calls to the cluster.
 
-    `imports` names modules that register tasks. Members, workers and worker processes import them.
-    `payload_bytes_max` limits the size of a job's arguments, and of its result. `enqueue_timeout`
-    is how long a call that enqueues may wait for the cluster before it raises `NotApplied` or
-    `Unknown`. The default is 5 seconds in web servers, and otherwise the timeout of the connection.
-
-    `runs_in` is the default for tasks. "asyncio" and "trio" apply to async tasks and hooks, which
-    otherwise run on asyncio unless the program uses trio. "thread" and "process" apply to sync
-    tasks.
+    Args:
+        name: The name of the application, and by default of its cluster.
+        imports: The modules that register tasks. Members, workers and worker processes import them.
+        payload_bytes_max: The size limit for a job's arguments, and for its result.
+        enqueue_timeout: How long a call that enqueues may wait for the cluster before it raises
+            `NotApplied` or `Unknown`. The default is 5 seconds in web servers, and otherwise the
+            timeout of the connection.
+        runs_in: Where tasks run by default. "asyncio" and "trio" apply to async tasks and hooks,
+            which otherwise run on asyncio unless the program uses trio. "thread" and "process"
+            apply to sync tasks.
     """
 
     def __init__(
@@ -268,9 +270,13 @@ class App(WorkerHooks):
         """Wait for jobs, given as handles or ids, and return their results in order. One request
         reads up to 1,000 results.
 
-        `timeout` is for all jobs together; then `JobPending` is raised. The first job without a
-        result raises `JobFailed`, `JobCancelled` or `JobNotFound`. With `return_exceptions`, these
-        errors take the place of the results.
+        The first job without a result raises `JobFailed`, `JobCancelled` or `JobNotFound`.
+
+        Args:
+            jobs: The handles or ids of the jobs.
+            timeout: How long to wait for all jobs together, before `JobPending` is raised.
+            return_exceptions: Put the error of a job in the place of its result, instead of raising
+                it.
         """
         return run_sync(self, "app.aresults(...)", self._reading_results(jobs, timeout, return_exceptions))
 
@@ -315,11 +321,15 @@ class App(WorkerHooks):
         them together.
 
         `task.using(batch=b).enqueue(...)` in the block adds a job. The end of the block enqueues
-        all jobs and callbacks, however many; if the block raises, it enqueues none. `then` runs
-        when all jobs have succeeded, `on_failure` when all have finished and one did not succeed,
-        `finally_` in both cases. Each is a task without arguments, a `task.call(...)`, or a list of
-        them, and runs once. `retention`: how long the batch is kept after it finished. Raises
-        `InvalidInput`.
+        all jobs and callbacks; if the block raises, it enqueues none. A callback is a task without
+        arguments, a `task.call(...)`, or a list of them, and runs once. Raises `InvalidInput`.
+
+        Args:
+            name: The name under which the batch is listed.
+            then: The callback that runs when all jobs have succeeded.
+            on_failure: The callback that runs when all jobs have finished and one did not succeed.
+            finally_: The callback that runs in both cases.
+            retention: How long the batch is kept after it has finished.
         """
         callbacks: tuple[tuple[Callbacks, After], ...] = (
             (then, "success"),
@@ -347,10 +357,14 @@ class App(WorkerHooks):
         Locks are granted in the order of the requests. They are not re-entrant: acquiring a lock
         that you hold waits until `timeout`.
 
-        `ttl` is the longest time to hold the lock. Without it, the lock lasts as long as this
-        process is connected. `timeout` is how long to wait before `LockTimeout` is raised: 0 tries
-        once, and None waits forever. `on_lost(reason)` is called on another thread if the lock is
-        lost while you hold it.
+        Args:
+            name: The name of the lock in the cluster.
+            ttl: The longest time to hold the lock. Without it, the lock lasts as long as this
+                process is connected.
+            timeout: How long to wait before `LockTimeout` is raised. 0 tries once, and None waits
+                forever.
+            on_lost: A function that is called with the reason, on another thread, if the lock is
+                lost while you hold it.
         """
         resource = checked_option("lock(name)", name, bounds.KEY)
         ttl_ms = 0 if ttl is None else milliseconds(ttl, "ttl")
@@ -466,13 +480,18 @@ class App(WorkerHooks):
         """Run a task on a schedule. Write `@app.recurring("0 3 * * *", tz="Europe/Berlin")` above a
         function, a task or a Django task.
 
-        `cron` has the fields minute, hour, day of month, month and day of week. With six fields,
-        the first one gives the second. `id` defaults to the name of the task. `args` and `kwargs`
-        are the arguments of each job. The options apply to the enqueued jobs, and a function also
-        becomes a task with these options.
+        The options apply to the enqueued jobs, and a function also becomes a task with these
+        options.
 
         Members and workers store the recurring job when they start. Raises `InvalidInput`, and
         `ConfigurationError` for an id that is taken.
+
+        Args:
+            cron: A cron expression with the fields minute, hour, day of month, month and day of
+                week. With six fields, the first one gives the second.
+            id: The id of the recurring job. The default is the name of the task.
+            args: The positional arguments of each job.
+            kwargs: The keyword arguments of each job.
         """
         given = known_options("App.recurring", options, RecurringOptions)
         given = {name: value for name, value in given.items() if value is not None}
@@ -546,35 +565,44 @@ class App(WorkerHooks):
         """Run a member of the cluster in this process during a `with` or `async with` block, which
         receives an `OpenConnection`.
 
-        The member stores its log in `data_dir`, by default `.quorker/n<node_id>`. Members and
-        clients reach it at `listen`, which is "host:port"; port 0 picks a free port. An address
-        beyond this machine needs a `secret` (32 random bytes, or the Path of their file, which may
-        change), `tls` or `insecure_no_auth=True`.
+        Opening raises `IdentityMismatch` for the directory of another member, and `CorruptionError`
+        for a damaged directory.
 
-        `members` maps the id of each first member, including this one, to its "host:port". By
-        default, this member is the whole cluster. To enter a running cluster, give addresses of its
-        members as `join`: this member then starts empty and waits for `quorker member add`. All
-        members share the name `cluster`, which defaults to the name of the app.
-
-        `profile="fast"` detects dead members sooner, and needs quiet machines. `election_timeout`
-        is the time without a leader until an election. `snapshot_mib` is how much log is written
-        between two snapshots; the default is the size of a snapshot, but at least 16. `quorker node
-        --help` explains `rejoin` and `record`.
-
-        `workers` is how many jobs run at a time: by default min(5 * CPUs, 20), and 0 for none. It
-        can also be a number for each queue, as in `{"mail": 4, "default": 16}`. `queues` lists the
-        most urgent queue first, or gives weights as in `{"mail": 3, "default": 1}`; the default is
-        all queues that the code names. Running jobs get `shutdown_timeout` to end. With `preload`,
-        worker processes are forked from a process that has imported the app, so that they start
-        faster and share memory.
-
-        If another process of the app runs a member in this directory with the same settings, this
-        process shares that member, and takes over when the other one exits. With `shared=False`,
-        opening raises `ConfigurationError` instead. Opening also raises `IdentityMismatch` for the
-        directory of another member, and `CorruptionError`.
-
-        `http` is a "host:port" that serves /livez, /readyz and /metrics without a secret. It needs
-        `quorker[metrics]`. If processes share a member, the process that runs it answers.
+        Args:
+            data_dir: The directory for the member's log. The default is `.quorker/n<node_id>`.
+            node_id: The id of this member in its cluster.
+            listen: The "host:port" at which members and clients reach this member. Port 0 picks a
+                free port. An address beyond this machine needs `secret`, `tls` or
+                `insecure_no_auth=True`.
+            members: The "host:port" of each initial member by its id, including this member. By
+                default, this member is the whole cluster.
+            join: Addresses of members of a running cluster. This member then starts empty and waits
+                for `quorker member add`.
+            cluster: The name that all members share. The default is the name of the app.
+            secret: The cluster's secret: 32 random bytes, or the Path of their file. The file may
+                change while the member runs.
+            tls: The certificate, key and authority for TLS.
+            insecure_no_auth: Allow a `listen` address beyond this machine without authentication.
+            profile: "fast" detects dead members sooner, but needs machines that are not overloaded.
+            election_timeout: How long a member waits without a leader before it starts an election.
+            snapshot_mib: How much log is written between two snapshots. The default is the size of
+                a snapshot, but at least 16.
+            rejoin: Set this for one start on a wiped or restored directory. The member does not
+                vote until it has caught up.
+            workers: How many jobs run at a time: by default min(5 * CPUs, 20), and 0 for none. It
+                can also be a number for each queue, as in `{"mail": 4, "default": 16}`.
+            queues: The queues to take jobs from, with the most urgent first, or with weights as in
+                `{"mail": 3, "default": 1}`. The default is all queues that the code names.
+            shutdown_timeout: How long running jobs may take to finish when the block ends.
+            preload: Fork worker processes from a process that has imported the app, so that they
+                start faster and share memory.
+            record: A file in which to record the member's inputs, for
+                `quorker sim replay-recording`.
+            shared: If another process of the app runs a member in this directory with the same
+                settings, share that member, and take over when the other process exits. With False,
+                opening raises `ConfigurationError` instead.
+            http: A "host:port" that serves /livez, /readyz and /metrics without a secret. It needs
+                `quorker[metrics]`. If processes share a member, the process that runs it answers.
         """
         import_the_rest()
         from pathlib import Path
@@ -623,17 +651,24 @@ class App(WorkerHooks):
         """Connect to the cluster as a client during a `with` or `async with` block, which receives
         an `OpenConnection`.
 
-        Each address is the "host:port" of a member, or "unix:PATH". Members that do not answer are
-        skipped, and the leader is preferred if it is listed. Without addresses, QUORKER_ADDRESS,
-        QUORKER_CLUSTER, QUORKER_SECRET_FILE and QUORKER_TLS_* describe the cluster, as they do for
-        the commands.
+        Without addresses, QUORKER_ADDRESS, QUORKER_CLUSTER, QUORKER_SECRET_FILE and QUORKER_TLS_*
+        describe the cluster, as they do for the commands.
 
-        `timeout` is how long to wait for the first connection, and for each call without its own
-        timeout, before `NotApplied` or `Unknown` is raised. With `wait=False`, the block starts at
-        once and the client connects in the background, even if no member runs yet.
-
-        `cluster`, `secret`, `tls`, `workers`, `queues`, `shutdown_timeout`, `preload` and `http`
-        work as for `node`, but a client runs no jobs by default.
+        Args:
+            *addresses: The "host:port" or "unix:PATH" of members. Members that do not answer are
+                skipped, and the leader is preferred if it is listed.
+            cluster: The name of the cluster, as for `node`.
+            secret: The cluster's secret, or the Path of its file.
+            tls: The certificate, key and authority for TLS.
+            workers: How many jobs run at a time, as for `node`. A client runs no jobs by default.
+            queues: The queues to take jobs from, as for `node`.
+            shutdown_timeout: How long running jobs may take to finish when the block ends.
+            preload: Fork worker processes from a process that has imported the app.
+            timeout: How long to wait for the first connection, and for each call without its own
+                timeout, before `NotApplied` or `Unknown` is raised.
+            wait: With False, the block starts at once and the client connects in the background,
+                even if no member runs yet.
+            http: A "host:port" that serves health checks and metrics, as for `node`.
         """
         import_the_rest()
         settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
@@ -664,11 +699,16 @@ class App(WorkerHooks):
     ) -> Lifespan:
         """Return the lifespan of an ASGI app: `FastAPI(lifespan=app.lifespan(app.node("data")))`.
 
-        `connection`, by default `app.node()`, is open while the web app runs, and asyncio tasks run
-        on the event loop of the server. `outer` is a lifespan that starts before the first job and
-        ends after the last one: open pools and clients for tasks there. `inner` is a lifespan that
-        runs while the connection is open, and so can enqueue. The state of both is kept. `door` is
-        the name of `connection` in 0.1.0.
+        Asyncio tasks run on the event loop of the server. The state that `inner` and `outer` yield
+        is kept.
+
+        Args:
+            door: The former name of `connection`.
+            connection: The connection that is open while the web app runs. The default is
+                `app.node()`.
+            inner: A lifespan that runs while the connection is open, and so can enqueue jobs.
+            outer: A lifespan that starts before the first job and ends after the last one. Open
+                pools and clients for tasks there.
         """
         return lifespan(self, connection or door or self.node(), inner, outer)
 
@@ -676,9 +716,10 @@ class App(WorkerHooks):
         """Return an in-memory cluster for a test: `with app.testing() as quorker:`. It also works
         in async code. See `AppUnderTest`.
 
-        `start` is an aware datetime at which its clock begins; the default is the same in every
-        test. `queues` limits the queues whose jobs run; the default is all queues that the code
-        names.
+        Args:
+            start: The aware datetime at which the clock begins. The default is the same in every
+                test.
+            queues: The queues whose jobs run. The default is all queues that the code names.
         """
         import_the_rest()
         from quorker.testing import AppUnderTest, open_memory

@@ -143,9 +143,13 @@ class BatchHandle:
         """Wait until all members have finished, and return their results in the order in which the
         members were enqueued.
 
-        Raises `BatchPending` when the time is up, `JobNotFound` if members have expired, and the
-        error of the first member that did not succeed. With `return_exceptions`, such errors take
-        the place of the results.
+        Raises `JobNotFound` if members have expired, and the error of the first member that did not
+        succeed.
+
+        Args:
+            timeout: How long to wait before `BatchPending` is raised.
+            return_exceptions: Put the error of a job in the place of its result, instead of raising
+                it.
         """
         return run_sync(self._host, "batch.aresults()", self._reading_results(timeout, return_exceptions))
 

@@ -58,17 +58,25 @@ class ReadsParent(Protocol):
 
 @record
 class JobContext:
-    """The running job.
+    """Describes the running job. Attributes that do not apply to the job are None.
 
-    `fence`: greater than that of every earlier attempt, and of every job granted before it. Pass
-    it to the systems that the task writes to, and let them refuse smaller ones. `attempt` counts
-    from 1. `deadline`: when the timeout ends the attempt, in seconds of `time.monotonic()`; None
-    without one. `headers`: those that the job was enqueued with.
-
-    `recurring_id`: the recurring job that enqueued this job. `slot`: the instant (UTC) for which it
-    was enqueued, None if it was triggered. `batch_id`: the batch that it is a member of;
-    `task.using(batch=current_job.batch_id)` adds members. `parent_id`, `parent_batch_id`: the job
-    or the batch that it has waited for. All of them are None if they do not apply.
+    Attributes:
+        id: The id of the job, which is the same in every attempt.
+        fence: A fencing token, greater than that of every earlier attempt and of every job granted
+            before. Pass it to the systems that the task writes to, and let them refuse smaller
+            ones.
+        attempt: The number of this attempt, from 1.
+        queue: The queue of the job.
+        task: The name of the task.
+        deadline: When the timeout ends the attempt, in seconds of `time.monotonic()`.
+        headers: The headers that the job was enqueued with.
+        recurring_id: The recurring job that enqueued this job.
+        slot: The instant (UTC) for which the recurring job enqueued this job, or None if it was
+            triggered by hand.
+        batch_id: The batch that the job belongs to. `task.using(batch=current_job.batch_id)` adds
+            jobs to that batch.
+        parent_id: The job that this job has waited for.
+        parent_batch_id: The batch that this job has waited for.
     """
 
     id: str
@@ -179,9 +187,14 @@ class CurrentJob:
     def progress(self, done: Amount, total: Amount | str | None = None, message: str = "") -> None:
         """Report progress, which `job.progress()` reads: `progress(3, 10, "resizing")`.
 
-        Without a total, a float from 0 to 1 is a fraction: `progress(i / n, "resizing")`. Returns
-        at once; of several calls in a second, the last one is kept. Raises `InvalidInput` unless
-        the numbers are finite.
+        The call returns at once. Of several calls in a second, the last one is kept. Raises
+        `InvalidInput` unless the numbers are finite.
+
+        Args:
+            done: How much work is done. Without a total, a float from 0 to 1 is a fraction:
+                `progress(i / n, "resizing")`.
+            total: How much work there is in all.
+            message: What the job is doing.
         """
         if isinstance(total, str):
             if message:
@@ -237,6 +250,7 @@ class CurrentJob:
 
 
 current_job: Final = CurrentJob()
+"""The running job. It has the methods of `CurrentJob` and the attributes of `JobContext`."""
 
 
 class JobLogHandler(logging.Handler):

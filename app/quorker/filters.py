@@ -233,10 +233,12 @@ class Election:
         self.outcome = Succeed(encode_result(result, bytes_max=self._result_bytes_max))
 
     def fail(self, *, retry: bool = True, retry_in: Duration | None = None, message: str = "") -> None:
-        """Fail the attempt: with its own failure, or if it has none with this message.
+        """Fail the attempt. Raises `InvalidInput`.
 
-        `retry`: try again if an attempt is left. `retry_in`: after this time, instead of the wait
-        that the `Retry` of the job gives. Raises `InvalidInput`.
+        Args:
+            retry: Whether to try again if an attempt is left.
+            retry_in: The delay before the retry, instead of the delay that the job's `Retry` gives.
+            message: The message of the failure, if the attempt has no failure of its own.
         """
         if retry_in is not None and not retry:
             raise InvalidInput("election.fail: retry_in has no meaning with retry=False")

@@ -189,10 +189,12 @@ class JobHandle(Generic[R_co]):
     def reschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
     ) -> bool:
-        """Start the job either after `delay` or at the aware datetime `at`, and return whether it
-        changed.
+        """Change when the job starts, and return whether it changed. Give either `delay` or `at`.
 
-        With `expected`, the job is rescheduled only if it is in one of these states.
+        Args:
+            delay: The time from now until the job starts.
+            at: The aware datetime at which the job starts.
+            expected: Change the job only if it is in one of these states.
         """
         change = change_job(self._rescheduling(delay, at, expected))
         return run_sync(self.host, "job.areschedule(...)", change)
@@ -205,7 +207,12 @@ class JobHandle(Generic[R_co]):
 
     def then(self, call: Callback[T], on: After = "success") -> JobHandle[T]:
         """Enqueue a call that starts when this job has finished as `on` says, or at once if it
-        already has."""
+        already has.
+
+        Args:
+            call: A `task.call(...)`, or a task that needs no arguments.
+            on: How the first job must have finished: "success", "failure", "deleted" or "any".
+        """
         return JobHandle(run_sync(self.host, "job.athen(...)", self._following(call, on))[0], self.host)
 
     async def athen(self, call: Callback[T], on: After = "success") -> JobHandle[T]:
@@ -429,7 +436,12 @@ class Call(Generic[R_co]):
     enqueue_seconds: float | None = field(default=None, repr=False)
 
     def then(self, call: Callback[T], on: After = "success") -> Call[T]:
-        """Return a chain in which the other call starts when this one has finished as `on` says."""
+        """Return a chain in which the other call starts when this one has finished as `on` says.
+
+        Args:
+            call: A `task.call(...)`, or a task that needs no arguments.
+            on: How the first job must have finished: "success", "failure", "deleted" or "any".
+        """
         other = call_of(call, self.host)
         return Call(other.waiting(on), self, other.host, other.enqueue_seconds or self.enqueue_seconds)
 

@@ -27,9 +27,11 @@ _BURST: Final = bounds.whole("burst", 1, bounds.BURST_MAX)
 class Limit:
     """At most `n` jobs with the same key run at a time, in the whole cluster.
 
-    Without a `key`, all jobs of the task count together. `key` is a format string over the
-    arguments (`"{customer}"`), or a function that is called with them. Tasks that name the same
-    `group` share their keys.
+    Args:
+        n: How many jobs may run at a time.
+        key: A format string with arguments of the task (`"{customer}"`), or a function that is
+            called with the arguments. Without a key, all jobs of the task count together.
+        group: Tasks that name the same group share their keys.
     """
 
     n: int
@@ -46,8 +48,15 @@ class Rate:
     """At most `n` jobs with the same key start in any period of `per` (a duration), evenly
     spread.
 
-    `burst`: how many may start at once after a pause; a period can then have `n + burst - 1`. `key`
-    and `group`: as for `Limit`. `"10/s"` is `Rate(10, per=1)`; the units are ms, s, m, h and d.
+    `"10/s"` is short for `Rate(10, per=1)`. The units are ms, s, m, h and d.
+
+    Args:
+        n: How many jobs may start in a period.
+        per: The length of the period.
+        burst: How many jobs may start at once after a pause. A period can then have `n + burst - 1`
+            starts.
+        key: Which jobs count together, as for `Limit`.
+        group: Tasks that name the same group share their keys.
     """
 
     n: int

@@ -101,7 +101,12 @@ class Monitoring:
         self, *, limit: int = JOBS_PER_PAGE, after: str = "", **search: Unpack[SearchOptions]
     ) -> Page[JobSummary]:
         """Search jobs. The newest come first: by their last change of state, or by their creation
-        if the search names a task or a tag. Raises `InvalidInput`."""
+        if the search names a task or a tag. Raises `InvalidInput`.
+
+        Args:
+            limit: The largest number of items on the page.
+            after: The `after` of the previous page, to get the next page.
+        """
         found = self._found("Monitoring.jobs", search, limit, after)
         return run_sync(self._host, "app.monitoring.ajobs(...)", found)
 
@@ -135,6 +140,11 @@ class Monitoring:
         newest first.
 
         The cluster keeps 24 hours and 31 days.
+
+        Args:
+            what: Which jobs to count: "succeeded", "failed" or "deleted".
+            unit: The length of a period: "hour" or "day".
+            count: The number of periods.
         """
         return run_sync(self._host, "app.monitoring.ahistory(...)", reads.history(what, unit, count))
 
@@ -153,7 +163,13 @@ class Monitoring:
         return await run_async(self._host, _queues(first))
 
     def enqueued_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[JobSummary]:
-        """Return the jobs that wait in a queue, the next one first."""
+        """Return the jobs that wait in a queue, the next one first.
+
+        Args:
+            queue: The name of the queue.
+            limit: The largest number of items on the page.
+            after: The `after` of the previous page, to get the next page.
+        """
         page = _page(job_summary, reads.enqueued_jobs(queue, _limit(limit), after))
         return run_sync(self._host, "app.monitoring.aenqueued_jobs(...)", page)
 
@@ -166,7 +182,13 @@ class Monitoring:
         )
 
     def fetched_jobs(self, queue: str, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[FetchedJob]:
-        """Return the jobs of a queue that workers have, and which worker has each."""
+        """Return the jobs of a queue that workers have, and which worker has each.
+
+        Args:
+            queue: The name of the queue.
+            limit: The largest number of items on the page.
+            after: The `after` of the previous page, to get the next page.
+        """
         page = _page(fetched_job, reads.running_jobs(queue, _limit(limit), after))
         return run_sync(self._host, "app.monitoring.afetched_jobs(...)", page)
 

@@ -43,9 +43,14 @@ class Queues:
         return await run_async(self._host, _queues())
 
     def pause(self, name: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Pause a queue, even one that has never had jobs. The default `author` is USER@HOST.
+        """Pause a queue, even one that has never had jobs.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
+
+        Args:
+            name: The name of the queue.
+            reason: Why it is paused. The dashboard and the commands show this text.
+            author: Who paused it. The default is USER@HOST.
         """
         return run_sync(self._host, "app.queues.apause(...)", _pause(kinds.QUEUE, name, reason, author))
 
@@ -65,8 +70,11 @@ class Queues:
         """Delete the jobs that wait in a queue, and return how many. Running jobs and jobs that
         arrive meanwhile are not deleted.
 
-        `task` selects one task, or a pattern such as "send_*". With `state` "Scheduled" or
-        "Awaiting", the purge deletes the jobs that wait for their time or for another job.
+        Args:
+            name: The name of the queue.
+            task: Delete only jobs of this task, or of a pattern such as "send_*".
+            state: "Scheduled" deletes the jobs that wait for their time, and "Awaiting" the jobs
+                that wait for another job.
         """
         return run_sync(self._host, "app.queues.apurge(...)", _purge(name, state, task))
 
@@ -79,6 +87,11 @@ class Queues:
         `within` ago, and their continuations. Returns the number of restored jobs.
 
         Jobs that `JobHandle.restore` would refuse stay deleted.
+
+        Args:
+            name: The name of the queue.
+            within: How long ago the jobs were deleted at most.
+            task: Restore only jobs of this task.
         """
         return run_sync(self._host, "app.queues.arestore(...)", self._restore(name, within, task))
 
@@ -109,9 +122,14 @@ class Workers:
         return await run_async(self._host, _workers())
 
     def pause(self, name: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Pause a worker. The default `author` is USER@HOST. Raises `WorkerNotFound`.
+        """Pause a worker. Raises `WorkerNotFound`.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
+
+        Args:
+            name: The name of the worker.
+            reason: Why it is paused. The dashboard and the commands show this text.
+            author: Who paused it. The default is USER@HOST.
         """
         change = _pause(kinds.WORKER, name, reason, author)
         return run_sync(self._host, "app.workers.apause(...)", change)
@@ -130,7 +148,7 @@ class Workers:
 
 
 Servers = Workers
-"""The name in 0.2.0."""
+"""This is the former name of `Workers`."""
 
 
 def _queues() -> Operation[list[QueueInfo]]:

@@ -60,16 +60,22 @@ class Retry:
     """Says when a failed attempt is repeated. Durations are seconds, timedeltas or text such as
     "10m".
 
-    `max` retries follow the first attempt. By default, retry n waits round((n-1)**4 + 15 + r*n)
-    seconds, with r drawn from 0..29 (Hangfire's curve). `base` waits base * 2**(n-1), at most
-    `cap`. `delays` is a list of waits, whose last one repeats; or a function,
-    `delays=lambda n: 60 * n`, which only the task itself can have. It runs on the worker; if it
-    raises or returns None, the wait is that of `base` or the curve. `jitter` draws each wait
-    between half of it and all of it; it is on for `base`, off for lists.
+    By default, retry n waits `round((n-1)**4 + 15 + r*n)` seconds, where r is a random number from
+    0 to 29. This is Hangfire's curve.
 
-    `on`: retry only these exception types and their subclasses; `not_on`: all but these. Names work
-    as well: `"requests.exceptions.Timeout"`. `on_exceed`: after the last retry, "fail" keeps the
-    job as Failed, "delete" deletes it.
+    Args:
+        max: How many retries may follow the first attempt.
+        base: Use exponential backoff, in which retry n waits `base * 2**(n-1)`.
+        cap: The longest delay of the exponential backoff.
+        delays: A list of delays, whose last one repeats. The task's own `Retry` can also have a
+            function, such as `lambda n: 60 * n`, which runs on the worker. If the function raises
+            or returns None, `base` or the default curve gives the delay.
+        on: Retry only these exception types and their subclasses. Names work as well:
+            `"requests.exceptions.Timeout"`.
+        not_on: Retry all exception types except these.
+        on_exceed: After the last retry, "fail" keeps the job as Failed, and "delete" deletes it.
+        jitter: Make each delay a random value between 50% and 100% of the computed one. By default,
+            jitter is on for `base` and off for a list.
     """
 
     max: int = 10
@@ -138,6 +144,7 @@ class Retry:
 
 
 NO_RETRY: Final = Retry(max=0)
+"""Pass this as `retry` to let a job fail at its first failed attempt."""
 
 
 def may_retry(headers: Sequence[tuple[str, str]], error_types: Sequence[str]) -> bool:

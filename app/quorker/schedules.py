@@ -76,6 +76,11 @@ class Schedules:
 
         Give either `cron` or `every`. Returns whether the definition changed; only then the next
         slot is planned again. A paused job stays paused. Raises `InvalidInput`.
+
+        Args:
+            recurring_id: The id of the recurring job.
+            call: What to enqueue: a `task.call(...)`, or a task that needs no arguments.
+            cron: A cron expression, as for `App.recurring`.
         """
         change = store_recurring(_definition(self._host, "set", recurring_id, call, cron, timing))
         return bool(run_sync(self._host, "app.schedules.aset(...)", change))
@@ -119,9 +124,14 @@ class Schedules:
         return JobHandle(await run_async(self._host, change), self._host)
 
     def pause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Skip the slots of a recurring job until it is resumed. `author` defaults to USER@HOST.
+        """Skip the slots of a recurring job until it is resumed.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
+
+        Args:
+            recurring_id: The id of the recurring job.
+            reason: Why it is paused. The dashboard and the commands show this text.
+            author: Who paused it. The default is USER@HOST.
         """
         change = self._change(_pause(recurring_id, reason, author))
         return bool(run_sync(self._host, "app.schedules.apause(...)", change))

@@ -31,9 +31,11 @@ R = TypeVar("R")
 class TaskGroup:
     """Tasks that are declared without an App. `app.include(group)` registers them.
 
-    `prefix` and a dot begin the names of the tasks and the ids of their recurring jobs:
-    `TaskGroup("billing")` makes `billing.cleanup`. `defaults` are options for all tasks of the
-    group, which a task can override.
+    The keyword arguments are default options for all tasks of the group, which a task can override.
+
+    Args:
+        prefix: The first part of the names of the tasks and of the ids of their recurring jobs:
+            `TaskGroup("billing")` makes `billing.cleanup`.
     """
 
     def __init__(self, prefix: str = "", **defaults: Unpack[JobOptions]) -> None:
@@ -80,7 +82,15 @@ class TaskGroup:
         kwargs: Mapping[str, Any] | None = None,
         **options: Unpack[RecurringOptions],
     ) -> RecurringDecorator:
-        """Run a task on a schedule. It takes the same options as `App.recurring`."""
+        """Run a task on a schedule. It takes the same options as `App.recurring`.
+
+        Args:
+            cron: A cron expression with the fields minute, hour, day of month, month and day of
+                week. With six fields, the first one gives the second.
+            id: The id of the recurring job. The default is the name of the task.
+            args: The positional arguments of each job.
+            kwargs: The keyword arguments of each job.
+        """
 
         def decorate(target: Any) -> Any:
             is_task = isinstance(target, Task)

@@ -90,8 +90,7 @@ class RecurringOptions(TimingOptions, JobOptions, RegisteringOptions, LabelOptio
 
 
 class UsingOptions(LimitOptions, LabelOptions, total=False):
-    """With `using`, None for `timeout`, `unique`, `concurrency`, `rate` or `expires` drops that
-    option of the task."""
+    """The options of `task.using(...)`."""
 
     delay: Duration | None
     """Start the job after this time at the earliest."""

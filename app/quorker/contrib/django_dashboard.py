@@ -24,9 +24,14 @@ def dashboard(
 ) -> list[URLPattern]:
     """Return the URL patterns of the dashboard: `path("quorker/", include(dashboard(app)))`.
 
-    `allow` gets the request of Django and returns what that of `quorker.dashboard.asgi` returns.
-    `connection` is opened at the first request, unless the process has connected `app` already.
     Raises `ConfigurationError` without the extra `dashboard`.
+
+    Args:
+        app: The App whose cluster the dashboard shows.
+        allow: A function that gets Django's request and returns a role, as for
+            `quorker.dashboard.asgi`.
+        connection: The connection to open at the first request, unless the process has connected
+            `app` already.
     """
     with needing_extra():
         from quorker.dashboard.sync_views import AsyncBody, Body, SyncDashboard, SyncRequest

@@ -28,10 +28,16 @@ def init_flask(
 ) -> PerProcessConnection:
     """Let views enqueue jobs: `init_flask(flask_app, app, app.connect("10.0.0.1:7701"))`.
 
-    The first request of each process opens `connection`, by default `app.node()`; the processes of
-    one server can share a member, see `App.node`. Other code in an application context, such as a
-    command, opens it when it first needs the cluster. Returns the `PerProcessConnection`, which is
-    also `flask_app.extensions["quorker"]`. `door` is the name of `connection` in 0.1.0.
+    The first request of each process opens the connection. Other code in an application context,
+    such as a command, opens it when it first needs the cluster. Returns the `PerProcessConnection`,
+    which is also `flask_app.extensions["quorker"]`.
+
+    Args:
+        flask_app: The Flask application.
+        app: The App with the tasks.
+        door: The former name of `connection`.
+        connection: The connection to open. The default is `app.node()`, whose member the processes
+            of one server can share.
     """
     opener = PerProcessConnection(app, door, connection=connection)
     flask_app.extensions[EXTENSION] = opener

@@ -17,10 +17,13 @@ from quorker_transport.forks import call_in_forked_child
 
 
 class PerProcessConnection:
-    """Opens `connection`, by default `app.node()`, unless the app is open already.
+    """Opens a connection once in each process, unless the app is connected already. It does not
+    wait for the cluster.
 
-    Does not wait for the cluster. The attribute `app` is the App. `door` is the name of
-    `connection` in 0.1.0.
+    Args:
+        app: The App to connect, which is also the attribute `app`.
+        door: The former name of `connection`.
+        connection: The connection to open. The default is `app.node()`.
     """
 
     def __init__(

@@ -107,7 +107,12 @@ class AppUnderTest:
 
     def run(self, duration: Duration = 0, *, limit: int | None = None, **span: Unpack[Span]) -> int:
         """Let time pass and run every job when it is due: `run("7d")` or `run(days=7)`. Returns the
-        number of attempts."""
+        number of attempts.
+
+        Args:
+            duration: How much time passes.
+            limit: The largest number of attempts without a change of the clock, as for `drain`.
+        """
         refuse_blocking("await quorker.arun(...)")
         return self._drain_here(limit, span_ms("AppUnderTest.run", duration, span))
 
@@ -166,8 +171,14 @@ class AppUnderTest:
         queue: str | None = None,
         tag: str | None = None,
     ) -> list[JobRow]:
-        """Return the jobs in one of these states (`"failed"` or `"Failed"`), of this task, queue
-        and tag; oldest first."""
+        """Return the jobs that match all arguments, oldest first.
+
+        Args:
+            state: Only jobs in this state (`"failed"` or `"Failed"`), or in one of these states.
+            task: Only jobs of the task with this name.
+            queue: Only jobs of this queue.
+            tag: Only jobs with this tag.
+        """
         return job_rows(self._memory, self._open_gateway().connection, state, task, queue, tag)
 
 

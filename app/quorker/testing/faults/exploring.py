@@ -69,8 +69,13 @@ def try_faults(
     iterations. The other iterations follow, and then combinations of faults, until there were
     `runs` runs or `seconds` of CPU time are over. A warning is logged if single faults remain.
 
-    `workers` is the number of processes that run jobs. `replay` takes the value from a report, and
-    runs only those faults.
+    Args:
+        app: The App under test.
+        scenario: A function that gets a `World`, runs jobs in it and asserts the outcome.
+        runs: The number of runs after which the search ends.
+        seconds: The CPU time after which the search ends.
+        workers: The number of simulated processes that run jobs.
+        replay: The value from a failure report. Only the faults that it names are run.
     """
     __tracebackhide__ = True
     explorer = Explorer(app, scenario, workers)
@@ -260,8 +265,15 @@ def survives(
 ) -> Callable[..., Any]:
     """Run a test under faults: `@survives(app)` above `def test_x(world: World)`. See `try_faults`.
 
-    pytest passes its other arguments. `app`: by default that of the fixture `quorker_app`, also for
-    `@survives` alone.
+    pytest passes fixtures to the other parameters of the test.
+
+    Args:
+        app: The App under test. The default is the fixture `quorker_app`, also for `@survives`
+            without parentheses.
+        runs: The number of runs after which the search ends.
+        seconds: The CPU time after which the search ends.
+        workers: The number of simulated processes that run jobs.
+        replay: The value from a failure report. Only the faults that it names are run.
     """
     if inspect.isfunction(app):
         return survives()(app)

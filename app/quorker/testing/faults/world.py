@@ -50,8 +50,12 @@ class World:
     def outside(self, owner: Any, name: str, make: Callable[[], T]) -> T:
         """Put a fake where the app finds it, such as `outside(shop, "bank", FakeBank)`.
 
-        `make`: a class or function that is called anew for each run. Faults strike before and after
-        each call to the fake. Returns it.
+        Faults strike before and after each call to the fake. Returns the fake.
+
+        Args:
+            owner: The module or object that has the real service as an attribute.
+            name: The name of that attribute.
+            make: A class or function that creates the fake. It is called again for each run.
         """
         if not callable(make):
             raise InvalidInput(
@@ -71,7 +75,13 @@ class World:
 
     def per_process(self, owner: Any, name: str, make: Callable[[], object]) -> None:
         """Give each process its own global variable, as in production: `per_process(shop, "cache",
-        dict)`. Others are shared by all."""
+        dict)`. Others are shared by all.
+
+        Args:
+            owner: The module or object that has the variable.
+            name: The name of the variable.
+            make: A class or function that creates the value for one process.
+        """
         self._places.enter_context(replaced([(owner, name, PerProcess(make))]))
 
     def watch(self, target: T, name: str) -> T:
@@ -119,7 +129,14 @@ class World:
         queue: str | None = None,
         tag: str | None = None,
     ) -> list[JobRow]:
-        """Return the matching jobs, oldest first, as `AppUnderTest.jobs` describes."""
+        """Return the jobs that match all arguments, oldest first.
+
+        Args:
+            state: Only jobs in this state (`"failed"` or `"Failed"`), or in one of these states.
+            task: Only jobs of the task with this name.
+            queue: Only jobs of this queue.
+            tag: Only jobs with this tag.
+        """
         return job_rows(self._memory, self._connection, state, task, queue, tag)
 
 

@@ -169,7 +169,7 @@ def submitter_time() -> Generator[None]:
             stamps.setdefault((session_id, seq), wall_ms)
         submit(self, connection, group)
 
-    def converse(renew: Any, self: JobStore, session_id: int, acked_below: int, numbered: Any) -> None:
+    def apply_commands(renew: Any, self: JobStore, session_id: int, acked_below: int, numbered: Any) -> None:
         session = self.sessions.get(session_id)
         before = None if session is None else session.expires_lt
         renew(self, session_id, acked_below, numbered)
@@ -184,6 +184,6 @@ def submitter_time() -> Generator[None]:
 
     with ExitStack() as undo:
         around(ReplicaNode, "on_submit", on_submit).apply(undo)
-        around(JobStore, "_converse", converse).apply(undo)
+        around(JobStore, "_apply_session_commands", apply_commands).apply(undo)
         around(Replica, "_latest_stamp", latest_stamp).apply(undo)
         yield

@@ -18,7 +18,7 @@ CHARS_MAX: Final = 32 * 1024  # of all lines of a job together
 LINE_CHARS_MAX: Final = 1000
 PROGRESS_CHARS_MAX: Final = 200
 
-JOB_LOG_BYTES: Final = 600  # without its lines
+JOURNAL_BYTES: Final = 600  # without its lines
 LINE_BYTES: Final = 200  # without its text
 
 
@@ -32,38 +32,38 @@ class JobProgress(NamedTuple):
     at_wt: int
 
 
-class StoredLogLine(NamedTuple):
+class JournalLine(NamedTuple):
     text: str
     attempt: int
     at_wt: int
 
 
-class StoredJobLog(NamedTuple):
+class Journal(NamedTuple):
     """Holds a job's progress and newest log lines, oldest first. `dropped` counts the lines before
     them, and `chars` is their total length."""
 
     progress: JobProgress | None = None
-    lines: tuple[StoredLogLine, ...] = ()
+    lines: tuple[JournalLine, ...] = ()
     dropped: int = 0
     chars: int = 0
 
     @property
     def size(self) -> int:
         """Return the bytes that count against the limits."""
-        return JOB_LOG_BYTES + LINE_BYTES * len(self.lines) + self.chars
+        return JOURNAL_BYTES + LINE_BYTES * len(self.lines) + self.chars
 
 
-EMPTY: Final = StoredJobLog()
+EMPTY: Final = Journal()
 
 
 def written(
-    journal: StoredJobLog,
+    journal: Journal,
     report: ProgressReport | None,
     texts: tuple[str, ...],
     dropped: int,
     attempt: int,
     wt: int,
-) -> StoredJobLog:
+) -> Journal:
     """Return the log with new progress and lines. The worker skipped `dropped` lines before
     them."""
     progress = journal.progress if report is None else JobProgress(*report, attempt, wt)
@@ -73,14 +73,14 @@ def written(
     gone = journal.dropped + dropped
     if dropped:  # what is kept has no hole in it
         gone, older = gone + len(older), ()
-    lines = (*older, *[StoredLogLine(text, attempt, wt) for text in texts])
+    lines = (*older, *[JournalLine(text, attempt, wt) for text in texts])
     chars = sum([len(line.text) for line in lines])
     surplus = max(0, len(lines) - LINES_MAX)
     chars -= sum([len(line.text) for line in lines[:surplus]])
     while chars > CHARS_MAX:
         chars -= len(lines[surplus].text)
         surplus += 1
-    return StoredJobLog(progress, lines[surplus:], gone + surplus, chars)
+    return Journal(progress, lines[surplus:], gone + surplus, chars)
 
 
 LINE: Final = bounds.text("line", 0, LINE_CHARS_MAX)

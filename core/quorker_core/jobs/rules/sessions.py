@@ -26,7 +26,7 @@ from quorker_core.jobs.rules.dispatch import grant, held_grants, offer_slots, ta
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, release
 from quorker_core.jobs.rules.locks import release_locks
-from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, Session, Shares, WorkerPause
+from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, ServerPause, Session, Shares
 from quorker_core.jobs.tables.tables import Tables
 
 PAUSES_MAX: Final = 1000  # of servers that are gone
@@ -167,7 +167,7 @@ def set_worker_paused(tables: Tables, command: SetServerPaused) -> Reply:
         return YES if before else NO
     if before is None and name not in tables.sessions.by_name:
         return rejected("not_found", f"no server {name} is connected")
-    pauses[name] = WorkerPause(command.reason, command.author, before.since_wt if before else tables.wt)
+    pauses[name] = ServerPause(command.reason, command.author, before.since_wt if before else tables.wt)
     if before is None:
         _forget_pauses(tables)
         _give_slots_to_all(tables, name)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
-from quorker_core.jobs.commands.job_log import CHARS_MAX, LINES_MAX, JobProgress, StoredJobLog, StoredLogLine
+from quorker_core.jobs.commands.job_log import CHARS_MAX, LINES_MAX, JobProgress, Journal, JournalLine
 from quorker_core.jobs.ordered import Timers
 from quorker_core.jobs.tables import job_formats
 from quorker_core.jobs.tables.index import JobIndex
@@ -21,8 +21,8 @@ JOB_ROW: Final = 3
 UNIQUE_KEY_ROW: Final = 7
 UNRESOLVED_ROW: Final = 9
 START_BY_ROW: Final = 22
-JOB_LOG_ROW: Final = 23
-COMPACT_JOB_ROW: Final = 27
+JOURNAL_ROW: Final = 23
+PLAIN_JOB_ROW: Final = 27
 PACKED_JOB_ROW: Final = 28
 
 RECENT_MAX: Final = 512  # bounds the time that one entry or query spends on indexing and packing
@@ -101,7 +101,7 @@ class Jobs(JobMap, Table):
     def readers(self) -> RowReaders:
         return {
             JOB_ROW: self._read_full,
-            COMPACT_JOB_ROW: self._read_short,
+            PLAIN_JOB_ROW: self._read_short,
             PACKED_JOB_ROW: self._read_packed,
         }
 
@@ -151,7 +151,7 @@ def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
         return PACKED_JOB_ROW, packed.id, job_formats.options_row(packed.options), packed.created, packed.body
     job = as_job(stored)
     short = job_formats.short_row(job) if "PLAIN_JOB" in names else None
-    return (JOB_ROW, *job_formats.full_row(job)) if short is None else (COMPACT_JOB_ROW, *short)
+    return (JOB_ROW, *job_formats.full_row(job)) if short is None else (PLAIN_JOB_ROW, *short)
 
 
 class UniqueKeys(dict[str, UniqueKey], Table):
@@ -190,13 +190,13 @@ class UniqueKeys(dict[str, UniqueKey], Table):
         return {UNIQUE_KEY_ROW: self.add}
 
 
-class JobLogs(dict[str, StoredJobLog], Table):
+class JobLogs(dict[str, Journal], Table):
     """The progress and the log lines that tasks have reported, by job id."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
 
-    def put(self, job_id: str, log: StoredJobLog) -> None:
+    def put(self, job_id: str, log: Journal) -> None:
         self._bytes += log.size - (self[job_id].size if job_id in self else 0)
         self[job_id] = log
 
@@ -206,17 +206,15 @@ class JobLogs(dict[str, StoredJobLog], Table):
 
     def freeze(self) -> FrozenRows:
         logs = self.copy()
-        return lambda: ((JOB_LOG_ROW, job_id, *log) for job_id, log in logs.items())
+        return lambda: ((JOURNAL_ROW, job_id, *log) for job_id, log in logs.items())
 
     def readers(self) -> RowReaders:
-        return {JOB_LOG_ROW: self._read}
+        return {JOURNAL_ROW: self._read}
 
     def _read(self, job_id: str, progress: Row | None, lines: Row, dropped: int, chars: int) -> None:
         require(job_id in self._jobs, "a log of no job")
         reported = None if progress is None else JobProgress(*progress)
-        self.put(
-            job_id, StoredJobLog(reported, tuple([StoredLogLine(*line) for line in lines]), dropped, chars)
-        )
+        self.put(job_id, Journal(reported, tuple([JournalLine(*line) for line in lines]), dropped, chars))
 
     def problems(self) -> Iterator[str]:
         for job_id, log in self.items():

@@ -244,7 +244,7 @@ class Session:
         return not self.tasks or task in self.task_set
 
 
-class WorkerPause(NamedTuple):
+class ServerPause(NamedTuple):
     """Who paused the sessions of a name, why and since when."""
 
     reason: str

@@ -15,17 +15,17 @@ from quorker_core.jobs.tables.records import (
     Lease,
     LeaseKind,
     Lock,
+    ServerPause,
     Session,
     Shares,
     Waiter,
-    WorkerPause,
 )
 from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, without_defaults
 
 SESSION_ROW: Final = 4
 LEASE_ROW: Final = 5
 LOCK_ROW: Final = 6
-WORKER_PAUSE_ROW: Final = 24
+SERVER_PAUSE_ROW: Final = 24
 SESSION_TASKS_ROW: Final = 25
 LOCK_BYTES: Final = 500
 
@@ -41,18 +41,18 @@ def _fill(record: object, names: tuple[str, ...], fields: Row) -> Row:
     return fields[len(names) :]
 
 
-class PausedWorkers(dict[str, WorkerPause], Table):
+class PausedWorkers(dict[str, ServerPause], Table):
     """Pauses by session name, oldest first. It has no index, so rules change it like any dict."""
 
     def freeze(self) -> FrozenRows:
-        rows = [(WORKER_PAUSE_ROW, name, *pause) for name, pause in self.items()]
+        rows = [(SERVER_PAUSE_ROW, name, *pause) for name, pause in self.items()]
         return lambda: rows
 
     def readers(self) -> RowReaders:
-        return {WORKER_PAUSE_ROW: self._read}
+        return {SERVER_PAUSE_ROW: self._read}
 
     def _read(self, name: str, *fields: Any) -> None:
-        self[name] = WorkerPause(*fields)
+        self[name] = ServerPause(*fields)
 
 
 class Sessions(dict[int, Session], Table):

@@ -1,5 +1,6 @@
 """Python examples of the docs run as printed, see `run_page.py`."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +12,8 @@ pytestmark = pytest.mark.slow
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = {
     "dashboard.md", "filters.md", "limits-and-locks.md", "monitoring.md", "scheduling.md", "tasks.md", "testing.md", "workers.md",
-    "workflows.md",
+    "workflows.md", "concepts.md", "storage-api.md",
+    *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md", "reference.md",
@@ -22,6 +24,7 @@ def run_page(page, directory):
     return subprocess.run(
         [sys.executable, "-W", "error", Path(__file__).with_name("run_page.py"), page],
         cwd=directory, capture_output=True, text=True, check=False, timeout=120,
+        env=os.environ | {"SENTRY_DSN": ""},  # The Sentry recipe must not use a developer's account.
     )  # fmt: skip
 
 
@@ -32,8 +35,9 @@ def test_page_runs(page, tmp_path):
 
 
 def test_every_page_with_python_is_run():
+    pages = [*DOCS.glob("*.md"), *DOCS.glob("recipes/*.md")]
     assert {
-        path.name for path in DOCS.glob("*.md") if "\n```python\n" in path.read_text()
+        str(path.relative_to(DOCS)) for path in pages if "\n```python\n" in path.read_text()
     } == PAGES | RUN_ELSEWHERE
 
 

@@ -49,6 +49,12 @@ EXAMPLES = {
     "queue_name",  # of Django
     "url_prefix",  # of Flask
     "dsn",  # of Sentry
+    "worker_prefetch_multiplier",  # of Celery
+    "on_message",  # of Celery
+    "task_protocol",  # of Celery
+    "result_expires",  # of Celery
+    "close",  # of SQLAlchemy
+    "files",  # a queue
     "extra",  # of logging
     "token",
     "subject",

@@ -56,6 +56,8 @@ EXAMPLES = {
     "close",  # of SQLAlchemy
     "files",  # a queue
     "extra",  # of logging
+    "get",  # of the dashboard's `route`
+    "post",  # of the dashboard's `route`
     "token",
     "subject",
     "mail",

@@ -1,4 +1,4 @@
-"""The fixture `quorker`.
+"""Provides the pytest fixture `quorker`, which runs an app on an in-memory job store.
 
 pytest loads this plugin in every project, so it imports quorker only when a test uses the fixture.
 """

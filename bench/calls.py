@@ -21,7 +21,7 @@ Counter = Callable[[FrameType, str, Any], None]
 
 @contextmanager
 def counted(by: Counter) -> Generator[None]:
-    """`by` gets all events of this thread during the block."""
+    """Pass all profiling events of this thread to `by` during the block."""
     sys.setprofile(by)
     try:
         yield

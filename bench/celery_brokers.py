@@ -61,7 +61,7 @@ def project(url: str, socket: Path) -> Generator[Member]:
 
 
 def measure(folder: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
-    """By figure and broker, what each turn measured."""
+    """Return the measurements of each round, by metric and broker."""
     found: dict[str, dict[str, list[float]]] = {}
     with ExitStack() as running:
         urls = {

@@ -27,7 +27,7 @@ def tell() -> None:
 
 
 def seconds_for(ran: socket.socket, senders: int, count: int) -> float:
-    """From the first call until the last task has run."""
+    """Return the seconds from the first call until the last task has run."""
     with ThreadPoolExecutor(senders) as threads:
         began = time.perf_counter()
         threads.map(lambda _: [tell.delay() for _ in range(count // senders)], range(senders))

@@ -36,13 +36,13 @@ SEARCH_MS_GOAL = 1000.0
 
 
 def address_of(member: Member) -> str:
-    """Of its dashboard. The member prints it first."""
+    """Return the address of the member's dashboard, which it prints first."""
     assert member.process.stdout is not None
     return member.process.stdout.readline().strip()
 
 
 async def keep_open(browser: httpx2.AsyncClient, path: str, delay: float) -> None:
-    """A page that updates itself, as `live.js` does."""
+    """Refresh a page again and again, as `live.js` does in a browser."""
     await trio.sleep(delay)
     (await browser.get(path)).raise_for_status()
     pause = REFRESH_SECONDS
@@ -53,7 +53,7 @@ async def keep_open(browser: httpx2.AsyncClient, path: str, delay: float) -> Non
 
 
 async def cpu_share(member: Member, seconds: float) -> float:
-    """Of one core."""
+    """Return the share of one core that the member uses during these seconds."""
     await trio.sleep(SETTLE_SECONDS)
     process = psutil.Process(member.process.pid)
     before, start = process.cpu_times(), time.monotonic()
@@ -63,7 +63,8 @@ async def cpu_share(member: Member, seconds: float) -> float:
 
 
 async def cost_of_pages(member: Member, address: str, pages: int, seconds: float) -> float:
-    """The share of a core that they add; the measurements without them surround the other."""
+    """Return the share of a core that these open pages add. The baseline is measured before and
+    after."""
     before = await cpu_share(member, seconds)
     limits = httpx2.Limits(max_connections=None, max_keepalive_connections=None)
     browser = httpx2.AsyncClient(base_url=address, timeout=60, limits=limits)
@@ -79,7 +80,7 @@ async def cost_of_pages(member: Member, address: str, pages: int, seconds: float
 
 
 def page_ms(address: str, path: str, repeats: int = REPEATS) -> tuple[float, str]:
-    """The median, and the text of the page."""
+    """Return the median time to load a page, and its text."""
     found, text = list[float](), ""
     with httpx2.Client(base_url=address, timeout=60) as browser:
         for _ in range(repeats):

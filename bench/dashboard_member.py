@@ -45,7 +45,7 @@ async def fill(gateway: LoopGateway, count: int) -> None:
 
 
 async def run_jobs(rate: int) -> None:
-    """Until it is cancelled."""
+    """Run jobs at this rate until cancelled."""
     start, done = trio.current_time(), 0
     while True:
         due = int((trio.current_time() - start) * rate)

@@ -30,7 +30,8 @@ Figures = dict[str, float]
 
 
 class System(NamedTuple):
-    """`workers` has the commands that run each kind of job. `requirements` is in `queues/`."""
+    """Describes a job queue to measure. `workers` has the commands that run each kind of job, and
+    `requirements` names a file in `queues/`."""
 
     module: str
     server: Callable[[Path], AbstractContextManager[Server]]

@@ -64,7 +64,7 @@ class Store:
         )
 
     def fetch(self) -> None:
-        """The worker completes its jobs, and gets the next ones."""
+        """Complete the worker's jobs, and fetch the next ones."""
         self._held = self._feeder.feed(completions(self._held))
         assert len(self._held) == BATCH
 
@@ -96,14 +96,16 @@ class Store:
 
 
 def with_jobs(jobs: int) -> Store:
-    """Leaves room for the jobs that are enqueued while it is measured."""
+    """Return a store with this many jobs, and with capacity for those that the measurement
+    enqueues."""
     store = Store(jobs - BATCH * (ROUNDS + 1), lambda _: PLAIN)
     store.work_on([PLAIN.queue])
     return store
 
 
 def with_queues(queues: int) -> Store:
-    """The same number of jobs, each with a priority and under the limit of its queue."""
+    """Return a store with a fixed number of jobs in this many queues. Each job has a priority, and
+    each queue a limit."""
     priorities = count()
 
     def job_of(number: int) -> NewJob:

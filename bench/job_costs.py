@@ -74,7 +74,7 @@ running: ContextVar[int] = ContextVar("running", default=0)
 
 
 class Work(trio.abc.Instrument):
-    """What each member does."""
+    """Counts the work of each member."""
 
     def __init__(self) -> None:
         # by event and function: a call of a C function counts for the function that calls it
@@ -145,7 +145,7 @@ class Members:
         return await poll(found, "three members elect a leader", PROCESS_PATIENCE_SECONDS)
 
     async def work(self, leader: int, jobs: int, together: int) -> Work:
-        """What the members do for these jobs."""
+        """Run jobs, and return how much work the members did for them."""
         status = self.connections[leader].status
         work, before = Work(), (await status()).last_index
         trio.lowlevel.add_instrument(work)

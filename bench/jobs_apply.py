@@ -40,7 +40,8 @@ WT = 1_700_000_000_000
 
 
 class Feeder:
-    """`spent`: microseconds for a command, in the store and in the garbage collector."""
+    """Applies commands to a store. `spent` has the microseconds for a command, in the store and in
+    the garbage collector."""
 
     def __init__(self, store: JobStore) -> None:
         self.store = store
@@ -61,7 +62,7 @@ class Feeder:
         return encode_entry(self.index, WT + self.index, [group])
 
     def feed(self, commands: Sequence[Command], what: str = "") -> list[JobGrant]:
-        """Returns the dispatched jobs."""
+        """Apply the commands, and return the dispatched jobs."""
         data = self.entry(commands)
         self.index += 1
         collected, start = self.collecting, time.thread_time()

@@ -42,13 +42,13 @@ PHASES_WITH_GOAL = (
     "install, receiver",
 )
 COMMAND_MIB_MAX = 64.0
-LEADER_MIB_MAX = 8.0  # pieces under way, and the load
+LEADER_MIB_MAX = 8.0  # chunks under way, and the load
 LEADER_BYTES_PER_JOB_MAX = 100
 Figures = dict[str, float]
 
 
 class Cluster:
-    """Three members. The third is away from the first job on."""
+    """Runs three members, of which the third is down from the first job on."""
 
     def __init__(self, folder: Path) -> None:
         self.addresses = dict(enumerate(free_addresses(3), 1))
@@ -66,7 +66,7 @@ class Cluster:
         self.members.pop(node).kill()
 
     def leader_and_follower(self) -> tuple[int, int]:
-        """Once both members agree."""
+        """Return the leader and the follower, once both agree on who leads."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
             leaders = {self.ask(node, "status")["leader"] for node in (1, 2)}
@@ -126,7 +126,7 @@ def measure_round(folder: Path, jobs: int) -> dict[str, Figures]:
 
 
 def measure_backup(cluster: Cluster, leader: int, file: Path) -> dict[str, Figures]:
-    """By the command line, imports included."""
+    """Measure a backup through the command line, including the time for imports."""
     command = [*COMMAND, "backup", str(file), "--address", cluster.addresses[leader]]
     before_mib = cluster.ask(leader, "reset_peak")["mib"]
     cluster.ask(leader, "lateness")
@@ -146,7 +146,7 @@ def measure_backup(cluster: Cluster, leader: int, file: Path) -> dict[str, Figur
 
 
 def measure_restart(cluster: Cluster, node: int, jobs: int) -> dict[str, Figures]:
-    """From the start of the process until it has caught up."""
+    """Measure a restart, from the start of the process until it has caught up."""
     cluster.kill(node)
     start = time.monotonic()
     cluster.start(node)
@@ -157,7 +157,7 @@ def measure_restart(cluster: Cluster, node: int, jobs: int) -> dict[str, Figures
 
 
 def measure_install(cluster: Cluster, leader: int, jobs: int) -> dict[str, Figures]:
-    """From the start of an empty member until it has caught up, under load."""
+    """Measure how long an empty member takes to catch up under load."""
     cluster.ask(leader, "lateness")
     start = time.monotonic()
     cluster.start(3)
@@ -173,7 +173,7 @@ def measure_install(cluster: Cluster, leader: int, jobs: int) -> dict[str, Figur
 
 
 def missed(rounds: list[dict[str, Figures]]) -> list[str]:
-    """A line for each member whose event loop was too late."""
+    """Return a line for each member whose event loop was too late."""
     found = {phase: max(each[phase]["late_max_ms"] for each in rounds) for phase in PHASES_WITH_GOAL}
     return [
         f"missed: {phase}: the loop was {late_ms:.0f} ms late; the goal is less than {LATE_MS_GOAL:g} ms"
@@ -183,7 +183,7 @@ def missed(rounds: list[dict[str, Figures]]) -> list[str]:
 
 
 def missed_memory(rounds: list[dict[str, Figures]], jobs: int) -> list[str]:
-    """A line for each process that took too much memory for the backup."""
+    """Return a line for each process that took too much memory for the backup."""
     bounds = {
         "leader_extra_mib": LEADER_MIB_MAX + jobs * LEADER_BYTES_PER_JOB_MAX / 2**20,
         "command_peak_mib": COMMAND_MIB_MAX,

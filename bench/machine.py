@@ -61,7 +61,7 @@ def _receive(connection: socket.socket) -> bytes:
 
 
 def summary(times: list[float], seconds: float) -> dict[str, float]:
-    """The rate, and quantiles of durations in seconds."""
+    """Return the rate, and quantiles of durations in seconds."""
     ordered = sorted(times)
     return {
         "per_second": len(times) / seconds,

@@ -40,7 +40,7 @@ class Member:
 
 @contextmanager
 def running(script: str, arguments: list[list[str]], python: str = sys.executable) -> Generator[list[Member]]:
-    """A member for each list of arguments. They are killed at the end of the block."""
+    """Run a member for each list of arguments. They are killed at the end of the block."""
     members = [Member(script, each, python) for each in arguments]
     try:
         yield members
@@ -50,6 +50,6 @@ def running(script: str, arguments: list[list[str]], python: str = sys.executabl
 
 
 async def commands() -> AsyncIterator[dict[str, Any]]:
-    """In the member process: the commands on stdin."""
+    """Yield the commands that a member process receives on stdin."""
     async for line in trio.wrap_file(sys.stdin):
         yield json.loads(line)

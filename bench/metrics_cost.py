@@ -33,7 +33,7 @@ async def add(one: int, other: int) -> int:
 
 
 class Calls:
-    """`all` calls of this thread, and those `of_metrics`."""
+    """Counts the function calls of this thread: `all` of them, and those `of_metrics`."""
 
     def __init__(self) -> None:
         self.all = self.of_metrics = 0
@@ -54,7 +54,7 @@ def counts(frame: FrameType) -> bool:
 
 
 async def measure(jobs: int, together: int) -> float:
-    """The share of the metrics."""
+    """Return the share of all function calls that metrics cause."""
     with tempfile.TemporaryDirectory() as directory:
         async with app.node(directory, workers=100):
             await run_jobs(add, together, together)

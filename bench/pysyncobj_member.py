@@ -112,7 +112,7 @@ class Load:
 
 
 def idle_latency(store: JobQueue, count: int) -> dict[str, float]:
-    """An enqueue and a fetch, one pair at a time."""
+    """Measure an enqueue and a fetch, one pair at a time."""
     times: list[float] = []
     for _ in range(count):
         start = time.perf_counter()
@@ -132,7 +132,7 @@ def fill(store: JobQueue, count: int) -> dict[str, float]:
 
 
 def until_written(store: JobQueue) -> dict[str, float]:
-    """The time of the next successful write, on the clock that all processes share."""
+    """Return the time of the next successful write, on the clock that all processes share."""
     while True:
         try:
             store.enqueue(PAYLOAD, sync=True, timeout=ASK_SECONDS)

@@ -79,7 +79,8 @@ async def submitters(concurrency: int, count: int, whole: bool) -> dict[str, flo
 
 
 async def idle_latency(count: int) -> dict[str, float]:
-    """From the call of enqueue to the first line of the task, one job at a time."""
+    """Measure the time from the call of enqueue to the first line of the task, one job at a
+    time."""
     global done, wanted, all_done
     started_at.clear()
     for number in range(count):
@@ -102,7 +103,7 @@ async def fill(connection: Connection, count: int) -> dict[str, float]:
 
 
 async def until_written(connection: Connection) -> dict[str, float]:
-    """The time of the next successful write, on the clock that all processes share."""
+    """Return the time of the next successful write, on the clock that all processes share."""
     await connection.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),)), timeout=30)
     return {"at": time.monotonic()}
 

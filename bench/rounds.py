@@ -38,7 +38,8 @@ def measure_rounds(given: argparse.Namespace, measure: Callable[[int, Path], Rou
 
 
 def in_turns(measures: Sequence[Callable[[], T]], rounds: int) -> list[list[T]]:
-    """The figures of each round, after one that warms up. Every other round goes backwards."""
+    """Return the measurements of each round, after one warm-up round. Every other round runs in
+    reverse order."""
     found: list[list[T]] = []
     for number in range(rounds + 1):
         step = -1 if number % 2 else 1
@@ -51,7 +52,7 @@ def spread(values: list[float]) -> str:
 
 
 def table(rounds: list[Round]) -> list[str]:
-    """A line for each figure."""
+    """Return a table row for each measurement."""
     columns = zip(*map(_figures, rounds), strict=True)
     return [f"{', '.join(column[0][0]):50} {spread([value for _, value in column])}" for column in columns]
 

@@ -48,7 +48,8 @@ class Sampler:
 
 
 def part_of(frame: FrameType) -> str:
-    """The part of the innermost caller that has one: the standard library counts for its caller."""
+    """Return the component to which a stack frame belongs. The standard library counts for its
+    caller."""
     caller: FrameType | None = frame
     while caller is not None:
         path = caller.f_code.co_filename

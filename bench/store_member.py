@@ -37,7 +37,7 @@ app = App("bench", runs_in="trio")
 
 @dataclass
 class Sampler:
-    """Milliseconds, collected until `take`."""
+    """Collects durations in milliseconds until `take` is called."""
 
     late: list[float] = field(default_factory=list[float])
     busy: list[float] = field(default_factory=list[float])
@@ -61,12 +61,13 @@ class Sampler:
 
 
 def peak_mib() -> float:
-    """The most resident memory of this process since `reset_peak`."""
+    """Return the most resident memory of this process since `reset_peak`."""
     return int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0]) / 2**10
 
 
 def reset_peak() -> None:
-    """Returns freed memory to the system first: its reuse would not raise the peak."""
+    """Reset the peak of resident memory. Freed memory goes back to the system first, because its
+    reuse would not raise the peak."""
     ctypes.CDLL(None).malloc_trim(0)
     Path("/proc/self/clear_refs").write_text("5")
 

@@ -1,4 +1,4 @@
-"""Measures web pages while the cluster starts late, and while it is away.
+"""Measures web pages while the cluster starts late, and while it is down.
 
     python bench/web_outage.py [--seconds 60] [--rate 200] [--folder DIR]
 
@@ -60,7 +60,7 @@ class Visitors:
                 await trio.sleep_until(began + number / self._rate)
 
     async def stay(self, phase: str, seconds: float) -> None:
-        """The requests of this time belong to a phase."""
+        """Wait for `seconds`, and count the requests of that time for `phase`."""
         self.phase = phase
         await trio.sleep(seconds)
 
@@ -73,18 +73,18 @@ class Visitors:
         self.answers[phase, page].append(Answer(status, trio.current_time() - began))
 
     def slow(self, phase: str, page: str) -> float:
-        """The 99th percentile in seconds."""
+        """Return the 99th percentile of a page's response times in a phase, in seconds."""
         return statistics.quantiles([each.seconds for each in self.answers[phase, page]], n=100)[-1]
 
     def enqueued(self, phase: str) -> float:
-        """The share of the pages with a job that could enqueue it."""
+        """Return the share of the pages with a job that could enqueue it."""
         found = [each.status == 200 for each in self.answers[phase, "/job"]]
         return sum(found) / len(found)
 
 
 @asynccontextmanager
 async def web_process(address: str, members: str) -> AsyncGenerator[None]:
-    """A web server, once it answers."""
+    """Run a web server during the block, which begins once the server answers."""
     host, port = address.split(":")
     options = "--host", host, "--port", port, "--log-level", "error", "--no-access-log"
     start = partial(

@@ -1,4 +1,4 @@
-"""`App`: the tasks of an application and its connections to the cluster."""
+"""Defines `App`, which holds the tasks of an application and its connections to the cluster."""
 
 from __future__ import annotations
 
@@ -515,8 +515,8 @@ class App(WorkerHooks):
         return declare
 
     def _declare(self, given: Declaration) -> None:
-        """A reloaded module may declare its ids again. Any other second declaration of an id is a
-        mistake."""
+        """Register the declaration of a recurring job. Only a reloaded module may declare an id a
+        second time."""
         recurring_id = given.command.recurring_id
         known = self._declared.get(recurring_id)
         if known is not None:

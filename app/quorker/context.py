@@ -1,4 +1,4 @@
-"""`current_job`: what a running task can read and report about its job.
+"""Defines `current_job`, through which a running task reads about its job and reports progress.
 
 It is a context variable, set where the task runs: in async tasks, threads and worker processes.
 Progress and log lines are collected for each job, and the worker sends them to the store.
@@ -408,8 +408,8 @@ class JobLogs:
             return
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
-            """If the store refuses, another worker has the job or the store is full, so the notes
-            are dropped."""
+            """Handle the store's reply to progress and log lines. If it refuses them, another
+            worker has the job or the store is full, so they are dropped."""
             journal.is_sending = False
 
         journal.is_sending = True

@@ -168,7 +168,7 @@ _FORM: Final = r"\s*+(?:[.\[!:](?:[^{}]|\{\w*\})*+)?"  # of a field, behind its 
 _BRACES: Final = re.compile(
     rf"(\{{)?\{{\s*+(?P<name>[^\W\d]\w*+)(?:(?P<form>{_FORM})|[^{{}}]*+)\}}(?(1)\}})|[{{}}]"
 )
-"""`{name...}`, `{{name...}}`, or a single brace."""
+"""This pattern matches `{name...}`, `{{name...}}`, or a single brace."""
 # Keys may contain untrusted data: no field may fill the memory or read secrets from objects.
 _UNFIT: Final = re.compile(r"\.__|:.*\d{4}")
 

@@ -194,7 +194,8 @@ def _retry_meant(value: Any) -> str:
 
 
 def _read_retention(value: Retention) -> dict[str, Any]:
-    """For the store 0 means its default, so a retention of 0 becomes a millisecond."""
+    """Convert a retention option to job fields. The store takes 0 for its default, so a retention
+    of 0 becomes a millisecond."""
     if not isinstance(value, Mapping):
         return {"retention_ms": milliseconds(value, "retention") or 1}
     unknown = [state for state in value if state not in _ENDS]
@@ -230,7 +231,8 @@ def _read_after(value: Any) -> dict[str, Any]:
 
 
 def _read_batch(value: Any) -> dict[str, Any]:
-    """A batch whose block is running has no id yet; the job asks it again when it is enqueued."""
+    """Read the option that names a batch. A batch whose block is still running has no id yet, so
+    the id is read again when the job is enqueued."""
     if hasattr(value, "collect"):
         return {"batch": value, "batch_id": ""}
     batch_id = checked_option("batch", getattr(value, "id", value), bounds.BATCH_ID)
@@ -238,7 +240,7 @@ def _read_batch(value: Any) -> dict[str, Any]:
 
 
 def _read_timeout(value: Duration) -> dict[str, Any]:
-    """For the store, 0 means no timeout."""
+    """Convert a timeout option to job fields, in which 0 means no timeout."""
     ms = milliseconds(value, "timeout")
     if not ms:
         raise InvalidInput(f"timeout is {value!r}: give at least a millisecond, or leave it out for none")
@@ -321,8 +323,9 @@ class ProcessLimits:
 
 @record
 class WorkerSettings:
-    """`slots`: jobs at a time. `queues`: None for those of the app's tasks. `allocation`: how the
-    slots are divided among the queues. `is_alone`: no other server will come, as in a test."""
+    """The settings of a worker. It runs `slots` jobs at a time from `queues`, which is None for the
+    queues of the app's tasks. `allocation` divides the slots among the queues. `is_alone` means
+    that no other worker will connect, as in a test."""
 
     slots: int
     queues: tuple[str, ...] | None
@@ -344,7 +347,7 @@ def read_worker_settings(
     *,
     preload: bool = False,
 ) -> WorkerSettings:
-    """Raises `InvalidInput`."""
+    """Check the options of a worker and return them as settings, or raise `InvalidInput`."""
     shutdown_timeout = in_seconds(shutdown_timeout, "shutdown_timeout")
     preload = checked_option("preload", preload, bounds.flag("preload"))
     if isinstance(workers, Mapping):

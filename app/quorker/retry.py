@@ -1,4 +1,5 @@
-"""`Retry`: when a failed attempt is repeated, as an option and as fields and headers of a job."""
+"""Defines the option `Retry`, which says when a failed attempt is repeated, and converts it to
+fields and headers of a job."""
 
 from __future__ import annotations
 
@@ -36,8 +37,8 @@ def wants_failure(function: Callable[..., Any]) -> bool:
 
 
 def require_own(function: Callable[..., Any] | None, own: Callable[..., Any] | None) -> None:
-    """A function cannot be stored with a job, so only that of the task itself is allowed. Raises
-    `InvalidInput`."""
+    """Raise `InvalidInput` unless a retry function is the one that the task declares, because a
+    function cannot be stored with a job."""
     if function is not None and function is not own:
         raise InvalidInput(
             "Retry(delays=function) belongs to a task, whose workers call it: give it to @app.task(retry=...), and single "

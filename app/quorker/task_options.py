@@ -79,7 +79,7 @@ class LabelOptions(TypedDict, total=False):
 
 
 class TaskOptions(LimitOptions, RegisteringOptions, total=False):
-    """What `@app.task(...)` takes."""
+    """The options that `@app.task(...)` accepts."""
 
     filters: Sequence[Filter]
     """Filters that only jobs of this task pass."""

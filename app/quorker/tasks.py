@@ -307,7 +307,7 @@ class TaskDecorator(Protocol):
 
 
 class DjangoTask(Protocol):
-    """What Django's `@task` returns."""
+    """The task object that Django's `@task` returns."""
 
     @property
     def module_path(self) -> str: ...

@@ -1,4 +1,4 @@
-"""The exceptions of quorker.
+"""Defines the exceptions of quorker.
 
     QuorkerError
     ├── OperationError            a call on the job store did not succeed

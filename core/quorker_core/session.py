@@ -241,8 +241,8 @@ class ClientSession:
     def on_refused(
         self, seqs: Iterable[int], retry_after_ms: int, reason: str = "", leader: NodeId = NOBODY
     ) -> None:
-        """These commands were refused and not appended: send them again later. `reason`: the name
-        of a `DropReason`."""
+        """Schedule commands to be sent again, after a member refused to append them. `reason` is
+        the name of a `DropReason`."""
         self._retry_at_ms, self._refused = self.now_ms + retry_after_ms, reason
         refused = [self._outstanding[seq] for seq in seqs if seq in self._outstanding]
         if all(self._outranks(pending) for pending in refused):
@@ -269,7 +269,8 @@ class ClientSession:
                 self.submit(ReplaceSessions(), self.now_ms, self.now_ms + self.config.ttl_ms, None)
 
     def on_reply(self, seq: int, reply: Any) -> None:
-        """`reply` is (0, value), or (1, reason, detail). Repeated and late replies are ignored."""
+        """Handle the reply to a command: (0, value), or (1, reason, detail). Repeated and late
+        replies are ignored."""
         pending = self._outstanding.get(seq)
         if pending is None:
             return

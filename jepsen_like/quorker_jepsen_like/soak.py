@@ -52,7 +52,7 @@ GROWTH_MAX: Final = 0.1
 
 
 class Gauges(NamedTuple):
-    """What one process uses."""
+    """The resources that one process uses."""
 
     memory_mib: float
     descriptors: int

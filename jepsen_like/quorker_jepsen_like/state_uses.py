@@ -45,7 +45,7 @@ class Stretch(NamedTuple):
 
 
 class StateUses:
-    """The uses of one object's operations, which are named by their place in `operations`."""
+    """The uses of one object's operations, which are named by their index in `operations`."""
 
     def __init__(self, operations: Sequence[Operation], uses: Sequence[Use], start: Hashable) -> None:
         self._operations, self._uses, self._start = operations, uses, start

@@ -85,7 +85,7 @@ def members(tmp_path: Path) -> Members:
 
 
 @pytest.fixture
-def plain(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """The module `plain_functions`, importable by worker processes too."""
+def sync_functions(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    """The module `sync_functions`, importable by worker processes too."""
     monkeypatch.setattr(sys, "path", [str(Path(__file__).with_name("worker")), *sys.path])
-    return importlib.import_module("plain_functions")
+    return importlib.import_module("sync_functions")

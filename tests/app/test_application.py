@@ -90,7 +90,7 @@ def test_runs_in_must_fit_the_function(app: App) -> None:
 
 
 def traced(function: Callable[P, R]) -> Callable[P, R]:
-    """A plain wrapper, like many decorators. For an async def it returns the coroutine."""
+    """A sync wrapper, like many decorators. For an async def it returns the coroutine."""
 
     @wraps(function)
     def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -99,7 +99,7 @@ def traced(function: Callable[P, R]) -> Callable[P, R]:
     return wrapper
 
 
-def test_plain_wrapper_of_an_async_def_needs_runs_in(app: App, quorker: AppUnderTest) -> None:
+def test_sync_wrapper_of_an_async_def_needs_runs_in(app: App, quorker: AppUnderTest) -> None:
     for place in ("trio", "asyncio"):
         wrapped: Any = app.task(name=f"on_{place}", runs_in=place)(traced(sample))
         assert isinstance(wrapped, AsyncTask)
@@ -179,8 +179,8 @@ def test_payload_bytes_max_limits_arguments() -> None:
         App("large", payload_bytes_max=2**30)
 
 
-def test_imports_register_tasks(plain: ModuleType) -> None:
-    app = App("test", imports=["plain_functions"])
+def test_imports_register_tasks(sync_functions: ModuleType) -> None:
+    app = App("test", imports=["sync_functions"])
     app.load_imports()
 
 
@@ -188,7 +188,7 @@ def test_imports_register_tasks(plain: ModuleType) -> None:
     ("module", "said"),
     [
         ("no_such_module", "no module 'no_such_module' here"),
-        ("plain_functions.inner", "no module 'plain_functions.inner' here"),
+        ("sync_functions.inner", "no module 'sync_functions.inner' here"),
         ("needs_another", "importing 'needs_another' failed: it needs 'not_there', not installed"),
         (".relative", "'.relative' is not the full name of a module, for example shop.tasks"),
         ("", "'' is not the full name of a module"),
@@ -196,7 +196,7 @@ def test_imports_register_tasks(plain: ModuleType) -> None:
     ],
 )
 def test_imports_that_cannot_be_found_are_explained(
-    plain: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any, said: str
+    sync_functions: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any, said: str
 ) -> None:
     (tmp_path / "needs_another.py").write_text("import not_there\n")
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])

@@ -1,4 +1,4 @@
-"""Connections from trio, asyncio and plain code, to an in-memory store."""
+"""Connections from trio, asyncio and sync code, to an in-memory store."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def make_tasks(app: App) -> Any:
     return double
 
 
-def test_plain_code_enqueues_and_waits(app: App) -> None:
+def test_sync_code_enqueues_and_waits(app: App) -> None:
     double = make_tasks(app)
     with connection(app) as node:
         assert (node.address, node.node_id) == ("somewhere:1", 7)
@@ -91,7 +91,7 @@ def test_threads_share_one_connection(app: App) -> None:
     assert sorted(results) == [2 * x for x in range(16)]
 
 
-def test_waiting_plain_call_times_out(app: App) -> None:
+def test_waiting_sync_call_times_out(app: App) -> None:
     double = make_tasks(app)
     with connection(app, workers=0), pytest.raises(JobPending):
         double.enqueue(1).result(timeout=0.01)
@@ -177,7 +177,7 @@ def test_connection_opens_while_all_threads_of_asyncio_are_busy(app: App) -> Non
     asyncio.run(main())
 
 
-def test_plain_calls_work_while_another_thread_imports_asyncio(app: App, monkeypatch) -> None:
+def test_sync_calls_work_while_another_thread_imports_asyncio(app: App, monkeypatch) -> None:
     double = make_tasks(app)
     with connection(app):
         monkeypatch.setitem(sys.modules, "asyncio", ModuleType("asyncio"))  # as at the start of its import
@@ -207,7 +207,7 @@ async def test_trio_code_and_its_threads_use_the_connection(app: App) -> None:
 
 
 @pytest.mark.trio
-async def test_plain_with_is_refused_in_async_code(app: App) -> None:
+async def test_sync_with_is_refused_in_async_code(app: App) -> None:
     with pytest.raises(BlockingCall, match=r"`async with app\.node\(\.\.\.\):`"), app.node("unused"):
         pass
     with (
@@ -224,7 +224,7 @@ async def test_error_of_the_body_is_raised_unchanged(app: App) -> None:
             raise KeyError("mine")
 
 
-def test_error_of_a_plain_body_is_raised_unchanged(app: App) -> None:
+def test_error_of_a_sync_body_is_raised_unchanged(app: App) -> None:
     with pytest.raises(KeyError), connection(app):
         raise KeyError("mine")
 

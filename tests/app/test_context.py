@@ -219,7 +219,7 @@ async def test_silent_job_costs_no_command(app: App, serve: Serve, written: list
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, plain: Any) -> None:
+async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, sync_functions: Any) -> None:
     reported, go_on = threading.Event(), threading.Event()
 
     @app.task(runs_in="thread")
@@ -229,7 +229,7 @@ async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, p
         go_on.wait(60)
 
     register: Any = app.task
-    report = register(plain.report)
+    report = register(sync_functions.report)
     async with serve(app):
         job = await in_thread.aenqueue()
         await trio.to_thread.run_sync(reported.wait)
@@ -246,9 +246,9 @@ async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, p
 
 
 @pytest.mark.trio
-async def test_last_notes_of_a_crashed_process_are_kept(app: App, serve: Serve, plain: Any) -> None:
+async def test_last_notes_of_a_crashed_process_are_kept(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
-    crash = register(plain.report_and_crash)
+    crash = register(sync_functions.report_and_crash)
     async with serve(app):
         job = await crash.aenqueue()
         while await job.astate() != "Scheduled":

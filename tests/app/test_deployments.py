@@ -1,4 +1,4 @@
-"""During a deployment, jobs with new tasks run on servers with new code."""
+"""During a deployment, jobs with new tasks run on workers with new code."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Release:
         return "added"
 
 
-async def test_new_task_runs_on_the_server_that_has_it(serve: Serve, memory: MemoryStore) -> None:
+async def test_new_task_runs_on_the_worker_that_has_it(serve: Serve, memory: MemoryStore) -> None:
     release = Release()
     async with serve(release.old), serve(release.new):
         jobs = [await release.added.aenqueue() for _ in range(8)]
@@ -53,7 +53,7 @@ async def test_new_task_runs_on_the_server_that_has_it(serve: Serve, memory: Mem
     assert await history(memory, jobs[0]) == ["Succeeded", "Processing", "Enqueued"]
 
 
-async def test_new_task_waits_for_its_busy_server(serve: Serve, memory: MemoryStore) -> None:
+async def test_new_task_waits_for_its_busy_worker(serve: Serve, memory: MemoryStore) -> None:
     release = Release()
     async with serve(release.old), serve(release.new, workers=1):
         first = await release.added.aenqueue(wait=True)
@@ -72,7 +72,7 @@ async def test_new_task_waits_for_its_busy_server(serve: Serve, memory: MemorySt
         assert await second.aresult() == "added"
 
 
-async def test_job_waits_until_a_server_has_its_task(serve: Serve, memory: MemoryStore) -> None:
+async def test_job_waits_until_a_worker_has_its_task(serve: Serve, memory: MemoryStore) -> None:
     """Code that enqueues was deployed before the workers."""
     release = Release()
     async with serve(release.old) as attached:
@@ -92,7 +92,7 @@ async def test_job_waits_until_a_server_has_its_task(serve: Serve, memory: Memor
         assert (details["failures"], details["deliveries"]) == (0, 1)
 
 
-async def test_job_without_a_server_is_quarantined_until_it_is_requeued(
+async def test_job_without_a_worker_is_quarantined_until_it_is_requeued(
     serve: Serve, memory: MemoryStore
 ) -> None:
     release = Release()
@@ -109,7 +109,7 @@ async def test_job_without_a_server_is_quarantined_until_it_is_requeued(
             assert await job.aresult() == "added"
 
 
-async def test_servers_that_tell_no_tasks_put_a_job_off_for_a_day(
+async def test_workers_that_declare_no_tasks_postpone_a_job_for_a_day(
     serve: Serve, memory: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker_server, "_task_names", lambda _: ())

@@ -102,7 +102,7 @@ class AsyncRecorder(Filter):
 # ---------------------------------------------------------------------- order of hooks
 
 
-def test_every_hook_is_called_at_its_place(app: App, quorker: AppUnderTest) -> None:
+def test_every_hook_is_called_at_its_step(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
     app.add_filter(Recorder(seen))
 
@@ -222,7 +222,7 @@ def test_async_client_hooks_run_on_asyncio_too() -> None:
     assert seen == ["noop"]
 
 
-def test_async_hook_in_plain_code_is_refused(app: App, quorker: AppUnderTest) -> None:
+def test_async_hook_in_sync_code_is_refused(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
 
     @app.task(filters=[AsyncRecorder(seen)])
@@ -472,10 +472,10 @@ def test_errors_in_later_hooks_are_logged(
 
 
 @pytest.mark.trio
-async def test_filters_run_around_worker_processes(app: App, serve: Serve, plain: Any) -> None:
+async def test_filters_run_around_worker_processes(app: App, serve: Serve, sync_functions: Any) -> None:
     seen: list[str] = []
     register: Any = app.task
-    add = register(filters=[Recorder(seen)])(plain.add)
+    add = register(filters=[Recorder(seen)])(sync_functions.add)
     async with serve(app):
         assert await (await add.aenqueue(1, 2)).aresult() == 3
         await trio.testing.wait_all_tasks_blocked()
@@ -483,7 +483,7 @@ async def test_filters_run_around_worker_processes(app: App, serve: Serve, plain
 
 
 @pytest.mark.trio
-async def test_stopped_job_is_given_back_without_an_election(
+async def test_stopped_job_is_released_without_an_election(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     stopped: list[str] = []

@@ -26,7 +26,7 @@ def rules_of(task: Any, *args: Any, **kwargs: Any) -> StartRules | None:
 # How they are written -----------------------------------------------------------------------------
 
 
-def test_task_without_limits_makes_plain_jobs(app: App) -> None:
+def test_task_without_limits_makes_jobs_without_options(app: App) -> None:
     @app.task
     def plain(x: int) -> int:
         return x

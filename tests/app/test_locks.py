@@ -1,4 +1,4 @@
-"""`app.lock` in plain, trio and asyncio code and in worker processes."""
+"""`app.lock` in sync, trio and asyncio code and in worker processes."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def fence_of_next(app: App, *, timeout: float | None = None) -> int:
             return held.fence
 
 
-def test_lock_in_plain_code(app: App, node: OpenConnection) -> None:
+def test_lock_in_sync_code(app: App, node: OpenConnection) -> None:
     with app.lock("a") as first:
         assert not first.is_lost
         first.check()
@@ -110,7 +110,7 @@ def test_error_of_the_block_frees_the_lock(app: App, node: OpenConnection) -> No
     assert locks_of(app) == []
 
 
-def test_threads_of_plain_code_exclude_each_other(app: App, node: OpenConnection) -> None:
+def test_threads_of_sync_code_exclude_each_other(app: App, node: OpenConnection) -> None:
     counted = 0
 
     def count() -> None:
@@ -272,9 +272,11 @@ async def test_three_members_and_a_client_share_a_lock(members: Members) -> None
 
 
 @pytest.mark.trio
-async def test_lock_in_a_worker_process_needs_a_ttl(app: App, serve: Serve, plain: ModuleType) -> None:
+async def test_lock_in_a_worker_process_needs_a_ttl(
+    app: App, serve: Serve, sync_functions: ModuleType
+) -> None:
     register: Any = app.task
-    use = register(retry=NO_RETRY)(plain.use_lock)
+    use = register(retry=NO_RETRY)(sync_functions.use_lock)
     async with serve(app, workers=2):
         job = await use.aenqueue(60)
         first, second, was_lost = await job.aresult(timeout=PATIENCE_SECONDS)
@@ -286,9 +288,11 @@ async def test_lock_in_a_worker_process_needs_a_ttl(app: App, serve: Serve, plai
 
 
 @pytest.mark.trio
-async def test_on_lost_is_called_in_a_worker_process(app: App, serve: Serve, plain: ModuleType) -> None:
+async def test_on_lost_is_called_in_a_worker_process(
+    app: App, serve: Serve, sync_functions: ModuleType
+) -> None:
     register: Any = app.task
-    lose = register(retry=NO_RETRY)(plain.lose_lock)
+    lose = register(retry=NO_RETRY)(sync_functions.lose_lock)
     async with serve(app, workers=1):
         seen = await (await lose.aenqueue(0.05)).aresult(timeout=PATIENCE_SECONDS)
     reason = "its time to live is over"

@@ -43,7 +43,7 @@ async def test_node_in_trio_code(tmp_path: Path) -> None:
     assert (status.role, status.cluster_id, status.members) == ("leader", "test", (1,))
 
 
-def test_node_in_plain_code_keeps_its_jobs(tmp_path: Path) -> None:
+def test_node_in_sync_code_keeps_its_jobs(tmp_path: Path) -> None:
     app = make_app()
     with app.node(tmp_path, profile="fast", workers=0) as node:
         assert node.address.startswith("127.0.0.1:")
@@ -138,7 +138,7 @@ def run_script(tmp_path: Path, guard: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_script_runs_plain_tasks(tmp_path: Path) -> None:
+def test_script_runs_sync_tasks(tmp_path: Path) -> None:
     ran = run_script(tmp_path, 'if __name__ == "__main__":')
     assert (ran.returncode, ran.stdout) == (0, "49\nOSError on purpose\n"), ran.stderr
 
@@ -151,7 +151,7 @@ def test_script_without_a_main_guard_is_explained(tmp_path: Path) -> None:
     assert 'put that part under `if __name__ == "__main__":`' in ran.stderr
 
 
-def test_ended_jobs_make_room_in_a_full_store(tmp_path: Path) -> None:
+def test_ended_jobs_are_evicted_from_a_full_store(tmp_path: Path) -> None:
     app = make_app()
     with app.node(tmp_path, profile="fast") as node:
         assert cli.main(["store", "set", "--max-jobs", "5", "--address", node.address]) == 0

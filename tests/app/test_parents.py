@@ -33,7 +33,7 @@ class Parcel:
 
 
 @pytest.fixture
-def tasks(app: App, plain: ModuleType) -> App:
+def tasks(app: App, sync_functions: ModuleType) -> App:
     """Tasks that succeed, fail, or return the result of their parent."""
 
     @app.task
@@ -60,8 +60,8 @@ def tasks(app: App, plain: ModuleType) -> App:
     async def blocks() -> None:
         current_job.parent_result()
 
-    app.task(plain.read_parent)
-    app.task(plain.read_batch)
+    app.task(sync_functions.read_parent)
+    app.task(sync_functions.read_batch)
     return app
 
 

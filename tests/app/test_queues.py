@@ -174,7 +174,7 @@ async def test_paused_queue_keeps_its_jobs(app: App, memory: MemoryStore) -> Non
         assert not await app.queues.aresume("mail")
 
 
-def test_queues_are_paused_in_plain_code(app: App) -> None:
+def test_queues_are_paused_in_sync_code(app: App) -> None:
     with app.testing():
         assert app.queues.list() == []
         assert app.queues.pause("mail")
@@ -225,7 +225,7 @@ async def test_queue_is_purged_from_async_code_and_worker_processes(app: App, me
     assert answer == ["value", [False, False, False, None]]
 
 
-def test_workers_are_paused_in_plain_code(app: App) -> None:
+def test_workers_are_paused_in_sync_code(app: App) -> None:
     with app.testing():
         assert app.workers.list() == []
         assert app.workers.pause("testing")

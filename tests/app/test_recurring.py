@@ -166,7 +166,7 @@ def test_reserved_headers_are_refused(app: App) -> None:
         app.recurring("@daily", headers={"quorker-slot": "1"})
 
 
-def test_recurring_call_has_room_for_fewer_headers(app: App) -> None:
+def test_recurring_call_has_capacity_for_fewer_headers(app: App) -> None:
     def nightly() -> None: ...
 
     with pytest.raises(InvalidInput, match="headers"):
@@ -188,8 +188,10 @@ async def test_declared_job_fires_at_its_slots(app: App, memory: MemoryStore, se
 
 
 @pytest.mark.trio
-async def test_worker_process_knows_the_slot(app: App, memory: MemoryStore, serve: Serve, plain: Any) -> None:
-    app.recurring(every=60, headers={"tenant": "7"})(plain.which_slot)
+async def test_worker_process_knows_the_slot(
+    app: App, memory: MemoryStore, serve: Serve, sync_functions: Any
+) -> None:
+    app.recurring(every=60, headers={"tenant": "7"})(sync_functions.which_slot)
     async with serve(app) as attached, declaring(app, attached.connection):
         await wait_all_tasks_blocked()
         memory.advance(60_000)

@@ -179,10 +179,10 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OpenConnection]
         patch.setattr(
             sys, "path", [str(Path(__file__).with_name("worker")), *sys.path]
         )  # worker processes import it as well
-        plain = importlib.import_module("plain_functions")
-        app.task(plain.busy)
-        app.task(plain.whoami)
-        app.task(plain.put_off)
+        sync_functions = importlib.import_module("sync_functions")
+        app.task(sync_functions.busy)
+        app.task(sync_functions.whoami)
+        app.task(sync_functions.postpone)
         with ConnectionContext(lambda: three_members(tmp_path_factory.mktemp("three"))) as attached:
             yield attached
 
@@ -225,14 +225,14 @@ def test_tasks_of_every_kind_run_in_one_cluster() -> None:
 
 @pytest.mark.slow
 def test_objects_arrive_as_objects_in_another_process() -> None:
-    plain = importlib.import_module("plain_functions")
-    visit = plain.Visit("ann", datetime(2027, 1, 1, tzinfo=UTC))
-    assert app.tasks["put_off"].enqueue(visit, 2).result() == plain.Visit(
+    sync_functions = importlib.import_module("sync_functions")
+    visit = sync_functions.Visit("ann", datetime(2027, 1, 1, tzinfo=UTC))
+    assert app.tasks["postpone"].enqueue(visit, 2).result() == sync_functions.Visit(
         "ann", datetime(2027, 1, 3, tzinfo=UTC)
     )
 
 
-def test_plain_trio_and_asyncio_code_enqueue_and_wait() -> None:
+def test_sync_trio_and_asyncio_code_enqueue_and_wait() -> None:
     async def call(x: int) -> int:
         return await (await double.aenqueue(x)).aresult()
 
@@ -336,7 +336,7 @@ def test_urgent_queues_and_jobs_run_first() -> None:
         assert hear(4) == ["urgent", "high", "first", "second"]
 
 
-def test_queues_are_served_by_weight_unless_the_server_is_paused() -> None:
+def test_queues_are_served_by_weight_unless_the_worker_is_paused() -> None:
     for number in range(4):
         say.using(queue="often").enqueue(f"often {number}")
         say.using(queue="seldom").enqueue(f"seldom {number}")
@@ -500,7 +500,7 @@ def test_failed_jobs_have_their_own_retention(quorker: Callable[..., str]) -> No
     assert json.loads(quorker("store", "show", "-o", "json")) == usual
 
 
-def test_task_figures_show_latency_and_duration() -> None:
+def test_task_stats_show_latency_and_duration() -> None:
     jobs = app.enqueue_many([say.using(queue="default").call("word") for _ in range(5)])
     assert [job.result() for job in jobs] == [None] * 5
     figures = app.monitoring.task("say")

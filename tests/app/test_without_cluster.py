@@ -1,4 +1,4 @@
-"""Web processes start while the cluster is away, and their pages wait no longer than allowed."""
+"""Web processes start while the cluster is down, and their pages wait no longer than allowed."""
 
 import asyncio
 import gc
@@ -63,7 +63,7 @@ async def test_client_opens_before_the_cluster_and_connects_later(address, app, 
                 assert await job.astate() == "Enqueued"
 
 
-def test_page_without_jobs_does_not_notice_that_the_cluster_is_away(address, app, caplog):
+def test_page_without_jobs_does_not_notice_that_the_cluster_is_down(address, app, caplog):
     flask = Flask(__name__)
     init_flask(flask, app, app.connect(address))
     fastapi = FastAPI(lifespan=app.lifespan(app.connect(address)))

@@ -33,7 +33,7 @@ def blocks(page: Path, language: str) -> list[str]:
 
 
 def command_lines() -> list[str]:
-    """Those in plain blocks; sessions run the others."""
+    """Return the commands of code blocks that are not shell sessions, which another test runs."""
     lines = [line for page in PAGES for block in blocks(page, "") for line in block.splitlines()]
     return [line for line in lines if line.startswith("quorker ")]
 

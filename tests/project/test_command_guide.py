@@ -65,7 +65,7 @@ def commands(block: str) -> Iterator[tuple[str, str]]:
 
 
 def numbers_in(command: str) -> list[int]:
-    """The places of `%1 %2` among the background jobs."""
+    """The positions of `%1 %2` among the background jobs."""
     return [int(number) - 1 for number in re.findall(r"%(\d+)", command)]
 
 

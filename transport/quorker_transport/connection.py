@@ -1,4 +1,5 @@
-"""`Connection`: how apps reach the job store, at a member, over a client or in memory.
+"""Defines `Connection`, through which apps reach the job store: at a member, over a client or in
+memory.
 
 Implemented by `member/node.py`, `client/client.py` and `member/memory.py`.
 """
@@ -125,7 +126,8 @@ class Connection(Protocol):
         ...
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
-        """Like `submit`, until the session ends. Calls `resolve(value, error)` on its loop."""
+        """Submit a command without waiting, and keep trying until the session ends. Calls
+        `resolve(value, error)` on the event loop of the connection."""
         ...
 
     @property

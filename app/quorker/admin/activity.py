@@ -55,7 +55,7 @@ class Interval:
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """Consecutive intervals, oldest first."""
+    """A time series of consecutive intervals, oldest first."""
 
     intervals: Sequence[Interval]
 

@@ -66,7 +66,7 @@ def member_rows(found: Status) -> list[MemberRow]:
 
 
 async def leaders_view(client: OpensClients, found: Status) -> Status:
-    """What the leader of a member's status knows; the status itself if the leader does not
+    """Return the status of the leader that `found` names, or `found` itself if the leader does not
     answer."""
     address = dict(found.addresses).get(found.leader)
     if address and found.leader != found.node_id:

@@ -150,7 +150,7 @@ def _show_progress(size: int) -> None:
 def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
     """Check FILE, or standard input with -, and show its contents. Needs no cluster.
 
-    Exit code 3 means damage: the message names the place.
+    Exit code 3 means damage: the message names the location.
     """
     origin, store, size = read_input(file)
     counts: Any = store.query("statistics", {})

@@ -1,4 +1,4 @@
-"""`quorker dashboard`: web pages that show and change jobs, until a signal stops it."""
+"""`quorker dashboard` serves web pages that show and change jobs, until a signal stops it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LISTEN: Final = "127.0.0.1:7790"
 ServePages: TypeAlias = Callable[
     [OpensClients, Connection, trio.Event, Callable[[str], None]], Awaitable[None]
 ]
-"""See `quorker.dashboard.serving.serve`."""
+"""The type of `quorker.dashboard.serving.serve`, which runs the dashboard's web server."""
 
 dashboard_program = client_program("dashboard")
 

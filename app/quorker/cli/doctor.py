@@ -1,4 +1,4 @@
-"""`quorker doctor`: looks for what will cause trouble, and says what to do."""
+"""`quorker doctor` checks for problems, and says how to fix them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`quorker worker --exit-when-empty`: finds out when a worker has nothing left to do."""
+"""Detects when a worker has nothing left to do, for `quorker worker --exit-when-empty`."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ member_program = client_program("member", "List, add and remove members of the c
 
 
 async def seen_by_leader(client: ClientOptions) -> Status:
-    """What the leader knows of the others; if it does not answer, what the asked member knows."""
+    """Return the leader's status, or that of the connected member if the leader does not answer."""
     async with client.connect() as connection:
         found = await connection.status()
     return await leaders_view(client, found)
@@ -139,7 +139,8 @@ async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0
 
 
 async def _row_of(connection: Connection, node: int, wait: float) -> MemberRow | None:
-    """The member, once it votes or after `wait` seconds; None if it is no member any more."""
+    """Return the row of a member once it votes or after `wait` seconds, or None if it is no longer
+    a member."""
     until = trio.current_time() + wait
     while True:
         row = next((each for each in member_rows(await connection.status()) if each.id == node), None)

@@ -1,4 +1,4 @@
-"""`quorker node MODULE:app`: a member of the cluster until a signal stops it."""
+"""`quorker node MODULE:app` runs a member of the cluster until a signal stops it."""
 
 from __future__ import annotations
 
@@ -207,7 +207,8 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
 
 
 def dashboard_of(options: NodeOptions) -> ServePages | None:
-    """Raises `InvalidInput` or `ConfigurationError`."""
+    """Return the function that serves the dashboard, or None if the options do not request it.
+    Raises `InvalidInput` or `ConfigurationError`."""
     if options.dashboard is None:
         return None
     token_file, prefix = options.dashboard_token_file, options.dashboard_path_prefix

@@ -57,8 +57,8 @@ ConfigFile: TypeAlias = Annotated[
 
 # Of members and workers
 VARIABLE_IS_KNOWN: Final = Parameter(env_var=())
-"""For shared options of commands that read all options from the environment: without it, the help
-names the variable twice."""
+"""Shared options need this in commands that read all options from the environment. Without it, the
+help names the variable twice."""
 ClusterNameOption: TypeAlias = Annotated[str | None, option("Name of the cluster. Default: the app's name.")]
 QueuesOption: TypeAlias = Annotated[
     tuple[str, ...],

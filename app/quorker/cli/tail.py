@@ -1,4 +1,4 @@
-"""`quorker tail`: changes of jobs as they happen."""
+"""`quorker tail` prints changes of jobs as they happen."""
 
 from __future__ import annotations
 

@@ -65,8 +65,8 @@ def _split_keywords(texts: Sequence[str]) -> dict[str, str]:
 
 
 def _annotation_of(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
-    """Each annotation is resolved alone, because another may name a type that only type checkers
-    import."""
+    """Return the resolved annotation of one parameter. Each is resolved alone, because another may
+    name a type that only type checkers import."""
     if parameter.annotation is parameter.empty:
         return Any
     holder = SimpleNamespace(__annotations__={"value": parameter.annotation})

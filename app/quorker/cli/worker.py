@@ -1,4 +1,4 @@
-"""`quorker worker MODULE:app`: runs jobs for a cluster of other processes."""
+"""`quorker worker MODULE:app` runs jobs for a cluster of other processes."""
 
 from __future__ import annotations
 

@@ -96,7 +96,8 @@ def _fingerprint(value: object) -> str:
 
 
 class Version:
-    """The version of this process, and its place among the versions that the cluster has seen."""
+    """The version of this process, and its position among the versions that the cluster has
+    seen."""
 
     def __init__(self, app: AppHost, connection: Connection) -> None:
         self._connection = connection

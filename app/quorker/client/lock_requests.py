@@ -219,7 +219,8 @@ def why_lost(connection: Connection, held: Held) -> str:
 
 
 def why_over(held: Held) -> str:
-    """Like `why_lost`, for a lock with a time to live. It needs no connection."""
+    """Return why a lock with a time to live is lost, or "" if it is still held. This needs no
+    connection."""
     return OVER if monotonic_ms() >= held.until_ms else ""
 
 

@@ -69,7 +69,8 @@ def _prints(handler: logging.Handler, record: logging.LogRecord) -> bool:
 
 
 def _print_log_lines_once() -> None:
-    """With DEBUG, Django's default handler prints the lines that the root logger prints too."""
+    """Prevent duplicate log lines: with DEBUG, Django's default handler prints the lines that the
+    root logger prints too."""
     for handler in logging.getLogger("django").handlers:
         is_for_debug = any(isinstance(each, RequireDebugTrue) for each in handler.filters)
         if is_for_debug and type(handler) is logging.StreamHandler:

@@ -1,1 +1,2 @@
-"""`quorker demo`: a real cluster loses its leaders, then all members, and no acknowledged job."""
+"""`quorker demo` kills the leaders of a real cluster, then all members, and shows that no
+acknowledged job is lost."""

@@ -117,7 +117,7 @@ class Workload:
             await self._changed.wait()
 
     async def run_client(self, addresses: Sequence[str]) -> None:
-        """One client with an app and a connection of its own, until no job is left."""
+        """Run one client with an app and a connection of its own, until no job is left."""
         app = register_tasks(App("demo"))
         async with app.connect(*addresses), trio.open_nursery() as nursery:
             for _ in range(CALLS_PER_CLIENT):

@@ -1,4 +1,4 @@
-"""`quorker dev`: members that restart when the code changes.
+"""`quorker dev` runs members that restart when the code changes.
 
 They restart one after the other, so three members never stop serving, and only when the new code
 can be imported. `watchfiles` reports changes if it is installed; otherwise files are checked twice

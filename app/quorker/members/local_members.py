@@ -122,7 +122,7 @@ class MemberProcess:
 
 
 class LocalMembers:
-    """`count` members that run `app` (MODULE:app), with data and logs in `directory`.
+    """Runs `count` member processes for `app` (MODULE:app), with data and logs in `directory`.
 
     `options` are added to the command line of each. `addresses`: where they listen, by default free
     ones.

@@ -119,7 +119,7 @@ def _has_django_loaded_before(modules: list[str]) -> bool:
     """Return whether Django had its settings before the import of the App's module began.
 
     If so, the module may import models. If not, the module may have to prepare Django first. A
-    module keeps its place in `sys.modules` while it is being imported, so that dict shows the
+    module keeps its position in `sys.modules` while it is being imported, so that dict shows the
     order.
     """
     order, settings = list(sys.modules), django_settings_module()

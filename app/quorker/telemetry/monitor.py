@@ -108,8 +108,8 @@ class Monitor:
         return Page("ok\n")
 
     def _readyz(self) -> Page:
-        """A member that refuses new jobs stays ready, because workers and operators must reach it
-        to finish or delete jobs."""
+        """Answer the readiness probe. A member that refuses new jobs stays ready, because workers
+        and operators must reach it to finish or delete jobs."""
         if why := self._why_not_ready():
             return Page(f"not ready: {why}\n", 503)
         return Page("".join(f"degraded: {finding}\n" for finding in self._errors()) or "ok\n")

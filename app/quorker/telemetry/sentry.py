@@ -51,7 +51,8 @@ def _job_scope(sdk: Any, grant: JobGrant) -> Generator[None]:
 
 
 def _clean_event(has_hidden_arguments: bool, event: dict[str, Any], hint: object) -> dict[str, Any]:
-    """A hidden argument can be in any local variable, in any form, so none of them is sent."""
+    """Remove sensitive data from a Sentry event. If the task has hidden arguments, no local
+    variable is sent, since any of them could hold one."""
     event.pop("request", None)  # The worker may have been started during a web request.
     for part in ("exception", "threads") if has_hidden_arguments else ():
         for value in event.get(part, {}).get("values", ()):

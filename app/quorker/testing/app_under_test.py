@@ -1,4 +1,4 @@
-"""`app.testing()`: an app with an in-memory job store and a manual clock."""
+"""Implements `app.testing()`, which gives an app an in-memory job store and a manual clock."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class Draining:
         self._patient_lt = memory.lt + DAY_MS
 
     async def run(self, app: AppHost) -> int:
-        """Returns the number of attempts. Raises `TestingStopped`."""
+        """Run the app's jobs and return the number of attempts. Raises `TestingStopped`."""
         if self._clock is not None:
             enter_internal_loop()
         async with open_stepped_loop() as loop:

@@ -84,7 +84,8 @@ class MemoryGateway:
         return self._answer(request)
 
     async def request_among_jobs(self, request: Request) -> Any:
-        """Like `request` in a trio task beside others, which may wait for each other."""
+        """Make a request from a job that runs as a trio task beside other jobs, which may wait for
+        each other."""
         return await self._answer_among_jobs(as_received(request))
 
     async def _answer_among_jobs(self, request: Request) -> Any:

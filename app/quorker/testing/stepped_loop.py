@@ -28,7 +28,8 @@ from quorker.client.gateway import sync_code
 from quorker.worker.loops import AsyncioLoop, Start
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
-"""It is set in asyncio jobs, and in the threads to which they hand work."""
+"""This variable holds the stepped event loop in asyncio jobs, and in the threads to which they hand
+work."""
 
 
 @contextmanager
@@ -177,7 +178,8 @@ def _waits_inside(task: asyncio.Task[Any]) -> bool:
 
 @asynccontextmanager
 async def open_stepped_loop() -> AsyncGenerator[SteppedLoop]:
-    """The loop runs until the block has ended, so that cancelled tasks can clean up."""
+    """Yield an asyncio loop that runs until the block has ended, so that cancelled tasks can clean
+    up."""
     async with trio.open_nursery() as nursery:
         loop, driving = SteppedLoop(nursery), trio.CancelScope(shield=True)
 

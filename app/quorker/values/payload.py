@@ -1,5 +1,5 @@
-"""Arguments and results as msgpack bytes. Errors name the place inside the value. Decoding never
-runs code."""
+"""Encodes arguments and results as msgpack. Errors name the location inside the value. Decoding
+never runs code."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ _ADVICE: Final = {
 
 
 def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_max: int) -> bytes:
-    """Return the bytes of a call. Raises `BadPayload` with the unsupported value, its place, and
+    """Return the bytes of a call. Raises `BadPayload` with the unsupported value, its position, and
     what to pass instead."""
     if _SCALARS.issuperset(map(type, (*args, *kwargs, *kwargs.values()) if kwargs else args)):
         # Without nesting and floats, everything that can be packed can be unpacked.

@@ -22,7 +22,7 @@ TEXT_CHARS_MAX: Final = 4_000
 
 
 def outline(error: BaseException) -> list[Any]:
-    """Return the exception as plain data, from which `stand_in` builds a similar exception."""
+    """Return the exception as primitive data, from which `stand_in` builds a similar exception."""
     seen: set[int] = set()
 
     def outline_of(each: BaseException | None) -> list[Any] | None:

@@ -1,8 +1,8 @@
 """Objects as arguments and results: dataclasses, attrs and pydantic models, named tuples,
 datetimes, UUIDs, enums.
 
-They are stored as plain data, which every program can read. The annotations of a task tell how to
-convert them back.
+They are stored as primitive data, which every program can read. The annotations of a task tell how
+to convert them back.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ _FUNCTIONS_MAX: Final = 4096
 
 
 class _Tuples(NamedTuple):
-    """An annotation with tuples but otherwise plain data."""
+    """An annotation with tuples but otherwise primitive data."""
 
     hint: Any
 
 
 class _Types(NamedTuple):
-    """The parameter and return types that are not plain data; positional arguments by index."""
+    """The parameter and return types that are not primitive data; positional arguments by index."""
 
     positions: tuple[Any, ...]
     rest: Any  # of *args
@@ -60,13 +60,13 @@ _NO_OBJECTS: Final = _Types((), None, {}, None, None)
 
 
 def takes_objects(function: Function) -> bool:
-    """Return whether an annotation names more than plain data."""
+    """Return whether an annotation names more than primitive data."""
     types = _types_of(function)
     return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
 
 
 def primitive_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
-    """Return the arguments with objects as plain data. Raises `BadPayload`."""
+    """Return the arguments with objects as primitive data. Raises `BadPayload`."""
     return _converted(_types_of(function), args, kwargs, _to_primitive)
 
 
@@ -138,7 +138,7 @@ def _may_be_stored(kind: type[Any]) -> bool:
 
 
 def primitive_result(function: Function, value: Any) -> Any:
-    """Return the result as plain data, if the annotation names an object. Raises
+    """Return the result as primitive data, if the annotation names an object. Raises
     `ConfigurationError` for a coroutine."""
     require_no_coroutine(value)
     wanted = _types_of(function).result
@@ -182,7 +182,7 @@ def _types_of(function: Function) -> _Types:
 
 
 def _wanted(hint: Any) -> Any:
-    """Return the annotation if it names objects; None for plain data."""
+    """Return the annotation if it names objects; None for primitive data."""
     leaves = list(_leaves(hint))
     if any(map(is_object, leaves)):
         return hint
@@ -199,7 +199,7 @@ def _leaves(hint: Any) -> Generator[Any]:
 
 
 def is_object(leaf: Any) -> bool:
-    """Return whether this is a class whose values are converted to plain data and back."""
+    """Return whether this is a class whose values are converted to primitive data and back."""
     if not inspect.isclass(leaf):
         return False
     values = (*_VALUES, *[getattr(sys.modules.get(module), name, ()) for module, name in _IMPORTED_VALUES])
@@ -232,7 +232,7 @@ def _to_type(value: Any, wanted: Any, where: str) -> Any:
 
 
 def is_convertible(value: Any, wanted: Any) -> bool:
-    """Return whether plain data can be made an object of this type."""
+    """Return whether primitive data can be made an object of this type."""
     try:
         return _to_type(value, wanted, "the value") is not None
     except BadPayload:
@@ -266,7 +266,7 @@ def _to_one_of(value: Any, wanted: Any, where: str, refusal: TypeError) -> Any:
 
 
 def _dumped(value: Any) -> Any:
-    """Return the plain data of a pydantic model; msgspec converts all other objects."""
+    """Return the primitive data of a pydantic model; msgspec converts all other objects."""
     if hasattr(value, "model_dump"):
         return value.model_dump(by_alias=True, round_trip=True)
     raise TypeError(f"{type(value).__name__} is no dataclass, attrs or pydantic object")
@@ -284,7 +284,7 @@ def _name(wanted: Any) -> str:
 
 def _msgspec(where: str, wanted: Any) -> Any:
     try:
-        import msgspec  # late: apps that pass only plain data need not install it
+        import msgspec  # late: apps that pass only primitive data need not install it
     except ImportError:
         raise ConfigurationError(
             f"{where} is a {_name(wanted)}: objects need `pip install 'quorker[typed]'`"

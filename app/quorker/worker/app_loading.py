@@ -32,7 +32,7 @@ logger = logging.getLogger("quorker.worker")
 
 
 class AppSetup(NamedTuple):
-    """What a worker process does to load the app. All fields are plain data, for the pipe."""
+    """What a worker process does to load the app. All fields are primitive data, for the pipe."""
 
     identity: Sequence[Any]  # an `AppIdentity`
     modules: Sequence[Sequence[str]]  # the name and the file of each `ModuleLocation`

@@ -79,7 +79,8 @@ CHUNK: Final = 1
 FOOTER: Final = 2
 
 ReadAt: TypeAlias = Callable[[int, int], bytes]
-"""`read(size, offset)`: fewer bytes at the end of the file."""
+"""A function `read(size, offset)` that returns bytes of a file, and fewer than `size` at its
+end."""
 
 
 def snapshot_name(meta: SnapshotMeta) -> str:

@@ -181,14 +181,14 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     expired = takewhile(lambda expiry: expiry[0] <= tables.lt, tables.index.expiring())
     for expires_lt, _, job_id in [*islice(expired, limit)]:
         if spent >= limit or job_id in tables.unresolved:
-            break  # continuations of an end that is not dealt with are released first
+            break  # continuations of an end that is not yet handled are released first
         job = tables.jobs[job_id]
         if job.expires_lt != expires_lt:
             continue  # it was a continuation of one before it
         if job_id in children:
             spent += delete_waiting(tables, job_id, limit - spent)
             if job_id in children:
-                break  # the next piece continues with them
+                break  # the next batch continues with them
             job = tables.jobs[job_id]
         spent += 1
         orphans += evict(tables, job)
@@ -207,7 +207,7 @@ def evict_batches(tables: Tables, limit: int) -> int:
             break
         spent += 1 + delete_waiting(tables, reference, limit - spent)
         if reference in tables.index.children:
-            break  # the next piece continues with them
+            break  # the next batch continues with them
         tables.batches.remove(batch)
         evicted += 1
     return evicted

@@ -2,8 +2,8 @@
 
     magic 8 B | block: origin | block: chunk of the store ... | footer
 
-Blocks are those of a snapshot file, so damage is found with its place. A file without its footer is
-refused, so a backup that was cut off is never mistaken for a complete one.
+Blocks are those of a snapshot file, so damage is found with its position. A file without its footer
+is refused, so a backup that was cut off is never mistaken for a complete one.
 
 A backup of a single member (`--stale`) has format 2. Before its footer it has an empty block, and
 then the log tail: the entries that the member has in its log but has not applied. A member without

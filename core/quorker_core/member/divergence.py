@@ -103,7 +103,8 @@ class DivergenceDetector:
 
 
 def _judge(index: int, own: bytes, claims: dict[NodeId, bytes], voters: JointVoters) -> Diverged | None:
-    """A member that differs from a majority stops. If no majority is possible, all stop."""
+    """Compare the digests of the members, and return the divergence if this member must stop. A
+    member that differs from a majority stops. If no majority is possible, all stop."""
     for digest in dict.fromkeys(claims.values()):
         if _has_majority([node for node, claimed in claims.items() if claimed == digest], voters):
             return None if digest == own else Diverged(index, own, digest)

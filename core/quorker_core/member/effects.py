@@ -53,7 +53,7 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class SaveSnapshot:
-    """Write this view to disk under `meta`, in pieces, then call `snapshot_saved(meta)`."""
+    """Write this view to disk under `meta`, in chunks, then call `snapshot_saved(meta)`."""
 
     meta: SnapshotMeta
     view: SnapshotView

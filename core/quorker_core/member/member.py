@@ -74,7 +74,7 @@ class RefuseForwarded:
 
 @record
 class WaitOver:
-    """Call `wait.done`."""
+    """This effect ends a client's wait: the driver must call `wait.done`."""
 
     wait: Wait
 
@@ -311,7 +311,8 @@ class Member(Generic[ClientT]):
         return replies
 
     def _reply_to_openings(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
-        """A session belongs to the client that opened it, unless that was refused."""
+        """Send the replies to requests that open sessions. Each new session belongs to the client
+        that opened it."""
         for _, nonce, reply in replies:
             client = self._by_nonce.pop(nonce, None)
             if client is not None:

@@ -34,13 +34,15 @@ class Freshness:
     _last_requested_ms: int | None = None
 
     def on_asked(self, context: int, now_ms: int) -> None:
-        """A read was requested from Raft. Forgets the oldest of too many unconfirmed ones."""
+        """Record that a read was requested from Raft. If too many are unconfirmed, forget the
+        oldest."""
         if len(self._asked) >= UNDER_WAY_MAX:
             del self._asked[next(iter(self._asked))]
         self._asked[context] = self._last_requested_ms = now_ms
 
     def on_confirmed(self, context: int, index: int, reached: int) -> None:
-        """`index` covers everything acknowledged before the request; the state is at `reached`."""
+        """Handle Raft's confirmation of a read. The log up to `index` has everything that was
+        acknowledged before the request, and the store has applied the log up to `reached`."""
         requested_ms = self._asked.pop(context, None)
         if requested_ms is None or (self._proven_ms is not None and requested_ms <= self._proven_ms):
             return

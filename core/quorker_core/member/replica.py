@@ -88,8 +88,9 @@ class Replica:
     loading: SnapshotMeta | None = None
     saving: SnapshotMeta | None = None
     connected_through: dict[int, NodeId] = field(default_factory=dict[int, NodeId])
-    """At the leader, by session: the member that passed on its last commands in this term."""
-    has_space: bool = True  # whether this node's disk has room for new work
+    """The leader records here which member forwarded the last commands of each session in this
+    term."""
+    has_space: bool = True  # whether this node's disk has space for new work
     level: int = FIRST_LEVEL  # what the log or a snapshot here needs: the store's level or higher
     job_counts: JobCounts = field(default_factory=JobCounts)
     leader_changes: int = 0  # that this member has seen
@@ -263,7 +264,8 @@ class Replica:
         self.snapshots.log_bytes_min = log_bytes
 
     def snapshot_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:
-        """The store of snapshot `meta` is ready. Ignored if a newer one was installed meanwhile."""
+        """Adopt the store that was loaded from snapshot `meta`, unless a newer one was installed
+        meanwhile."""
         if meta != self.loading:
             return
         self.store, self.loading = store, None
@@ -451,7 +453,7 @@ class Replica:
             self._refuse(group, reason)
         if context == self._maintenance_context:
             self._maintenance_context = 0
-            self._maintenance_at_ms = self.now_ms + 1  # or new groups would take the next room first
+            self._maintenance_at_ms = self.now_ms + 1  # or new groups would take the freed capacity first
 
     def _on_role(self, effect: RoleChanged) -> None:
         self._effects.append(effect)

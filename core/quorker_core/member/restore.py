@@ -51,7 +51,7 @@ _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 
 class Position(NamedTuple):
-    """A place in the log. A later position makes larger ids and tokens."""
+    """A position in the log. Ids and tokens that are created at a later position are larger."""
 
     epoch: int
     log_index: int

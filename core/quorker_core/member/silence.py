@@ -15,7 +15,8 @@ STEP_MS_MAX: Final = 250  # a pause of this process does not count against the o
 
 
 class Silence:
-    """`by_peer` has the milliseconds without a message. Set a peer to 0 when a message arrives."""
+    """Tracks how long each peer has been silent. `by_peer` has the milliseconds since its last
+    message; set a peer to 0 when a message arrives."""
 
     def __init__(self, raft: Raft) -> None:
         self.by_peer: dict[NodeId, int] = {}

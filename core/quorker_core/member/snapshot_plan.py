@@ -16,7 +16,7 @@ from quorker_core.raft.roles import Leader
 SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
 FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
 MARKS_KEPT: Final = 4  # in `keep_bytes` of log
-MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is away
+MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is down
 
 
 class ReplicaState(Protocol):

@@ -66,7 +66,8 @@ class Upgrade:
             self.check_at_ms = 0
 
     def check(self) -> None:
-        """At the leader: raise the level when it is time. Sets `check_at_ms`."""
+        """Raise the level of the cluster if this member leads and the upgrade is due. Sets
+        `check_at_ms` to the time of the next check."""
         replica, now = self._replica, self._replica.now_ms
         if not self.is_pending:
             self.check_at_ms = NEVER

@@ -139,7 +139,8 @@ class Raft(RaftState):
     # What the disk and the state machine report
 
     def persisted(self, seq: int) -> None:
-        """Every Persist up to `seq` is durable, and its `then` was performed."""
+        """Report that every `Persist` up to `seq` is durable, and that its `then` effects were
+        performed."""
         if self.is_silent:
             return
         if seq > self.lane.seq:
@@ -156,7 +157,8 @@ class Raft(RaftState):
             self.disk_stalled = False
 
     def persist_failed(self, seq: int, why: str) -> None:
-        """A write failed: the disk is in doubt. This member never leads, votes or answers again."""
+        """Report that a write failed. The disk can no longer be trusted, so this member never
+        leads, votes or answers again."""
         if not self.disk_failure:
             election.abdicate(self)
             self.become_follower(self.term, NOBODY)
@@ -170,7 +172,8 @@ class Raft(RaftState):
             election.abdicate(self)
 
     def applied(self, index: int) -> None:
-        """Everything up to `index` is applied: configuration changes up to there take effect."""
+        """Report that everything up to `index` is applied: configuration changes up to there take
+        effect."""
         if self.is_silent:
             return
         if not self.applied_index <= index <= self.applying_index:
@@ -189,7 +192,7 @@ class Raft(RaftState):
             self.applying_paused = self.applying_bytes >= limit
 
     def snapshot_made(self, meta: SnapshotMeta, keep_from: int) -> None:
-        """A snapshot is durable: drop log entries before `keep_from` that it covers."""
+        """Report that a snapshot is durable: drop log entries before `keep_from` that it covers."""
         if not self.is_silent:
             snapshots.made(self, meta, keep_from)
 
@@ -213,12 +216,12 @@ class Raft(RaftState):
         return SnapshotMeta(self.applied_index, term, self.conf_state)
 
     def peer_unreachable(self, peer: NodeId) -> None:
-        """A message to `peer` was probably lost."""
+        """Report that a message to `peer` was probably lost."""
         if isinstance(self.acting_as, Leader):
             replication.on_unreachable(self, peer)
 
     def snapshot_status(self, peer: NodeId, ok: bool) -> None:
-        """The snapshot offered to `peer` has arrived there, or will not."""
+        """Report whether the snapshot that was offered to `peer` has arrived there."""
         snapshots.on_status(self, peer, ok)
 
     # What is to be done

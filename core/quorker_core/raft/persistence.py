@@ -67,7 +67,8 @@ class PersistenceLane:
         self.snapshot: SnapshotMeta | None = None
 
     def cut(self, index: int) -> None:
-        """The log was truncated: entries >= `index` do not count, neither on disk nor in flight."""
+        """Record that the log was truncated: entries >= `index` do not count, neither on disk nor
+        in flight."""
         if index < self.next_unwritten:
             self.cut_from = min(self.cut_from or index, index)
             self.next_unwritten = index
@@ -77,7 +78,8 @@ class PersistenceLane:
         self.held = [send for send in self.held if not _speaks_for(send, index)]
 
     def replace(self, snapshot: SnapshotMeta, kept_to: int, last_index: int) -> None:
-        """`snapshot` replaces a log, committed up to `kept_to`, that ended at `last_index`."""
+        """Record that `snapshot` replaces a log that was committed up to `kept_to` and ended at
+        `last_index`."""
         if last_index > kept_to:
             self.cut(kept_to + 1)
         self.snapshot = snapshot

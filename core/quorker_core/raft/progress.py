@@ -153,11 +153,12 @@ class Progress:
         self.sent_commit = min(self.sent_commit, base)
 
     def become_replicate(self) -> None:
-        """The logs match: pipeline from match_index on."""
+        """Start to pipeline appends after `match_index`, now that the follower's log is known to
+        match."""
         self._enter(REPLICATE, self.match_index + 1)
 
     def become_snapshot(self, snapshot_index: int) -> None:
-        """A snapshot that ends at `snapshot_index` is on its way."""
+        """Record that a snapshot that ends at `snapshot_index` is on its way."""
         self._enter(SNAPSHOT, snapshot_index + 1)
         self.pending_snapshot = self.sent_commit = snapshot_index
 
@@ -169,7 +170,8 @@ class Progress:
         self.inflight.clear()
 
     def sent_entries(self, count: int, size: int) -> None:
-        """An append with `count` entries of `size` bytes, starting at next_index, was sent."""
+        """Record that an append with `count` entries of `size` bytes, starting at next_index, was
+        sent."""
         if self.state is REPLICATE:
             if count:
                 self.next_index += count

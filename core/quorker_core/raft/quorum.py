@@ -13,7 +13,7 @@ UNBOUNDED: Final = (1 << 63) - 1  # what an empty half has committed: the other 
 
 
 class VoteResult(Enum):
-    """How an election stands."""
+    """Says whether an election is won, lost or still undecided."""
 
     WON = "won"
     LOST = "lost"

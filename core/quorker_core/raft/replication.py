@@ -160,7 +160,8 @@ def announce_commit(raft: RaftState, leader: Leader, peer: NodeId) -> None:
 
 
 def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) -> None:
-    """A follower answered an append or a heartbeat. Answers of its former sessions do not count."""
+    """Handle a follower's response to an append or a heartbeat. Responses from its former sessions
+    are ignored."""
     leader = raft.acting_as
     known = raft.progress.get(message.sender)
     if not isinstance(leader, Leader) or known is None or known.session != message.session:
@@ -186,7 +187,8 @@ def _on_alive(raft: RaftState, leader: Leader, known: Progress, message: Heartbe
 
 
 def _on_rejected(raft: RaftState, leader: Leader, known: Progress, message: AppendResponse) -> None:
-    """The logs differ at this index. Skip what cannot match, a term at a time (§5.3).
+    """Handle an append that was rejected because the logs differ. Skip the entries that cannot
+    match, a term at a time (§5.3).
 
     Only the first rejection of a flight counts. If each reordered one started a probe, and each
     probe a flight, traffic would multiply.
@@ -229,7 +231,7 @@ def _advance_state(raft: RaftState, known: Progress, index: int) -> None:
 
 
 def on_unreachable(raft: RaftState, peer: NodeId) -> None:
-    """A send to `peer` failed: appends in flight are probably lost."""
+    """Record that a send to `peer` failed: appends in flight are probably lost."""
     known = raft.progress.get(peer)
     if known is not None and known.state is REPLICATE:
         known.become_probe()
@@ -300,7 +302,8 @@ def _respond(
 
 
 def on_heartbeat(raft: RaftState, message: Heartbeat) -> None:
-    """The leader names only entries that we acknowledged: if one is missing, our disk lost it."""
+    """Handle a heartbeat of the leader. It names only entries that we acknowledged, so if one is
+    missing, our disk lost it."""
     commit_index = message.commit_index
     if commit_index > raft.log.last_index and raft.rejoining is None:
         rejoin.on_disk_went_back(raft, commit_index)

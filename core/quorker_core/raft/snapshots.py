@@ -43,7 +43,8 @@ def on_status(raft: RaftState, peer: NodeId, ok: bool) -> None:
 
 
 def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
-    """The bytes have arrived. Respond with the end of our log, once that is durable."""
+    """Handle a snapshot whose bytes have arrived. Respond with the end of our log, once that is
+    durable."""
     if message.snapshot.term > message.term:
         return
     index = raft.log.last_index if _restore(raft, message.snapshot) else raft.commit_index

@@ -175,7 +175,7 @@ class RaftState:
         self.lane.held.append(Send(message.to, message))
 
     def fatal(self, invariant: str, detail: str) -> None:
-        """An invariant of our own is broken: report it once and stop."""
+        """Report once that an invariant of this member is broken, and stop."""
         if not self.broken:
             self.broken = invariant
             self.is_silent = True
@@ -253,7 +253,7 @@ class RaftState:
         return leader
 
     def follow(self, follower: Follower, leader: NodeId) -> None:
-        """A follower learns the leader of its term, or forgets it."""
+        """Set or clear the leader that a follower knows for its term."""
         if follower.leader != leader:
             follower.leader = leader
             self.effects.append(LeaderChanged(leader, self.term))

@@ -18,7 +18,7 @@ from zlib import crc32
 from quorker_core.errors import InvalidInput, ProtocolError
 
 Frame: TypeAlias = tuple[int, memoryview]
-"""(kind, payload), as received."""
+"""A received frame, as (kind, payload)."""
 
 Outgoing: TypeAlias = tuple[int, bytes]
 """(kind, payload), to be sent."""

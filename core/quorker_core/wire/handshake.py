@@ -178,7 +178,7 @@ class Established:
 
 
 Secret: TypeAlias = bytes | str
-"""As users give it: text, or the bytes of a file."""
+"""A cluster secret as users give it: text, or the bytes of a file."""
 
 Admit: TypeAlias = Callable[[Hello], Refusal | None]
 """Checks an authenticated HELLO: None admits it."""
@@ -272,7 +272,8 @@ class Dialler(_Side):
         tags: bool = True,
         admit: Callable[[PeerIdentity], Refusal | None] | None = None,
     ) -> None:
-        """`tags`: frames carry tags (not needed inside TLS). `admit` checks the other side.
+        """Prepare the dialling side of a handshake. With `tags`, frames carry authentication tags,
+        which are not needed inside TLS. `admit` checks the other side.
 
         Only the first `SECRETS_MAX` secrets are offered. The accepting side may know more.
         """
@@ -355,7 +356,9 @@ class Acceptor(_Side):
         tags: bool = True,
         cluster: str = "",
     ) -> None:
-        """`nonce`: 32 fresh random bytes. `admit` runs after the proof. `cluster`: its name."""
+        """Prepare the accepting side of a handshake for the cluster named `cluster`. `nonce` must
+        be 32 fresh random bytes. `admit` checks the other side after it has proved that it knows
+        the secret."""
         super().__init__(secrets, tags)
         self._party = party
         self._nonce = _exactly(nonce, NONCE_BYTES)

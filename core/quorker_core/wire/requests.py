@@ -247,7 +247,8 @@ class Listen:
 
 @record
 class Broadcast:
-    """For the clients that listen now, at any member. It is not stored, and may get lost."""
+    """Sends a message to the clients that are listening at any member. It is not stored, and may
+    get lost."""
 
     request: int
     topic: str

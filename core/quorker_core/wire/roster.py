@@ -26,7 +26,8 @@ class Roster:
     def __init__(
         self, local: PeerIdentity, members: Iterable[NodeId] | None, on_alarm: Callable[[str], None] = _ignore
     ) -> None:
-        """`on_alarm(text)` reports each mistake that an operator has to correct."""
+        """Create the roster. It calls `on_alarm(text)` for each mistake that an operator has to
+        correct."""
         self.local = local
         self._members = None if members is None else sorted(members)
         self._removed: Collection[NodeId] = ()
@@ -58,7 +59,7 @@ class Roster:
         if is_ahead and hello.party.can_share_log(self.local):
             self.on_change(node, hello.address, hello.member_since)
             if self._members is not None and node not in self._members:
-                return None  # it joined while this node was away
+                return None  # it joined while this node was down
         return self.admit_member(hello.party)
 
     def admit_member(self, party: PeerIdentity) -> Refusal | None:
@@ -79,7 +80,8 @@ class Roster:
             self._on_alarm(f"node {node} was refused: {refusal.reason.value}: {refusal.detail}")
 
     def _report_replaced(self, party: PeerIdentity) -> None:
-        """A member that rejoins replaces its former process, which is refused from then on."""
+        """Report that a rejoining member has replaced its former process, which is refused from
+        then on."""
         seen = self._seen.get(party.node_id)
         if seen is None or not party.rejoins:
             return

@@ -35,7 +35,7 @@ def page() -> HTMLResponse:
 
 @web.post("/orders", status_code=201)
 def place_order(new: NewOrder) -> dict[str, int]:
-    """Stores the order and its job together. This works while the cluster is away."""
+    """Stores the order and its job together. This works while the cluster is down."""
     with Session(engine) as session, session.begin():
         order = Order(customer=new.customer, items=[Item(name=name) for name in new.items])
         session.add(order)

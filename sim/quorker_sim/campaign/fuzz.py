@@ -43,7 +43,7 @@ STATE_VERSION: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """`count` seeds of a profile, from `first`."""
+    """A unit of work for a fuzzing process: `count` seeds of a profile, starting at `first`."""
 
     profile: str
     first: int

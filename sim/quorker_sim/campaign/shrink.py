@@ -33,7 +33,8 @@ BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops")
 STRIDE: Final = 2  # bits: durations shrink by a factor of four
 SHIFTS: Final = (16, 8, 4, 2, 1)
-"""By how many bits a number is cut, the smallest result first."""
+"""To shrink a number, it is shifted right by each of these bit counts, the smallest result
+first."""
 FLAGS: Final = {"dead_in_calm": 0, "thorough": False, "steady": False}
 COUNTED: Final = ("clients", "colocated")
 """Job store knobs that are sizes."""

@@ -58,7 +58,7 @@ class FaultKind(StrEnum):
     BRIDGE = "bridge"  # two groups that both see the target; `amount` is one of them
     LINK = "link"  # one direction is cut, from the target to `peer`
     CLOG = "clog"  # all messages to and from the target are held until the end
-    RING = "ring"  # each node hears a majority, and no two the same one; drawn from `amount`
+    RING = "ring"  # each node hears from a majority, and no two the same one; drawn from `amount`
     FLAPPING = "flapping"  # isolated and back every `amount`; "leader": whichever node leads by then
     SWIZZLE = "swizzle"  # half of the nodes, clogged at random moments and unclogged in another order
     FILTER = "filter"  # one kind of message to and from the target is lost
@@ -96,7 +96,7 @@ class FaultKind(StrEnum):
     FILE_STALE = "file-stale"  # a durable sector is as it was before its last write
     FILE_MISDIRECTED = "file-misdirected"  # a durable sector was written to the place of another
     FILE_ERROR = "file-error"  # the next write fails
-    FILE_FULL = "file-full"  # the disk has room for `amount` more bytes
+    FILE_FULL = "file-full"  # the disk has space for `amount` more bytes
 
 
 class Target(StrEnum):
@@ -109,7 +109,7 @@ class Target(StrEnum):
 
 
 class Point(StrEnum):
-    """Places in a member's work at which it can be made to crash."""
+    """Names the steps of a member's work at which the simulator can crash it."""
 
     PERSIST_ISSUED = "persist-issued"  # a write was handed to the disk and is not durable
     DURABLE = "durable"  # it is durable, and no message that waited for it has left
@@ -312,12 +312,12 @@ class DiskKnobs:
 
 @dataclass(frozen=True, slots=True)
 class MachineKnobs:
-    """The replicated state machine."""
+    """The settings of the replicated state machine in a simulated run."""
 
     snapshot_every: int = within(0, 0, MANY)  # applied entries; 0: never
     keep_entries: int = within(0, 0, MANY)  # behind a snapshot
     apply_ns: int = within(0, 0, SECOND)
-    chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such pieces
+    chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such chunks
     keep_bytes: int = within(0, 0, MANY)  # of the log of a job store in memory; 0: all since the snapshot
 
 
@@ -348,7 +348,7 @@ class JobsKnobs:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One run."""
+    """Describes one simulated run completely, so that it can be repeated."""
 
     seed: int = within(0, 0, (1 << 63) - 1)  # decides all that is drawn; with several runs, of the first
     voters: int = 3

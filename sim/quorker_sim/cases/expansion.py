@@ -198,7 +198,7 @@ def _with_ops(case: Case, profile: Profile) -> Case:
 
 
 def _with_new_members(case: Case) -> Case:
-    """In some runs an operator adds spare nodes."""
+    """Return the case, for some seeds with an operator who adds spare nodes."""
     draw = Stream(case.seed, "new members")
     if not case.spares or not draw.chance(500_000):
         return case

@@ -80,7 +80,8 @@ def _draw_ops(draw: Stream, case: Case, kinds: Sequence[OpKind], count: int) -> 
 
 
 def _by_storage_api(case: Case) -> Case:
-    """In some runs clients use the storage API for a share of their operations."""
+    """Return the case, for some seeds with clients that use the storage API for a share of their
+    operations."""
     draw = Stream(case.seed, "asks, by contract")
     if not draw.chance(350_000):
         return case
@@ -95,7 +96,7 @@ def _by_storage_api(case: Case) -> Case:
 
 
 def _under_limits(case: Case) -> Case:
-    """In some runs a share of the jobs is limited."""
+    """Return the case, for some seeds with limits on a share of the jobs."""
     draw = Stream(case.seed, "asks, under limits")
     if not draw.chance(350_000):
         return case
@@ -175,8 +176,8 @@ def _strike(draw: Stream, case: Case, kind: FaultKind) -> Fault:
 
 
 def using_level_5(case: Case) -> Case:
-    """Some schedules get dates, and some enqueues ask whether their job existed. A cluster that is
-    still at an older level refuses both."""
+    """Return the case with features of level 5: some schedules get dates, and some enqueues ask
+    whether their job existed. A cluster at an older level refuses both."""
     if case.jobs is None or (case.jobs.supports < 5 and not case.changes_versions):
         return case
     draw = Stream(case.seed, "level 5")

@@ -51,7 +51,8 @@ def _draw_some(draw: Stream, case: Case, kinds: Sequence[FaultKind], count_max: 
 
 
 def with_network_faults(case: Case, faults_max: int) -> Case:
-    """In some runs links are narrow, carry real bytes or have further faults."""
+    """Return the case, for some seeds with links that have little bandwidth, carry real bytes or
+    have further faults."""
     draw, network = Stream(case.seed, "network, further"), case.network
     if draw.chance(100_000):
         width = draw.log_uniform(20_000, 20_000_000)
@@ -65,14 +66,16 @@ def with_network_faults(case: Case, faults_max: int) -> Case:
 
 
 def with_wrong_hosts(case: Case, faults_max: int) -> Case:
-    """In some runs wall clocks and clients' clocks are wrong, and members are slow."""
+    """Return the case, for some seeds with wrong wall clocks, wrong clocks of clients and slow
+    members."""
     draw = Stream(case.seed, "hosts, further")
     kinds = OF_HOSTS if case.jobs is None else OF_HOSTS + OF_CLIENTS
     return with_plan(case, _draw_some(draw, case, kinds, faults_max // 3)) if draw.chance(300_000) else case
 
 
 def with_operators(case: Case) -> Case:
-    """In some runs an operator asks any member for another leader."""
+    """Return the case, for some seeds with an operator who requests a leadership transfer at any
+    member."""
     draw, voters = Stream(case.seed, "operators"), case.voters
     if not draw.chance(150_000):
         return case
@@ -92,7 +95,7 @@ def with_operators(case: Case) -> Case:
 
 
 def with_restarts(case: Case) -> Case:
-    """In some runs an operator restarts all members of a job store in turn."""
+    """Return the case, for some seeds with a rolling restart of all members of a job store."""
     draw = Stream(case.seed, "restarts")
     if case.jobs is None or not draw.chance(250_000):
         return case
@@ -134,7 +137,8 @@ def _with_visitors(case: Case) -> Case:
 
 
 def _with_clocks_wrong_for_good(case: Case) -> Case:
-    """In some runs wall clocks are wrong by up to a year, until somebody corrects them."""
+    """Return the case, for some seeds with wall clocks that are wrong by up to a year until they
+    are corrected."""
     draw = Stream(case.seed, "clocks wrong for good")
     if not draw.chance(350_000):
         return case
@@ -162,7 +166,8 @@ def with_damage(case: Case, damage_max: int) -> Case:
 
 
 def on_files(case: Case, share_ppm: int, faults_max: int) -> Case:
-    """In a share of the runs disks are files, with faults and perhaps damage."""
+    """Return the case, for a share of the seeds with disks that store files, have faults and may be
+    damaged."""
     draw = Stream(case.seed, "files")
     if not draw.chance(share_ppm):
         return case

@@ -73,8 +73,8 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """`seeds`: number of runs, from the seed of `case` on. `sometimes`: what at least one must
-    reach."""
+    """A case with the results that its runs must have. It runs with `seeds` seeds, starting at that
+    of `case`. At least one run must reach each event in `sometimes`."""
 
     name: str
     case: Case

@@ -208,12 +208,13 @@ class ForgetfulFileSystem:
     # Faults
 
     def kill(self) -> None:
-        """The process dies; unsynced data stays."""
+        """Simulate the death of the process, which loses no unsynced data."""
         self._handles.clear()
         self.loses_at_sync = ""
 
     def power_cut(self, draw: Callable[[int], int]) -> None:
-        """The machine dies. `draw(count)` chooses among the versions of everything unsynced."""
+        """Simulate a power cut. `draw(count)` chooses which version of each unsynced item
+        survives."""
         files = self._files()
         self.restore(self._after_crash(files, [draw(radix) for radix in self._radices(files)]))
 

@@ -113,7 +113,7 @@ class DurableLog:
         self.level = image.level
 
     def lose_unsynced_commit(self) -> None:
-        """A crash may lose a commit index that was written without an fsync."""
+        """Forget a commit index that was written without an fsync, as a crash may."""
         state = self.hard_state
         self.hard_state = replace(state, commit_index=self.commit_synced)
 
@@ -239,7 +239,7 @@ class LogDisk:
         return survivors
 
     def stall(self) -> None:
-        """Nothing becomes durable until `resume`."""
+        """Stall the disk, so that nothing becomes durable until `resume`."""
         self.stalled = True
 
     def resume(self) -> None:
@@ -254,7 +254,7 @@ class LogDisk:
         self.resume()
 
     def scan(self) -> None:
-        """The run is over: checks what is on the disk."""
+        """Check the contents of the disk at the end of the run."""
 
     def _draw(self) -> int:
         self._draws += 1

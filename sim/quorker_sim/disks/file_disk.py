@@ -248,8 +248,8 @@ class FileDisk(LogDisk):
         self.fs.capacity = UNLIMITED
 
     def scan(self) -> None:
-        """At the end of the run, everything acknowledged is readable, or damaged files are
-        unchanged."""
+        """Check at the end of the run that everything acknowledged is readable, or that damaged
+        files are unchanged."""
         self.heal()
         if self.open():
             self.crash()
@@ -341,8 +341,8 @@ class FileDisk(LogDisk):
         )
 
     def _refuse(self, why: str, before: Image) -> None:
-        """An operator reads the error, and tells the member at its next start to distrust the
-        disk."""
+        """Handle a disk that cannot be opened. A simulated operator reads the error, and makes the
+        member distrust the disk at its next start."""
         self.fs.kill()
         self.trouble.calls_left = None
         if not self.damaged:

@@ -53,7 +53,7 @@ def run(what: str | Path | Scenario | Case, seed: int | None = None) -> Run:
 
 
 class Run:
-    """A finished run."""
+    """Holds a finished simulation for inspection."""
 
     def __init__(self, scenario: Scenario, report: Report) -> None:
         self.scenario = scenario
@@ -85,7 +85,7 @@ class Run:
         return replay_line(self.case)
 
     def check(self) -> Run:
-        """Raises what is wrong with the run, with the command that repeats it. Otherwise returns
+        """Return this run if it passed. Otherwise raise its error, with the command that repeats
         it."""
         wrong = judge(self.scenario, self.report)
         if not wrong:

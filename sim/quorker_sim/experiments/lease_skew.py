@@ -55,7 +55,8 @@ class LeaseTime(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Overlap:
-    """`overlap_ms`: the longest time that two running processes believed to hold the same job."""
+    """The result of one lease experiment. `overlap_ms` is the longest time for which two running
+    processes both believed that they held the same job."""
 
     lease_time: LeaseTime
     skew_ms: int
@@ -141,7 +142,8 @@ class MeasuredBeliefs(Beliefs):
         self._believed.setdefault(what, {})[token] = self._world.kernel.now
 
     def let_go(self, what: str, token: int) -> None:
-        """A holder overlaps with every later one until it stops believing."""
+        """Record that a holder has given up its lease. Until now it has overlapped with every later
+        holder."""
         held = self._believed.get(what, {})
         since = held.pop(token, None)
         if since is None:

@@ -136,7 +136,7 @@ class HostFaults(Faults):
         return node.resume
 
     def slow_node(self, node: Host, fault: Fault) -> End:
-        """Each event takes the process `amount` µs, and others wait."""
+        """Slow a node down, so that each event takes it `amount` µs while other events wait."""
         event_ns = max(1, fault.amount) * 1_000
         slot_ns = max(event_ns, MS)
 

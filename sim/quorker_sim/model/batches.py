@@ -72,7 +72,7 @@ def update_batch(state: ModelState, job: ModelJob, was: str) -> None:
 
 
 def record_evicted_member(state: ModelState, job: ModelJob) -> None:
-    """A job is evicted; its batch keeps how it ended."""
+    """Record in its batch how an evicted job has ended."""
     batch = state.batches.get(job.spec.batch_id)
     if batch is not None:
         batch.fates[job.id] = job.state if job.state in ENDED else "Deleted"

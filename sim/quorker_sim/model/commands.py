@@ -224,7 +224,7 @@ class ModelCommands:
         return (0, is_used if self.state.evicts else None)
 
     def _expire_sessions(self, command: c.ExpireSessions) -> Reply:
-        """A session that expires was silent for its whole time to live [T2]."""
+        """Expire sessions, each of which must have been silent for its whole time to live [T2]."""
         self.promise = "not before its time [T2]"
         sessions = [self.state.sessions.get(session_id) for session_id in command.session_ids]
         silent = [each for each in sessions if each is not None and each.expires <= self.state.lt]
@@ -233,7 +233,7 @@ class ModelCommands:
         return (0, len(silent))
 
     def _suspend(self, command: c.SuspendSessions) -> Reply:
-        """No job goes to a session whose connection is gone."""
+        """Suspend a session whose connection is gone, so that it gets no jobs."""
         sessions = [self.state.sessions.get(session_id) for session_id in command.session_ids]
         taking = [session for session in sessions if session is not None and session.slots]
         for session in taking:
@@ -336,7 +336,8 @@ class ModelCommands:
         return reply
 
     def _enqueue_unique(self, command: c.EnqueueUnique) -> Reply:
-        """From level 5 on, the reply also says which of the jobs were not created."""
+        """Enqueue jobs with unique keys. From level 5 on, the reply also says which of them were
+        not created."""
         actual, known = self.actual, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
         value: Any = actual[1]
         self.actual = actual if actual[0] else (0, value[0])
@@ -415,7 +416,8 @@ class ModelCommands:
     # ------------------------------------------------------------------ reports
 
     def _report(self, command: Any, act: Callable[[ModelJob], object]) -> Reply:
-        """Only the holder of a job can end it [T4], and only once [J7]."""
+        """Apply a worker's report about a job. Only the holder of a job can end it [T4], and only
+        once [J7]."""
         refusal = report_refusal(self.state, command.job_id, command.token)
         if refusal is None:
             return (0, act(self.state.jobs[command.job_id]))
@@ -478,7 +480,8 @@ class ModelCommands:
         return (0, self.recurring.pause(command.recurring_id, paused=command.paused, wt=self.state.wt))
 
     def _advance_recurring(self, command: c.AdvanceRecurring) -> Reply:
-        """The model says which slots fire; the store gives the ids."""
+        """Fire the due slots of recurring jobs. The model decides which slots fire, and takes the
+        job ids from the store."""
         if self._session:
             return (1, "leader_only", "")
         actual: Any = self.actual[1] if not self.actual[0] else ()
@@ -494,7 +497,7 @@ class ModelCommands:
         return lock is not None and not 0 < lock.expires <= self.state.lt
 
     def _acquire(self, command: c.AcquireLock) -> Reply:
-        """A lock has one holder [J10]."""
+        """Apply a request for a lock, which has at most one holder [J10]."""
         state = self.state
         expire_lock(state, command.resource)
         lock = state.locks.get(command.resource)
@@ -535,7 +538,7 @@ class ModelCommands:
         pass_on(self.state, command.resource)
         return (0, True)
 
-    # ------------------------------------------------------------------ upkeep and transactions
+    # ------------------------------------------------------------- maintenance and transactions
 
     def _expire_records(self, _: c.ExpireRecords) -> Reply:
         state = self.state

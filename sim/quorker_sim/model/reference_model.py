@@ -8,7 +8,7 @@ names, or else `witness [C1]`. Beyond single replies the model judges:
 * counters, retention and expiry are the same everywhere [J12, J18];
 * callbacks of a batch always come, once, after its members' ends [J20];
 * limits, rates and latest starts hold for each start [J21, J22, J23];
-* jobs make room for new ones only when nothing needs them any more [J24].
+* jobs are evicted for new ones only when nothing needs them any more [J24].
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class ReferenceModel(ModelCommands):
         self._remember(index)
 
     def on_raise(self, index: int, level: int) -> None:
-        """The rules of `level` hold from here on."""
+        """Switch to the rules of `level` from the entry at `index` on."""
         state = self.state
         state.index, state.level = index, max(state.level, level)
         if not state.follows_clock:

@@ -311,7 +311,7 @@ def busy_at_level_3(seed: int) -> Case:
 
 
 def working(seed: int) -> Case:
-    """Return a case in which clients write journals, change their slot allocation and pause each
+    """Return a case in which clients write job logs, change their slot allocation and pause each
     other."""
     case = busy(seed)
     kinds = (*[OpKind.JOURNAL] * 2, OpKind.DIVIDE, OpKind.PAUSE_SERVER, *[OpKind.ENQUEUE] * 2)

@@ -1,4 +1,4 @@
-"""Planted bugs of the job store: jobs, sessions, locks, batches, schedules, limits and journals."""
+"""Planted bugs of the job store: jobs, sessions, locks, batches, schedules, limits and job logs."""
 
 from __future__ import annotations
 
@@ -544,7 +544,7 @@ STARTS: Final = (
         instead(leases, "undo_start", always(None)), oracles=(*LATE, *MODEL), budget=100, case=cases.limited),
 )  # fmt: skip
 
-# ---------------------------------------------------------------------- journals and paused servers
+# ---------------------------------------------------------------------- job logs and paused workers
 
 
 def _give_asked_slots(tables: Tables, _: c.Subscribe) -> None:

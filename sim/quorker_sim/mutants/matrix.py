@@ -79,10 +79,11 @@ def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = 
 
 
 def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:
-    """Repeats each bug's run in every place. Returns a line for each difference."""
+    """Repeat the run of each planted bug in every environment, and return a line for each
+    difference."""
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
-    with ThreadPoolExecutor(jobs) as pool:  # each place is a process of its own
+    with ThreadPoolExecutor(jobs) as pool:  # each environment is a process of its own
         answers = pool.map(partial(digests_in, seeds=seeds), places)
         return [
             f"{row.name}, seed {row.seed}: {interpreter.name} leaves {found[row.name]}, not {row.digest}"

@@ -49,7 +49,7 @@ from quorker_sim.world.host import Host
 def _count_copies(
     count: Callable[..., None], raft: RaftState, acting: Any, voter: int, granted: bool
 ) -> None:
-    """A repeated vote counts for a voter that has not answered."""
+    """Plant a bug that counts a repeated vote for a voter that has not answered."""
     if granted and voter in acting.votes:
         others = raft.configuration.voters.ids()
         voter = next((other for other in others if other not in acting.votes), voter)

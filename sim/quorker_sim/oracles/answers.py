@@ -63,8 +63,8 @@ class Ages:
     """Checks the stated age of local answers.
 
     An answer of `age_ms` must contain everything that any member had applied that long ago,
-    measured by the slowest clock of the run (`slow_ppm`). Hearing a leader proves no age: it may be
-    deposed, its message late, or the member behind.
+    measured by the slowest clock of the run (`slow_ppm`). A message from a leader proves no age: it
+    may be deposed, its message late, or the member behind.
     """
 
     def __init__(self, slow_ppm: int) -> None:
@@ -110,7 +110,7 @@ class ReportedEnds:
         self.told = 0
 
     def on_ended(self, session: int, index: int) -> None:
-        """The entry at `index` ended the session."""
+        """Record that the entry at `index` ended the session."""
         self._ended.setdefault(session, index)
 
     def on_reported(self, who: str, session: int, reason: str) -> None:

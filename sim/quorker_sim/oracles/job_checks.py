@@ -39,7 +39,7 @@ from quorker_sim.world.connection import SimQuery
 from quorker_sim.world.host import ignore
 from quorker_sim.world.kernel import MS
 
-TIMED_OUT: Final = "timeout"  # the reason when a job is taken away that was not reported in time
+TIMED_OUT: Final = "timeout"  # the reason when a job is revoked that was not reported in time
 ROUNDING_MS: Final = 2
 WHOLE: Final = "batches are whole [J19]"
 
@@ -100,7 +100,7 @@ class JobOracles:
         self._last = (0, 0, 0, 0)  # index, lt, wt, true time of the newest batch
         self.orders: dict[bytes, Order] = {}
         self._ended: set[str] = set()
-        self._gone: set[str] = set()  # ended jobs that made room for others
+        self._gone: set[str] = set()  # ended jobs that were evicted for others
         self._wall_follows = False
         self.latest_due_wt = 0  # the latest time that any job waits for
         self.real_time = RealTime()
@@ -112,7 +112,7 @@ class JobOracles:
         self.absent = AbsentSessions()
         self.late_ends = None if pace is None else LateEnds(pace, model.state.sessions)
         self.on_event: Callable[[str], None] = ignore
-        self.on_revoked: Callable[[str, int], None] = ignore  # receives jobs taken away on purpose
+        self.on_revoked: Callable[[str, int], None] = ignore  # receives jobs revoked on purpose
         self.on_lease_expired: Callable[[int], None] = ignore  # receives sessions that held something
 
     @property
@@ -268,7 +268,7 @@ class JobOracles:
             order.ids.append(job_id)
             self.latest_due_wt = max(self.latest_due_wt, self.wt + job.delay_ms)
 
-    # ------------------------------------------------------------------ what sessions are told
+    # ------------------------------------------------------------------ notices to sessions
 
     def _on_notice(self, notice: Notice, term: int) -> None:
         match notice.payload:

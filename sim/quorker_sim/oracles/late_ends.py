@@ -8,8 +8,8 @@ plus the time without a leader. Two checks add up to that:
   entry of the old leader and the takeover.
 * **The leader acts.** It proposes the end of a session within the maintenance interval, one
   heartbeat and 3 ms, and nothing else before. It is excused while it hands over, is removed, has
-  applied no entry of its term, was frozen, or has all rounds or upkeep in flight. Each piece of
-  upkeep restarts the time, so the last of n pieces may be n intervals and rounds late.
+  applied no entry of its term, was frozen, or has all rounds or maintenance in flight. Each batch
+  of maintenance restarts the time, so the last of n batches may be n intervals and rounds late.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Lived(Protocol):
 
 @dataclass(slots=True)
 class Leadership:
-    """A leading member. `free_ns`: since when nothing blocks its upkeep.
+    """The state of one leader. Nothing has blocked its maintenance since `free_ns`.
 
     `under_way`: its own unapplied entries, and when it made them.
     """
@@ -89,14 +89,15 @@ def pace_of(case: Case, interval_ms: int) -> Pace:
 
 
 class LateEnds:
-    """`sessions`: the living ones, as the reference model keeps them."""
+    """Checks that expired sessions end in time. `sessions` has the open sessions of the reference
+    model."""
 
     def __init__(self, pace: Pace, sessions: Mapping[int, Lived]) -> None:
         self._pace = pace
         self._sessions = sessions
         self._took_over_ns: dict[int, int] = {}  # term -> when its leader took over
         self._last = (0, 0, 0)  # term, log time and true time of the newest batch
-        self._maintained_ns = -(1 << 62)  # when the last applied upkeep was proposed
+        self._maintained_ns = -(1 << 62)  # when the last applied maintenance was proposed
 
     # ------------------------------------------------------------------ the log, once
 
@@ -140,7 +141,7 @@ class LateEnds:
             self._reject(late, "another entry is proposed before")
 
     def on_applied(self, leadership: Leadership, index: int, now_ns: int) -> None:
-        """The leader applied an entry and checks what is due.
+        """Record that the leader applied an entry and checks what is due.
 
         After a slow round it may learn of a session whose time has already passed.
         """

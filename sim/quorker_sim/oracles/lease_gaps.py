@@ -45,7 +45,7 @@ class LeaseGaps:
             self._sent.setdefault((session, seq), now_ns)
 
     def on_renewal(self, session: int, seq: int) -> None:
-        """The log has a command that only renews its session."""
+        """Record that the log has a command that only renews its session."""
         self._renewals.add((session, seq))
 
     def on_reconnected(self, session: int, seqs: Iterable[int]) -> None:
@@ -58,7 +58,7 @@ class LeaseGaps:
         self._renew(session, self._sent.get((0, nonce), 0))
 
     def on_reply(self, session: int, seq: int, reply: Reply) -> None:
-        """A reply arrived, perhaps after the session ended."""
+        """Record that a reply arrived, perhaps after the session ended."""
         if not reply[0] or reply[1] not in NOT_APPLIED:
             self._renew(session, self._sent.get((session, seq), 0))
 

@@ -112,8 +112,8 @@ class Schedules:
                 pass
 
     def follow_wall(self, jobs: Container[str]) -> None:
-        """From here on wall time is that of the leader's clock. Of the slots that have fired, the
-        store knows the last one, and those of `jobs`, which it still has."""
+        """Record that wall time follows the leader's clock from now on. Of the slots that have
+        fired, the store knows only the last one and those of `jobs`, which it still has."""
         self.wall_follows = True
         known: dict[str, set[int]] = {}
         for job_id, ((_, name), *slot) in self._made.items():

@@ -49,11 +49,11 @@ class Host(ABC):
         self.files: FileSystem = machine.files
 
     def boot(self) -> None:  # noqa: B027  # a host without state needs none
-        """The process starts: read the files."""
+        """Start the process, which reads its files."""
 
     @abstractmethod
     def on_message(self, source: int, message: Any) -> None:
-        """A message of host `source` arrives; 0 is the client."""
+        """Handle a message from host `source`, where 0 is the client."""
 
     def send(self, to: int, message: Any) -> None:
         """Sends a copy of `message`, such as a dataclass. It may get lost."""
@@ -132,7 +132,7 @@ class Machine:
         self._perform(self.process.boot)
 
     def crash(self, restart_after_ns: int | None, *, power: bool = True) -> None:
-        """The process dies. With its `power`, the machine loses what was not synced."""
+        """Kill the process. With `power`, the machine also loses what was not synced."""
         was_running, self.process = self.process is not None, None
         self.paused = False
         self._inbox.clear()

@@ -55,7 +55,7 @@ class Service(ABC):
         self.world = world
 
     def begin(self) -> None:  # noqa: B027  # a client without memory needs none
-        """A run starts: create what the client remembers."""
+        """Create the client's state at the start of a run."""
 
     @abstractmethod
     def request(self, draw: Stream) -> None:
@@ -66,7 +66,7 @@ class Service(ABC):
 
     @abstractmethod
     def on_answer(self, source: int, message: Any) -> None:
-        """A message of host `source` to the client arrives."""
+        """Handle a message from host `source` to the client."""
 
     def has_recovered(self) -> bool:
         """Return whether everything works again. Called every 10 ms after all faults have ended."""
@@ -197,7 +197,7 @@ def _fail_fsync(node: Any, _: Fault) -> None:
 
 
 def _refuse_others(kind: type[Service], case: Case) -> None:
-    """Raises InvalidInput for a case of other hosts."""
+    """Raise `InvalidInput` if the case is for another kind of host."""
     if len(case.nodes) != len(kind.hosts):
         raise InvalidInput(f"this case has {len(case.nodes)} hosts, and {kind.__name__} {len(kind.hosts)}")
     for fault in case.plan:

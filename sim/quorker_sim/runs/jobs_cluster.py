@@ -198,7 +198,7 @@ class JobsCluster(Phases[ReplicaNode]):
             client.resume()
             if not client.alive and client.home is None:
                 client.start()
-            if client.alive and client.declares_tasks:  # jobs may wait for a server with their task
+            if client.alive and client.declares_tasks:  # jobs may wait for a worker with their task
                 client.subscribe()
         return JobsRecovery(self, core)
 
@@ -235,7 +235,8 @@ class JobsCluster(Phases[ReplicaNode]):
         return self._hire(100 + node.id, node)
 
     def scan(self) -> None:
-        """After a power cut, the disks alone must return every acknowledged job [D1]."""
+        """Check the disks: after a power cut, the disks alone must return every acknowledged job
+        [D1]."""
         commit_index, committed = self.world.oracles.commit_index, self.world.oracles.committed
         term = committed[-1].term if committed else 1
         disks = {

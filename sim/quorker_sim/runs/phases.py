@@ -176,7 +176,7 @@ class Phases(ABC, Generic[HostT]):
             self.world.kernel.stop()
 
     def _begin_recovery(self) -> Recovery:
-        """Ends all faults, but some members may stay away for good."""
+        """End all faults. Some members may stay down permanently."""
         world, case = self.world, self.case
         if world.trace.story is not None:
             world.trace.story.enter(RUN, Kind.PHASE, "all faults end")

@@ -61,8 +61,8 @@ class ColocatedClient(SessionOwner, Protocol):
     def resume(self) -> None: ...
 
 
-SHUTDOWN_POLL_NS: Final = 5 * MS  # between two looks at how far a member that stops is
-POLL_NS: Final = 20 * MS  # between two looks at how far a learner is
+SHUTDOWN_POLL_NS: Final = 5 * MS  # between two checks of how far a member that stops is
+POLL_NS: Final = 20 * MS  # between two checks of how far a learner is
 CLAIM_EVERY: Final = 8  # entries; runs are short
 MAINTENANCE_MS: Final = 10  # as real members look for what is due
 
@@ -335,7 +335,7 @@ class ReplicaNode(Host):
         self.later(MS, lambda _: self.lose(peer))
 
     def lose(self, peer: NodeId) -> None:
-        """The connection to this member ended."""
+        """Handle the end of the connection to `peer`."""
         self.jobs.absent.on_member_gone(self.replica, peer, self.world.kernel.now)
         self.member.peer_unreachable(peer)
 

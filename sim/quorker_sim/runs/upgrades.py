@@ -38,7 +38,7 @@ from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.world import World
 
 RAISE_AFTER_MS: Final = 100
-HANDSHAKE_NS: Final = 10 * MS  # between two looks at which connections stand
+HANDSHAKE_NS: Final = 10 * MS  # between two checks of which connections stand
 REFUSED_NS: Final = 20 * MS  # until the needed build is installed
 
 
@@ -76,7 +76,7 @@ class UpgradableNode(ReplicaNode):
         self._parties, self._levels = builds.parties, builds.levels
         self._connected: dict[
             NodeId, tuple[int, int]
-        ] = {}  # its incarnation and what it supports, as told here
+        ] = {}  # its incarnation and what it supports, as announced here
 
     def performers(self) -> dict[type, Callable[[Any], None]]:
         return {**super().performers(), LevelNeeded: self._need_level}

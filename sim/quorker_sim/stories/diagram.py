@@ -120,7 +120,7 @@ class NoStory(ValueError):
 
 
 def read_story(text: bytes) -> Story:
-    """The inverse of `diagram.page_of`. Raises `NoStory`."""
+    """Return the story in a page that `page_of` has made, or raise `NoStory`."""
     _, tag, rest = text.partition(_START_TAG)
     try:
         content = json.loads(rest.partition(b"</script>")[0] if tag else text)

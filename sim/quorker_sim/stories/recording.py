@@ -1,6 +1,6 @@
 """An event queue and a network that carry causes along, for runs that record a story.
 
-They behave exactly like the plain ones, which all other runs use.
+They behave exactly like the ordinary ones, which all other runs use.
 """
 
 from __future__ import annotations

@@ -161,7 +161,7 @@ class Story:
         return told
 
     def timer(self, lane: str, text: str) -> None:
-        """A timer fired. It becomes an event if something follows from it."""
+        """Record that a timer fired. It becomes an event if something follows from it."""
         self._pending = (lane, text)
 
     def remember(self, requests: Iterable[tuple[int, int]], number: int) -> None:
@@ -187,13 +187,13 @@ class Story:
             self.add(lane, Kind.COMMIT, f"commits to {commit_index}", first=first, last=commit_index)
 
     def recovered(self, node_id: int, text: str, term: int, commit_index: int) -> None:
-        """A member starts from its disk."""
+        """Record that a member starts from its disk."""
         lane = f"n{node_id}"
         self._terms[lane], self._commits[lane] = term, commit_index
         self.started(lane, text, term=term)
 
     def started(self, lane: str, text: str, **details: Any) -> None:
-        """A process starts, perhaps after a crash."""
+        """Record that a process starts, perhaps after a crash."""
         crashed = self._down.pop(lane, NOTHING)
         if not crashed:
             self.cause = NOTHING
@@ -215,7 +215,8 @@ class Story:
         self._undated.append(self._last_decision)
 
     def applied(self, node_id: int, index: int) -> None:
-        """A member applied `index`; what it sends next follows from the decisions there."""
+        """Record that a member applied `index`; what it sends next follows from the decisions
+        there."""
         if self._undated:
             self._decided[index], self._undated = self._undated, []
         decided = self._decided.get(index, ())
@@ -234,13 +235,13 @@ class Story:
         self._last_durable[f"n{node_id}"] = self.begin(f"d{node_id}", Kind.DURABLE, text, seq=seq)
 
     def notified_durable(self, node_id: int) -> None:
-        """The process learns of the current write, which also causes its next event."""
+        """Record that the process learns of the current write, which also causes its next event."""
         self._written[f"n{node_id}"] = self.cause
 
     # ------------------------------------------------------------------ faults and the end
 
     def fault_ends(self, fault: int) -> None:
-        """The fault `fault` ends; its last effect is the current cause."""
+        """Record that the fault `fault` ends; its last effect is the current cause."""
         text = self[fault].text.partition(" for ")[0]
         self.begin(NEMESIS, Kind.FAULT_END, f"{text} ends", (fault,), began=fault)
 

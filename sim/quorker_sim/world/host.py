@@ -59,7 +59,7 @@ class Host(ABC):
         self.apply_ns = world.case.machine.apply_ns  # for a batch, if the machine can be slow
         self.reads: dict[int, int] = {}  # context -> commit index at the request
         self.on_read: Callable[[NodeId, int], None] = ignore
-        self.now_ms = 0  # what the core was told last
+        self.now_ms = 0  # what was last passed to the core
         self.inbox = inbox_for(world.trace.story)  # what arrived while the process was frozen
         self._received: dict[SnapshotMeta, Any] = {}  # snapshots whose bytes arrived, not written yet
         self.loadable: dict[SnapshotMeta, Any] = {}  # snapshots that are on disk and not in the machine yet
@@ -137,7 +137,7 @@ class Host(ABC):
         self.settle()
 
     def crash(self, restart_after_ns: int | None) -> None:
-        """The process dies with its memory, and restarts after this many nanoseconds."""
+        """Kill the process, which loses its memory and restarts after `restart_after_ns`."""
         if self.raft is None:
             return
         if self.raft.conf_state.voters_outgoing:
@@ -290,7 +290,7 @@ class Host(ABC):
             return
         self._timer_ms = NO_TIMER
         if self.paused:
-            return  # `resume` looks at the clock
+            return  # `resume` reads the clock
         raft = self.raft
         assert raft is not None
         if self._story is not None:
@@ -408,7 +408,7 @@ class Host(ABC):
             self.on_cut(effect.to)
 
     def on_cut(self, peer: NodeId) -> None:
-        """A message cannot leave, because its link is cut."""
+        """Handle a message that cannot be sent because the link to `peer` is cut."""
         self.on_connection_lost(peer)
 
     def on_connection_lost(self, peer: NodeId) -> None:
@@ -534,7 +534,7 @@ class Host(ABC):
         self.crash(20 * MS)
 
     def _disk_broke(self) -> None:
-        """The process can no longer trust its disk."""
+        """Record that the process can no longer trust its disk."""
         self.world.note("disk broke")
         self.crash(20 * MS)
 

@@ -78,7 +78,7 @@ class Network:
         self.size_of: Callable[[Any], int] = size_of
         self._links: dict[tuple[int, int], Link] = {}
         self.lost = self.duplicated = self.torn = 0
-        self.on_duplicated: Callable[[int], None] = _ignore  # told the name of what arrives twice
+        self.on_duplicated: Callable[[int], None] = _ignore  # called with the name of what arrives twice
         self.set_knobs(knobs)
 
     def set_knobs(self, knobs: NetworkKnobs) -> None:

@@ -1,6 +1,6 @@
 """Messages between members as bytes of the real protocol.
 
-In runs with `wire_bytes` the sender encodes and frames each message. It arrives in pieces, and the
+In runs with `wire_bytes` the sender encodes and frames each message. It arrives in chunks, and the
 decoded message must equal the sent one. `network` decides which messages arrive.
 """
 
@@ -70,8 +70,8 @@ class Wire:
         return self._writer.join(self._encoder.encode(record) for record in records_of(*item))
 
     def read(self, data: bytes, said: tuple[Any, Any], word: int) -> None:
-        """Reads the bytes in pieces, cut at places that `word` decides, and compares the
-        message."""
+        """Decode the bytes in chunks whose sizes the random number `word` decides, and compare the
+        result with the sent message."""
         expected = records_of(*said)
         try:
             received = self._received(data, word)
@@ -87,7 +87,7 @@ class Wire:
         return [decode(kind, payload) for kind, payload in frames]
 
     def tear(self, data: bytes, word: int) -> None:
-        """The connection ends within these bytes, so no message may arrive."""
+        """Check that no message is decoded if the connection ends within these bytes."""
         whole = len(self._whole_frames(data))
         torn = data[: word % len(data)]
         if len(self._reader.feed(torn)) >= whole:
@@ -103,7 +103,7 @@ class Wire:
 
 
 def pieces(data: bytes, word: int) -> Iterator[bytes]:
-    """Up to four pieces, possibly empty."""
+    """Split the data into up to four chunks, which may be empty."""
     cuts = sorted((word >> shift) % (len(data) + 1) for shift in (0, 20, 40))
     for start, end in zip((0, *cuts), (*cuts, len(data)), strict=True):
         yield data[start:end]

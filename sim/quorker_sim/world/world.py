@@ -68,7 +68,7 @@ class World:
         self.sometimes[what] = self.sometimes.get(what, 0) + 1
 
     def note_installed(self) -> None:
-        """A member installed its leader's snapshot."""
+        """Record that a member installed its leader's snapshot."""
         self.note("snapshot installed")
         if self.network.is_cut:
             self.note("snapshot installed during a partition")

@@ -27,7 +27,7 @@ def file(tmp_path):
     return path
 
 
-def test_damaged_file_is_refused_with_its_place(file, tmp_path, capsys):
+def test_damaged_file_is_refused_with_its_location(file, tmp_path, capsys):
     data = file.read_bytes()
     file.write_bytes(data[:-1])
     for command in (["backup", "show", str(file)], ["restore", str(file), str(tmp_path / "n1")]):

@@ -322,7 +322,7 @@ def test_dropped_log_lines_are_counted(quorker: Quorker) -> None:
 
 
 @pytest.mark.slow
-def test_server_is_paused_and_resumed(quorker: Quorker) -> None:
+def test_worker_is_paused_and_resumed(quorker: Quorker) -> None:
     (server,) = until(lambda: as_json(quorker("workers", "ls", "-o", "json")), "the workers have reported")
     name = server["name"]
     assert f"{name}  paused" in ok(quorker("workers", "pause", name, "--reason", "why", "--author", "ann"))
@@ -450,7 +450,7 @@ def test_damaged_configuration_file_is_named(quorker: Quorker, tmp_path: Path) -
     assert ran.err.startswith(f"quorker: cannot read the configuration file {tmp_path}/quorker.toml: ")
 
 
-def test_task_that_no_server_has_is_refused(quorker: Quorker) -> None:
+def test_task_that_no_worker_has_is_refused(quorker: Quorker) -> None:
     """With --unchecked it waits for a member with newer code."""
     (server,) = until(lambda: as_json(quorker("workers", "ls", "-o", "json")), "the workers have reported")
     assert server["tasks"] == ["hourly", "send", "talk", "thumbnails"]

@@ -93,7 +93,7 @@ def app():
 
 
 @pytest.mark.slow
-def test_worker_waits_for_the_cluster_and_gives_back_what_it_cannot_finish(run, app, tmp_path):
+def test_worker_waits_for_the_cluster_and_releases_what_it_cannot_finish(run, app, tmp_path):
     (address,) = free_addresses(1)
     worker = run("worker", "shop:app", "--address", f"{address},127.0.0.1:1", "--shutdown-timeout", "0")
     assert "connection refused" in worker.stderr.readline()
@@ -138,7 +138,7 @@ def test_functions_run_when_workers_and_their_processes_start_and_stop(run, app,
         (["--max-jobs-per-process", "0"], EXIT_USAGE, "max_jobs_per_process is 0: give at least 1"),
     ],
 )
-def test_worker_ends_for_what_no_waiting_mends(run, options, code, said):
+def test_worker_ends_for_what_waiting_cannot_fix(run, options, code, said):
     member = run("node", "--cluster", "shop", "--listen", "127.0.0.1:0")
     address = member.stdout.readline().split(", ")[1]
     worker = run("worker", "shop:app", "--address", address, *options)

@@ -151,7 +151,7 @@ def test_wrong_arguments_are_refused_before_the_commit(send, session):
         enqueue_on_commit(session, send, object())
 
 
-def test_cluster_is_away_after_the_commit(app, send, session):
+def test_cluster_is_down_after_the_commit(app, send, session):
     """The data is stored, the caller learns that the job is not, and the session works on."""
     session.execute(text("create table orders (id integer)"))
     enqueue_on_commit(session, send, 1)

@@ -82,7 +82,7 @@ GUNICORN = ("gunicorn", "--threads=4", "--graceful-timeout=1", "--bind")
     ids=["flask", "django-wsgi", "django-asgi"],
 )
 def browser(request, tmp_path):
-    """Of a server that runs an example of the guide."""
+    """Open a client for a web server that runs an example of the guide."""
     (tmp_path / "shop").mkdir()
     files = dict(FILE.findall(GUIDE.read_text()))
     files |= {"served_flask.py": FLASK, "served_django.py": SERVER}

@@ -93,7 +93,7 @@ def write(directory: Path, text: str) -> None:
 
 
 async def wait_said(app: App, wanted: str) -> None:
-    """Wait until async and plain tasks run the new code. No call may fail until then."""
+    """Wait until async and sync tasks run the new code. No call may fail until then."""
     for task in app.tasks.values():
         while (
             await (await task.aenqueue()).aresult(timeout=PATIENCE) != wanted
@@ -206,8 +206,8 @@ def test_wrong_dev_options_are_refused(
     arguments: tuple[str, ...],
     said: str,
 ) -> None:
-    """What has a mistake in it may be mended while the command waits: it is looked for, and not
-    imported."""
+    """The app's module is only located, not imported, so that a mistake in it can be fixed while
+    the command waits."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [each for each in sys.path if each])
     monkeypatch.delitem(sys.modules, "shop", raising=False)  # the package of another test

@@ -83,7 +83,7 @@ def test_macos_warns_once(tmp_path) -> None:
     assert run_elsewhere(ON_MACOS, "Darwin", str(tmp_path)) == [warning, "8", "8"]
 
 
-def test_plain_tasks_from_standard_input_are_refused(tmp_path) -> None:
+def test_sync_tasks_from_standard_input_are_refused(tmp_path) -> None:
     script = """
 from quorker import App
 

@@ -30,7 +30,7 @@ from quorker import (
 from quorker.testing import AppUnderTest, TestingStopped
 from quorker_core.errors import ConfigurationError, InvalidInput
 
-# ---------------------------------------------------------------------- plain code
+# ---------------------------------------------------------------------- sync code
 
 
 def test_nothing_runs_before_drain(app: App, quorker: AppUnderTest) -> None:

@@ -93,7 +93,7 @@ def test_infinities_are_accepted() -> None:
         ({(1, 2): 3}, "the key (1, 2) is a tuple; keys must be text, bytes or numbers"),
     ],
 )
-def test_refusal_names_the_place_and_an_alternative(value: object, expected: str) -> None:
+def test_refusal_names_the_location_and_an_alternative(value: object, expected: str) -> None:
     assert refusal("fine", {"when": [0, value]}) == f"args[1]['when'][1]: {expected}"
     assert refusal(1, when=value) == f"when: {expected}"
 

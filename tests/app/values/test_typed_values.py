@@ -92,7 +92,7 @@ def test_objects_arrive_as_objects_and_results_too() -> None:
         assert without.result().customer == 0
 
 
-def test_objects_travel_as_plain_data() -> None:
+def test_objects_travel_as_primitive_data() -> None:
     packed = (
         App("shop").task(join).new_job(Order(customer=1, lines=[LINE]), None, wait=timedelta(seconds=90)).args
     )
@@ -100,7 +100,7 @@ def test_objects_travel_as_plain_data() -> None:
     assert decode_call(packed) == ([{"customer": 1, "lines": [line]}, None], {"wait": "PT90S"})
 
 
-def test_plain_data_of_other_programs_becomes_objects() -> None:
+def test_primitive_data_of_other_programs_becomes_objects() -> None:
     """The command line sends such data."""
     app = App("shop")
     task = app.task(join)
@@ -155,7 +155,7 @@ def test_tuples_arrive_as_tuples() -> None:
     assert carried([1], tuple[int, ...] | list[int]) == [1]
 
 
-def test_plain_tuples_need_no_msgspec(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_primitive_tuples_need_no_msgspec(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "msgspec", None)
     assert carried((1, "a"), tuple[int, int]) == (1, "a")
     assert carried((1, 2, 3), tuple[int, int]) == (1, 2, 3)
@@ -176,7 +176,7 @@ def test_unreadable_arguments_are_refused_when_enqueueing(value: Any, wanted: An
         carried(value, wanted)
 
 
-def test_unfit_data_fails_the_job_with_its_place() -> None:
+def test_unfit_data_fails_the_job_with_its_location() -> None:
     """Another program or older code may have written it."""
     app = App("shop")
 
@@ -201,7 +201,7 @@ def test_object_for_an_untyped_parameter_is_refused() -> None:
         App("shop").task(plain).new_job(UUID(int=1), [])  # type: ignore[arg-type]
 
 
-def test_functions_of_plain_data_are_not_converted() -> None:
+def test_functions_of_primitive_data_are_not_converted() -> None:
     args, kwargs = [2, ["a"]], {"x": 1}
     assert typed_arguments(plain, args, kwargs) == (args, kwargs)
     assert primitive_result(plain, args) is args

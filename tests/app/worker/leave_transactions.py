@@ -1,4 +1,4 @@
-"""Plain tasks that leave transactions open, in their worker process."""
+"""Sync tasks that leave transactions open, in their worker process."""
 
 from __future__ import annotations
 

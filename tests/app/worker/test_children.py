@@ -27,7 +27,7 @@ from quorker.worker.pool import ChildPool, open_child_pool
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 
-FUNCTIONS = Path(__file__).with_name("plain_functions.py")
+FUNCTIONS = Path(__file__).with_name("sync_functions.py")
 pytestmark = pytest.mark.trio
 notes: list[Notes] = []
 
@@ -35,9 +35,7 @@ notes: list[Notes] = []
 def call(qualname: str, *args: object, result_bytes_max: int = 65536) -> ChildCall:
     packed = encode_call(args, {}, bytes_max=65536)
     grant = JobGrant("J1", 77, "mail", "t", packed, 3, 0, 0, 3)
-    return ChildCall(
-        "plain_functions", str(FUNCTIONS), qualname, result_bytes_max, None, grant_to_wire(grant)
-    )
+    return ChildCall("sync_functions", str(FUNCTIONS), qualname, result_bytes_max, None, grant_to_wire(grant))
 
 
 async def no_requests(ask: Any) -> Any:
@@ -153,7 +151,7 @@ async def test_exceptions_are_failures_with_their_types() -> None:
         failed = await failure(pool, call("fail", "gone"))
         assert failed.error_types[:3] == ("ConnectionResetError", "ConnectionError", "OSError")
         assert failed.message == "gone"
-        assert re.match(r"Traceback .*\n  File \".*plain_functions.py\", line \d+, in fail\n", failed.trace)
+        assert re.match(r"Traceback .*\n  File \".*sync_functions.py\", line \d+, in fail\n", failed.trace)
         assert (await failure(pool, call("leave"))).kind == "SystemExit"
         assert await result(pool, call("add", 1, 1)) == 2
 

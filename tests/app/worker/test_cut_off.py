@@ -59,11 +59,11 @@ def read(pipe: int) -> bytes | None:
 
 @pytest.mark.slow
 async def test_isolated_member_stops_its_jobs_at_the_lease_end(
-    tmp_path: Path, plain: ModuleType, members: Members
+    tmp_path: Path, sync_functions: ModuleType, members: Members
 ) -> None:
     app, runs, addresses = App("test"), Runs(), dict(enumerate(free_addresses(3), 1))
     register: Any = app.task
-    run, hang = register(name="run")(runs.run), register(plain.hang)
+    run, hang = register(name="run")(runs.run), register(sync_functions.hang)
     os.mkfifo(tmp_path / "alive")
     pipe = os.open(tmp_path / "alive", os.O_RDONLY | os.O_NONBLOCK)
     async with third(tmp_path, addresses, app) as member:

@@ -65,7 +65,7 @@ def test_app_is_imported_once_for_each_fork_server(tmp_path):
 
 @pytest.mark.trio
 async def test_forked_process_behaves_like_a_new_interpreter():
-    preload = Preload([ModuleLocation("plain_functions", str(FUNCTIONS))], no_requests)
+    preload = Preload([ModuleLocation("sync_functions", str(FUNCTIONS))], no_requests)
     async with open_child_pool(1, preload=preload) as pool:
         assert "was killed by SIGKILL" in (await failure(pool, call("kill_itself"))).message
         assert "cannot reach the store" in (await result(pool, call("ask_from_a_fork")))[1]

@@ -48,7 +48,7 @@ async def test_deleting_a_job_stops_it_at_once(
 class Until:
     """Functions of each kind that run until the test ends them."""
 
-    def __init__(self, app: App, plain: Any) -> None:
+    def __init__(self, app: App, sync_functions: Any) -> None:
         self.started = threading.Event()
         self.end = threading.Event()
         register: Any = app.task
@@ -56,7 +56,7 @@ class Until:
             "trio": app.task(self.on_trio),
             "asyncio": app.task(runs_in="asyncio")(self.on_asyncio),
             "thread": app.task(runs_in="thread")(self.in_thread),
-            "process": register(plain.say_and_hang),
+            "process": register(sync_functions.say_and_hang),
         }
 
     async def on_trio(self) -> None:
@@ -74,9 +74,9 @@ class Until:
 
 @pytest.mark.parametrize("where", ["trio", "asyncio", "thread", "process"])
 async def test_stopping_worker_returns_its_job_without_an_attempt(
-    app: App, serve: Serve, plain: Any, where: str
+    app: App, serve: Serve, sync_functions: Any, where: str
 ) -> None:
-    until = Until(app, plain)
+    until = Until(app, sync_functions)
     async with serve(app, grace=0.0):
         job: JobHandle[None] = await until.tasks[where].aenqueue()
         if where == "process":

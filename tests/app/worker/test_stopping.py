@@ -104,11 +104,11 @@ async def test_error_of_a_job_whose_time_is_up_is_kept(app: App, serve: Serve) -
 
 
 async def test_process_that_stops_at_its_timeout_has_not_succeeded(
-    app: App, serve: Serve, plain: Any
+    app: App, serve: Serve, sync_functions: Any
 ) -> None:
     """Also if it returns before it is killed."""
     async with serve(app):
-        job = await app.task(retry=NO_RETRY, timeout=0.5)(plain.work_until_its_time_is_up).aenqueue()
+        job = await app.task(retry=NO_RETRY, timeout=0.5)(sync_functions.work_until_its_time_is_up).aenqueue()
         with pytest.raises(JobFailed, match="its timeout"):
             await job.aresult()
 
@@ -129,7 +129,7 @@ async def test_thread_sees_the_cancellation_of_its_worker(app: App, serve: Serve
 
 
 async def test_every_kind_of_job_sees_the_shutdown(
-    app: App, serve: Serve, plain: Any, tmp_path: Path
+    app: App, serve: Serve, sync_functions: Any, tmp_path: Path
 ) -> None:
     started = [threading.Event() for _ in range(3)]
 
@@ -157,7 +157,7 @@ async def test_every_kind_of_job_sees_the_shutdown(
         return f"cancelled: {current_job.is_cancelled}"
 
     register: Any = app.task
-    in_a_process = register(plain.wait_for_shutdown)
+    in_a_process = register(sync_functions.wait_for_shutdown)
     marker = tmp_path / "started"
     async with serve(app, grace=PATIENCE_SECONDS):
         jobs: list[JobHandle[Any]] = [

@@ -59,9 +59,9 @@ class Beats:
 
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[LocalMembers]:
-    """A member process that runs the tasks of `plain_functions`."""
+    """A member process that runs the tasks of `sync_functions`."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))
-    members = LocalMembers(tmp_path, 1, "plain_functions:app", options=("--workers", "2"))
+    members = LocalMembers(tmp_path, 1, "sync_functions:app", options=("--workers", "2"))
     try:
         await members.start_all()
         yield members
@@ -70,13 +70,13 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerato
 
 
 async def test_function_ends_at_its_timeout_under_a_frozen_node(
-    node: LocalMembers, plain: ModuleType, tmp_path: Path
+    node: LocalMembers, sync_functions: ModuleType, tmp_path: Path
 ) -> None:
     """An earlier job starts the worker process, because the start would count for the timeout."""
     beats = Beats(tmp_path / "beats")
-    async with plain.app.connect(node.addresses[1]):
-        assert await (await plain.beat.aenqueue(str(tmp_path / "none"))).aresult(timeout=30) == 1
-        job = await plain.beat.using(timeout=1, retry=NO_RETRY).aenqueue(beats.path)
+    async with sync_functions.app.connect(node.addresses[1]):
+        assert await (await sync_functions.beat.aenqueue(str(tmp_path / "none"))).aresult(timeout=30) == 1
+        job = await sync_functions.beat.using(timeout=1, retry=NO_RETRY).aenqueue(beats.path)
         await wait_until(beats.have_begun, "the function runs")
         node[1].pause()
         await wait_until(beats.have_ended, "the function is stopped")
@@ -88,11 +88,11 @@ async def test_function_ends_at_its_timeout_under_a_frozen_node(
 
 
 async def test_function_ends_with_its_lease_under_a_frozen_node(
-    node: LocalMembers, plain: ModuleType, tmp_path: Path
+    node: LocalMembers, sync_functions: ModuleType, tmp_path: Path
 ) -> None:
     beats = Beats(tmp_path / "beats")
-    async with plain.app.connect(node.addresses[1]):
-        job = await plain.beat.aenqueue(beats.path)
+    async with sync_functions.app.connect(node.addresses[1]):
+        job = await sync_functions.beat.aenqueue(beats.path)
         await wait_until(beats.have_begun, "the function runs")
         await wait_until(lambda: beats.have_lasted(TTL_SECONDS), "it runs for longer than one lease lasts")
         node[1].pause()

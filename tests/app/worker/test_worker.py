@@ -51,9 +51,9 @@ async def test_async_task_returns_its_result(app: App, serve: Serve) -> None:
     assert await double(3) == 6
 
 
-async def test_plain_task_runs_in_another_process(app: App, serve: Serve, plain: Any) -> None:
+async def test_sync_task_runs_in_another_process(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
-    whoami = register(queue="heavy")(plain.whoami)
+    whoami = register(queue="heavy")(sync_functions.whoami)
     async with serve(app):
         job = await whoami.aenqueue()
         job_id, fence, attempt, queue, task, pid = await job.aresult()
@@ -199,9 +199,9 @@ async def test_final_failure_frees_its_slot(app: App, serve: Serve) -> None:
                 await (await break_down.aenqueue()).aresult()
 
 
-async def test_retry_rules_reach_worker_processes(app: App, serve: Serve, plain: Any) -> None:
+async def test_retry_rules_reach_worker_processes(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
-    fail = register(retry=Retry(on=[LookupError]))(plain.fail)
+    fail = register(retry=Retry(on=[LookupError]))(sync_functions.fail)
     async with serve(app):
         with pytest.raises(JobFailed, match="ConnectionResetError: gone"):
             await (await fail.aenqueue("gone")).aresult()
@@ -267,10 +267,10 @@ async def test_error_during_timeout_cleanup_is_a_failure(
             await (await clean_up_badly.aenqueue()).aresult()
 
 
-async def test_worker_process_is_killed_at_the_timeout(app: App, serve: Serve, plain: Any) -> None:
+async def test_worker_process_is_killed_at_the_timeout(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
-    busy = register(timeout=0.2, retry=NO_RETRY)(plain.busy)
-    add = register(plain.add)
+    busy = register(timeout=0.2, retry=NO_RETRY)(sync_functions.busy)
+    add = register(sync_functions.add)
     async with serve(app):
         with pytest.raises(JobFailed, match="JobTimeout: busy was stopped"):
             await (await busy.aenqueue(600.0)).aresult()
@@ -311,10 +311,10 @@ async def test_deleting_a_running_job_stops_it(app: App, serve: Serve) -> None:
         assert not await job.acancel()
 
 
-async def test_deleting_a_job_kills_its_worker_process(app: App, serve: Serve, plain: Any) -> None:
+async def test_deleting_a_job_kills_its_worker_process(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
-    busy = register(plain.busy)
-    add = register(plain.add)
+    busy = register(sync_functions.busy)
+    add = register(sync_functions.add)
     async with serve(app, workers=1):
         job = await busy.aenqueue(600.0)
         await wait_all_tasks_blocked()
@@ -489,7 +489,7 @@ async def test_shutdown_lets_running_jobs_end(app: App, serve: Serve, autojump_c
         assert await waiting.astate() == "Enqueued"
 
 
-async def test_shutdown_gives_back_unfinished_jobs(
+async def test_shutdown_releases_unfinished_jobs(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     started, attempts = trio.Event(), list[int]()
@@ -534,7 +534,7 @@ async def test_failing_body_gives_jobs_back_at_once(
         assert await jobs[0].astate() == "Enqueued"
 
 
-async def test_every_kind_of_task_can_enqueue(app: App, serve: Serve, plain: Any) -> None:
+async def test_every_kind_of_task_can_enqueue(app: App, serve: Serve, sync_functions: Any) -> None:
     @app.task
     async def leaf(x: int) -> int:
         return x
@@ -550,10 +550,12 @@ async def test_every_kind_of_task_can_enqueue(app: App, serve: Serve, plain: Any
     async with serve(app):
         assert await (await from_trio.aenqueue()).aresult() == 1
         assert await (await from_thread.aenqueue()).aresult() == 2
-    async with serve(plain.app):
-        assert await (await plain.from_process.aenqueue(3)).aresult() == 3
-        assert await (await plain.lost_in_process.aenqueue()).aresult() == "JobNotFound: 0000000000000"
-        refused = await (await plain.refused_in_process.aenqueue()).aresult()
+    async with serve(sync_functions.app):
+        assert await (await sync_functions.from_process.aenqueue(3)).aresult() == 3
+        assert (
+            await (await sync_functions.lost_in_process.aenqueue()).aresult() == "JobNotFound: 0000000000000"
+        )
+        refused = await (await sync_functions.refused_in_process.aenqueue()).aresult()
     assert refused == ["not_found", "there is no job 0000000000000"]
 
 

@@ -79,7 +79,7 @@ async def test_job_that_is_returned_after_its_attempt_does_not_cancel_the_next_o
         assert await (await work.aenqueue()).aresult() == 1
 
 
-async def test_thread_that_outlives_its_job_leaves_no_journal_open(app, serve):
+async def test_thread_that_outlives_its_job_leaves_no_job_log_open(app, serve):
     contexts, found = [], []
 
     @app.task

@@ -488,7 +488,7 @@ def test_short_writes_and_reads_are_completed(
     again.close()
 
 
-def test_a_new_file_is_synced_in_pieces(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_file_is_synced_in_chunks(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An fsync of the log would wait for all of the next segment."""
     files, calls = lock_directory(str(data_dir)), []
     monkeypatch.setattr(files, "pwrite", lambda _, data, offset: calls.append(len(data)))
@@ -500,7 +500,7 @@ def test_a_new_file_is_synced_in_pieces(data_dir: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("other_use", [None, "reader", "name"])
-def test_a_large_file_is_freed_in_pieces_unless_it_is_in_use(data_dir: Path, monkeypatch, other_use) -> None:
+def test_a_large_file_is_freed_in_chunks_unless_it_is_in_use(data_dir: Path, monkeypatch, other_use) -> None:
     """An fsync of the log would wait until the disk has discarded all of it."""
     files, calls, old = lock_directory(str(data_dir)), [], data_dir / "old"
     old.write_bytes(bytes(LARGE_BYTES))

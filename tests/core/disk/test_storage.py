@@ -355,8 +355,8 @@ def test_received_snapshot_counts_only_after_a_persist_names_it(
 def test_two_received_snapshots_are_both_known(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
-    """The Persist that names the first may still wait, for room on a full disk or for its turn. The
-    second took its place in memory, so that write failed and the node ended."""
+    """The Persist that names the first may still wait, for space on a full disk or for its turn.
+    The second took its place in memory, so that write failed and the node ended."""
     first, second = SnapshotMeta(50, 3, ConfState((1, 2))), SnapshotMeta(60, 3, ConfState((1, 2)))
     witness.receive(first, [b"first"])
     witness.receive(second, [b"second"])

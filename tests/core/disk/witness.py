@@ -1,4 +1,4 @@
-"""A storage that keeps a ledger of what it was told."""
+"""Wraps a storage and records each write that it was given."""
 
 from __future__ import annotations
 

@@ -166,7 +166,7 @@ def test_transaction_without_capacity_for_its_queues_does_nothing() -> None:
 
 @pytest.mark.parametrize(("level", "answer"), [(3, "store_full"), (NEWEST, "b")])
 def test_finishing_jobs_works_in_a_full_store(level: int, answer: str) -> None:
-    """At the newest level, the finished job then makes room for a new one."""
+    """At the newest level, the finished job is then evicted for a new one."""
     lone = LoneStore(Limits(max_state_bytes=500), level=level)
     lone.do(replace(create("a"), args=b"x" * 500))
     done = (SetJobState("a", "Succeeded", "", ()), IncrementCounter("stats:succeeded", 1), ExpireJob("a", 5))

@@ -188,7 +188,7 @@ def _performed(member: Any) -> list[Any]:
     return effects
 
 
-def test_returning_client_hears_that_its_session_was_closed(cluster: Any) -> None:
+def test_returning_client_learns_that_its_session_was_closed(cluster: Any) -> None:
     session = cluster.sessions[1].session_id
     cluster.submit(1, CloseSession())
     cluster.members[2].attach(0, session)
@@ -196,7 +196,7 @@ def test_returning_client_hears_that_its_session_was_closed(cluster: Any) -> Non
     assert [notice[:2] for notice in sent.message.notices] == [(session, "session_closed")]
 
 
-def test_leader_with_a_full_disk_hands_over_to_a_member_with_room(cluster: Any) -> None:
+def test_leader_with_a_full_disk_hands_over_to_a_member_with_free_space(cluster: Any) -> None:
     cluster.replicas[1].disk_space(low=True)
     cluster.replicas[2].disk_space(low=True)
     enqueued = cluster.submit(1, EnqueueJobs((NewJob("t"),)))

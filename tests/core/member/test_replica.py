@@ -202,7 +202,7 @@ def test_overloaded_leader_says_busy_before_it_appends(cluster: Any) -> None:
 def test_overloaded_leader_still_accepts_completions_and_renewals(cluster: Any) -> None:
     leader = cluster.replicas[1]
     cluster.cut = {2, 3}
-    for size in (600_000, 10_000, 500, 0):  # smaller and smaller, until there is no room for anything
+    for size in (600_000, 10_000, 500, 0):  # smaller and smaller, until there is no space for anything
         new_work = encode_group(1, 1, [(1, encode(EnqueueJobs((NewJob("t", b"x" * size),))))])
         cluster.refused.clear()
         while not cluster.refused:
@@ -244,8 +244,8 @@ def test_leader_proposes_due_maintenance_once(cluster: Any) -> None:
 
 
 def test_maintenance_that_cannot_be_proposed_sets_no_deadline(cluster: Any) -> None:
-    """A leader without a majority had maintenance to propose but no room for it, and reported "now"
-    as its next deadline in a busy loop. A deadline counts only while its work can be done."""
+    """A leader without a majority had maintenance to propose but no space for it, and reported
+    "now" as its next deadline in a busy loop. A deadline counts only while its work can be done."""
     cluster.submit(1, EnqueueJobs((NewJob("t", queue="q", delay_ms=50),)))
     cluster.cut = {2, 3}
     cluster.submit(1, counter())
@@ -258,8 +258,8 @@ def test_maintenance_that_cannot_be_proposed_sets_no_deadline(cluster: Any) -> N
     assert deadline > leader.now_ms
 
 
-def test_refused_maintenance_is_proposed_when_there_is_room(cluster: Any) -> None:
-    """It waited for its next interval, while each commit made room for commands of clients."""
+def test_refused_maintenance_is_proposed_when_there_is_capacity(cluster: Any) -> None:
+    """It waited for its next interval, while each commit freed capacity for commands of clients."""
     cluster.submit(1, EnqueueJobs((NewJob("t", queue="q", delay_ms=50),)))
     leader = cluster.replicas[1]
     leader.raft.config = replace(leader.raft.config, max_uncommitted_bytes=1)

@@ -112,7 +112,7 @@ def test_log_in_memory_is_trimmed_between_snapshots(large):
     assert all(25 <= entries_in_memory(replica) <= 50 for replica in large.replicas.values())
 
 
-def test_leader_keeps_the_log_for_a_member_that_is_away_briefly(large):
+def test_leader_keeps_the_log_for_a_member_that_is_down_briefly(large):
     without_third(large, 300)
     large.advance(3_000)
     assert not large.snapshots
@@ -120,7 +120,7 @@ def test_leader_keeps_the_log_for_a_member_that_is_away_briefly(large):
 
 
 @pytest.mark.parametrize("fails_first", [False, True])
-def test_member_that_was_away_for_long_gets_a_new_snapshot(large, fails_first):
+def test_member_that_was_down_for_long_gets_a_new_snapshot(large, fails_first):
     """The log in memory does not continue the last one."""
     leader = large.replicas[1]
     without_third(large, 600)

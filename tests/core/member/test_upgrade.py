@@ -97,7 +97,7 @@ def test_raise_waits_for_a_change_of_the_members(upgraded: Any) -> None:
     assert levels(upgraded) == [OLD] * 3
 
 
-def test_door_closes_before_the_raise_is_written_or_sent(upgraded: Any, monkeypatch: Any) -> None:
+def test_version_fence_is_set_before_the_raise_is_written_or_sent(upgraded: Any, monkeypatch: Any) -> None:
     seen: dict[int, list[Any]] = {node: [] for node in upgraded.members}
     perform = upgraded._perform
 

@@ -162,7 +162,7 @@ def test_non_voter_never_campaigns(conf_state: ConfState) -> None:
 # Check quorum and leases
 
 
-def test_leader_that_hears_no_quorum_steps_down() -> None:
+def test_leader_that_hears_from_no_quorum_steps_down() -> None:
     raft = settled_leader()
     raft.tick(TIMEOUT)
     assert raft.role is Role.LEADER  # they were heard in this interval
@@ -170,7 +170,7 @@ def test_leader_that_hears_no_quorum_steps_down() -> None:
     assert (raft.role, raft.leader, raft.term) == (Role.FOLLOWER, 0, 2)
 
 
-def test_leader_that_hears_a_quorum_stays_leader() -> None:
+def test_leader_that_hears_from_a_quorum_stays_leader() -> None:
     raft = settled_leader()
     for now in range(1, 10 * TIMEOUT):
         raft.tick(now)
@@ -391,7 +391,7 @@ def test_rejection_says_what_is_committed_a_grant_does_not() -> None:
     assert [(answer.commit_index, answer.commit_term) for answer in answers] == [(3, 2), (0, 0)]
 
 
-def test_follower_that_hears_a_leader_ignores_pre_votes() -> None:
+def test_follower_that_hears_from_a_leader_ignores_pre_votes() -> None:
     raft = member(term=2)
     assert not append(raft, (1, 1), entries_of(2, 2, 1)).rejected
     for peer in (2, 3, 9):

@@ -20,7 +20,7 @@ OWN_FILES = sorted(OWN.glob("*.txt"))
 
 
 def differences(transcript: Transcript, *, as_etcd: bool = False) -> list[str]:
-    """The place and difference of each directive with unexpected output."""
+    """The position and difference of each directive with unexpected output."""
     ran = list(run_transcript(transcript, as_etcd=as_etcd))
     assert ran
     assert len(ran) == len(transcript.directives)

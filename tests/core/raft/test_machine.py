@@ -115,7 +115,8 @@ class Adversary(RuleBasedStateMachine):
 
     @rule(target=messages, node=MEMBERS)
     def overthrow(self, node: NodeId) -> object:
-        """The others elect one of them and go on, while this one hears nothing of it."""
+        """Let the other members elect a new leader and go on, while this one receives no
+        messages."""
         others = [other for other in (1, 2, 3) if other != node]
         for other in others:
             self.cluster[other].forget_leader()

@@ -118,7 +118,7 @@ def test_5_2_servers_begin_as_followers() -> None:
     assert member().role is Role.FOLLOWER
 
 
-def test_5_2_a_server_remains_follower_as_long_as_it_hears_a_leader() -> None:
+def test_5_2_a_server_remains_follower_as_long_as_it_hears_from_a_leader() -> None:
     raft = member(term=2)
     for now in range(0, 10 * TIMEOUT, TIMEOUT - 1):
         raft.tick(now)

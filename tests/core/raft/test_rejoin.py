@@ -138,7 +138,7 @@ def test_acknowledgements_of_a_rejoining_member_commit_nothing() -> None:
     assert cluster[1].commit_index == cluster[1].last_index
 
 
-def test_leader_that_hears_only_a_rejoining_member_steps_down() -> None:
+def test_leader_that_hears_from_only_a_rejoining_member_steps_down() -> None:
     cluster = grown()
     cluster.cut = {(1, 3), (3, 1)}
     damage(cluster, 2, ENTRIES)

@@ -140,7 +140,7 @@ def test_target_that_may_not_lead_ignores_the_request() -> None:
     assert raft.role is Role.FOLLOWER
 
 
-def test_transfer_succeeds_while_all_hear_the_old_leader() -> None:
+def test_transfer_succeeds_while_all_hear_from_the_old_leader() -> None:
     cluster = Cluster(3)
     cluster.elect(1).propose([b"x"], 1)
     cluster[1].transfer(3)

@@ -23,7 +23,7 @@ def plain(frames: list[tuple[int, memoryview]]) -> list[Outgoing]:
 
 @BOTH
 @given(frames=FRAMES, cuts=st.lists(st.integers(0, 3000), max_size=12))
-def test_frames_are_read_from_any_pieces(key: bytes | None, frames: list[Outgoing], cuts: list[int]) -> None:
+def test_frames_are_read_from_any_chunks(key: bytes | None, frames: list[Outgoing], cuts: list[int]) -> None:
     data = FrameWriter(LIMIT, key).join(frames)
     found: list[Outgoing] = []
     reader, start = FrameReader(LIMIT, key), 0

@@ -247,7 +247,7 @@ def test_refusals_of_the_accepting_side(hello: Hello, reason: Reason) -> None:
     assert refused(Dialler(hello, (SECRET,)), accepting(SECRET)).reason is reason
 
 
-def test_wrong_cluster_is_told_the_name_of_this_one() -> None:
+def test_wrong_cluster_receives_the_name_of_this_one() -> None:
     """Operators do not know the id of a cluster."""
     hello = replace(HELLO_OF_ONE, party=replace(ONE, cluster_id=cluster_id_of("staging")))
     named = Acceptor(TWO, (SECRET,), b"a" * 32, 42, let_in, cluster="prod")

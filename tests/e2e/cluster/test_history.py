@@ -52,7 +52,7 @@ async def test_only_a_connected_voter_can_take_over(cluster: LocalCluster) -> No
 
 
 async def test_leaderless_time_begins_with_the_last_leader(cluster: LocalCluster) -> None:
-    """Also at a member that led before, and heard no leader meanwhile."""
+    """Also at a member that led before, and heard from no leader meanwhile."""
     await cluster[1].change_member(MemberChange(Action.LEAD, 2))
     began = (await events(cluster[1], "start"))[0]["at_wt"]
     await cluster[2].change_member(MemberChange(Action.LEAD, 1))

@@ -105,7 +105,8 @@ class Deployment(ExitStack):
 
 
 def _stop(process):
-    """The last member has no majority to say goodbye to, so it does not get much time."""
+    """Stop a process. The last member has no majority for a graceful shutdown, so it gets little
+    time."""
     process.terminate()
     try:
         process.wait(2 if "node" in process.args else 30)

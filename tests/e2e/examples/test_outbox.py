@@ -88,7 +88,7 @@ def run(address, tmp_path):
     return run
 
 
-def test_orders_are_taken_while_the_cluster_is_away(run):
+def test_orders_are_taken_while_the_cluster_is_down(run):
     """A receipt is refused, and the customer may ask again."""
     assert run(CLUSTER_IS_AWAY).stdout == "201 503\n"
 

@@ -333,7 +333,7 @@ async def test_process_of_this_build_takes_over_the_directory_that_it_shares(tmp
         assert {job.id, *acknowledged} <= (await read_jobs(opened.connection)).keys()
 
 
-async def test_level_rises_although_a_member_was_away_and_leaders_are_killed(
+async def test_level_rises_although_a_member_was_down_and_leaders_are_killed(
     tmp_path, released_python, record_property
 ):
     async with cluster_under_load(tmp_path, released_python, record_property) as cluster:

@@ -77,6 +77,6 @@ Network._schedule = schedule
     assert found.events[0] != found.events[1]
 
 
-def test_place_that_cannot_run_says_why() -> None:
+def test_environment_that_cannot_run_says_why() -> None:
     with pytest.raises(ChildFailed, match="no such thing"):
         check(ONE, [Interpreter(setup="raise SystemExit('no such thing')")])

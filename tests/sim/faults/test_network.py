@@ -20,7 +20,7 @@ from quorker_sim.world.trace import Trace
 
 
 class Struck:
-    """A calm cluster with one fault, from 500 ms on for 200 ms."""
+    """A healthy cluster with one fault, from 500 ms on for 200 ms."""
 
     def __init__(
         self, kind: FaultKind, amount: int = 0, target: Target = Target.ANY, voters: int = 5

@@ -128,7 +128,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     rejects(lambda: pair.model.compare(store))
 
 
-def test_reads_are_judged_at_their_place_in_the_log(pair):
+def test_reads_are_judged_at_their_position_in_the_log(pair):
     pair.do(c.IncrementCounter("k", 1))
     first = pair.store.applied_index
     (job,) = pair.jobs(1)

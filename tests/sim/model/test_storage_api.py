@@ -118,7 +118,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     rejects(lambda: pair.model.compare(store))
 
 
-def test_reads_of_job_data_are_judged_at_their_place_in_the_log(pair):
+def test_reads_of_job_data_are_judged_at_their_position_in_the_log(pair):
     pair.do(create("j"))
     first = pair.store.applied_index
     pair.do(c.SetJobParameter("j", "p", "2"), c.SetJobState("j", "Odd", "", ()))

@@ -1,4 +1,4 @@
-"""The reference model knows journals, slot allocation, paused servers and tasks of servers."""
+"""The reference model knows job logs, slot allocation, paused workers and tasks of workers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.store_and_model import pair, rejects, says
 __all__ = ["pair"]  # the fixture
 
 
-def test_journals_are_foreseen(pair):
+def test_job_logs_are_foreseen(pair):
     session = pair.worker(1)
     one, two = pair.jobs(2)
     token = pair.token(one)
@@ -22,13 +22,13 @@ def test_journals_are_foreseen(pair):
     pair.model.compare(pair.store)
 
 
-def test_journal_line_of_a_former_holder_is_rejected(pair):
+def test_job_log_line_of_a_former_holder_is_rejected(pair):
     session = pair.worker(1)
     (one,) = pair.jobs(1)
     rejects(lambda: pair.do(c.WriteJournal(one, 5), session=session, tamper=says((0, None))), "reply to ")
 
 
-def test_lost_journal_line_is_rejected(pair):
+def test_lost_job_log_line_is_rejected(pair):
     session = pair.worker(1)
     (one,) = pair.jobs(1)
     pair.do(c.WriteJournal(one, pair.token(one), None, ("a",)), session=session)

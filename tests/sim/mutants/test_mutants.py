@@ -50,7 +50,7 @@ def test_every_row_is_in_the_catalogue_under_its_own_name():
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_planted_bug_is_described_and_finds_its_place(name):
+def test_planted_bug_is_described_and_finds_the_code_to_patch(name):
     """If this fails, the changed function was moved or renamed: correct the row."""
     mutant = MUTANTS[name]
     assert mutant.wrong.endswith(".")
@@ -113,7 +113,7 @@ def test_planted_bug_ends_with_its_block_even_when_that_raises():
         (around(RaftState, "send", lambda send, raft: None), "send is called with 2 arguments"),
     ],
 )
-def test_row_whose_place_has_moved_is_named(change, told):
+def test_row_whose_patched_code_has_moved_is_named(change, told):
     hold = RaftState.hold
     misplaced = bug("misplaced", "It is planted where nothing is.", instead(RaftState, "hold", None), change)
     with pytest.raises(PlantError, match=f"misplaced cannot be planted: .*{told}"), planted(misplaced):

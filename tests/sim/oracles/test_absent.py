@@ -42,7 +42,7 @@ def test_job_for_a_session_whose_member_is_gone_is_rejected(lone: LoneStore) -> 
     absent.on_entry(GONE_NS - 1, TERM, (other,), (session,))
     for _ in range(ON_THE_WAY):
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
-        absent.on_entry(GONE_NS + 1, TERM, (0,), (session,))  # upkeep goes first
+        absent.on_entry(GONE_NS + 1, TERM, (0,), (session,))  # maintenance goes first
     with pytest.raises(Violation, match=r"^no job for who is gone \[T5\]: "):
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
 

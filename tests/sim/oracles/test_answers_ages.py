@@ -61,7 +61,7 @@ def test_answer_as_new_as_it_says_is_accepted(ages: Ages, index: int, age_ms: in
 
 @pytest.mark.slow
 def test_members_know_the_age_of_their_answers_under_faults() -> None:
-    """The age was once the time since the member had heard a leader: 0 for a leader behind a
+    """The age was once the time since the member had heard from a leader: 0 for a leader behind a
     partition.
 
     Contact with a leader does not show how much of the log is known.

@@ -146,7 +146,7 @@ def test_other_proposal_between_maintenance_entries_is_accepted(throne: Throne) 
     rejects("another entry is proposed", lambda: throne.make(LATE_MS + 40, KeepAlive(), session=8))
 
 
-def test_other_proposal_while_upkeep_is_under_way_is_accepted(throne: Throne) -> None:
+def test_other_proposal_while_maintenance_is_under_way_is_accepted(throne: Throne) -> None:
     throne.make(END_MS + 10, ExpireSessions((7,)))
     throne.make(LATE_MS, KeepAlive(), session=8)
 

@@ -297,7 +297,7 @@ def test_violation_ends_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_case(expand(seed)).digest == report.digest
 
 
-def test_run_without_a_story_uses_plain_parts() -> None:
+def test_run_without_a_story_uses_non_recording_parts() -> None:
     """It pays nothing for stories."""
     world = Cluster(expand(40), Trace()).world
     assert (type(world.kernel), type(world.network)) == (Kernel, Network)

@@ -278,7 +278,7 @@ INPUTS: Final[Mapping[str, Callable[[Raft, Directive], object]]] = {
     ),
     "transfer-leadership": lambda raft, directive: raft.transfer(directive.required("to").integers()[0]),
 }
-"""What the core of one node is told: the first argument names the node, or `from=`."""
+"""What the core of one node receives: the first argument names the node, or `from=`."""
 
 
 def stub_config() -> RaftConfig:

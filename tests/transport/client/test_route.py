@@ -75,7 +75,9 @@ async def test_client_that_was_connected_before_gets_no_hint_about_tls(nursery: 
         assert "TLS" not in caller.route.tried
 
 
-async def test_client_with_tls_at_a_plain_member_gets_a_hint(nursery: trio.Nursery, tmp_path: Path) -> None:
+async def test_client_with_tls_at_a_plaintext_member_gets_a_hint(
+    nursery: trio.Nursery, tmp_path: Path
+) -> None:
     address = await member_that_hangs_up(nursery)
     ca = trustme.CA()
     with pytest.raises(NotApplied, match="perhaps this cluster uses no TLS"):

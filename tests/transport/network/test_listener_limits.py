@@ -33,7 +33,7 @@ def test_unauthenticated_limit_per_address() -> None:
 
 
 @pytest.mark.trio
-async def test_connections_of_one_address_are_greeted_in_turn(nursery: trio.Nursery) -> None:
+async def test_connections_of_one_address_do_their_handshakes_in_turn(nursery: trio.Nursery) -> None:
     counts, entered = ConnectionCounts(LIMITS), []
 
     async def enter(number: int) -> None:

@@ -221,7 +221,7 @@ async def test_older_tls_versions_are_refused(server: ListeningNode, authority: 
 
 
 @pytest.mark.trio
-async def test_plain_bytes_at_a_tls_listener(server: ListeningNode, authority: Authority) -> None:
+async def test_plaintext_bytes_at_a_tls_listener(server: ListeningNode, authority: Authority) -> None:
     """The reason is sent in the clear."""
     with pytest.raises(ConnectionRefused, match=r"name --tls-certificate, .* or give tls= in code") as raised:
         await enter(server, None)
@@ -231,7 +231,7 @@ async def test_plain_bytes_at_a_tls_listener(server: ListeningNode, authority: A
 
 
 @pytest.mark.trio
-async def test_tls_at_a_plain_listener(authority: Authority, nursery: trio.Nursery) -> None:
+async def test_tls_at_a_plaintext_listener(authority: Authority, nursery: trio.Nursery) -> None:
     server = ListeningNode(SECRET)
     await server.open(nursery)
     with pytest.raises(CutShort, match="tls: "):

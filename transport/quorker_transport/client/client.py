@@ -508,7 +508,8 @@ class Client:
             pending.done.set()
 
     def _on_failed(self, failed: Failed) -> None:
-        """A read failed, or a group of commands, which is sent again after the member's delay."""
+        """Handle a failed read or group of commands. A group is sent again after the delay that the
+        member names."""
         if failed.request in self._requests:
             self._on_result(failed)
             return

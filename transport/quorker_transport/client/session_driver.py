@@ -362,7 +362,8 @@ class JobReceiver:
             self._request_slots()
 
     def _on_subscribed(self, _: Any, error: QuorkerError | None) -> None:
-        """The worker stays idle, unless its session expired: the next one subscribes."""
+        """Handle the reply to a subscription. After an error the worker stays idle, unless its
+        session has expired: the next session subscribes again."""
         self._subscribed = error is None
         if isinstance(error, Rejected) and error.reason != "session_expired":
             log.error("the cluster refused this worker, so it gets no jobs: %s", error)

@@ -43,7 +43,7 @@ _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOS
 LARGE_BYTES: Final = 8 << 20
 FREE_PAUSE_SECONDS: Final = 0.001
 SYNCED_BYTES: Final = 1 << 20
-_ZEROS: Final = bytes(1 << 18)  # Linux caches a file in pieces as written, and fsync visits a whole piece
+_ZEROS: Final = bytes(1 << 18)  # Linux caches a file in chunks as written, and fsync visits a whole chunk
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
 T = TypeVar("T")
@@ -61,7 +61,8 @@ class DirectoryInUse(ConfigurationError):
 
 
 class Disk(LogStorage):
-    """`LogStorage` in a locked directory. Create it with `open`; `close` releases the lock."""
+    """Holds the `LogStorage` of a locked data directory. Create it with `open`; `close` releases
+    the lock."""
 
     _files: RealFileSystem
 
@@ -434,7 +435,8 @@ def _no_space_is_disk_full() -> Generator[None]:
 
 
 def _let_go_in_child() -> None:
-    """A forked child shares the lock, and would keep it after the death of its parent."""
+    """Close the directory lock in a forked child, which would otherwise keep it after its parent
+    has died."""
     for files in list(_open_here):
         files.shutdown()
 

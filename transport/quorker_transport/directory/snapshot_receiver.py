@@ -20,7 +20,7 @@ from quorker_transport.directory.disk_thread import DiskThread, run_beside
 from quorker_transport.directory.snapshot_sender import Channel
 
 WAITING_BYTES_MAX: Final = 16 << 20  # received and not yet written; a leader sends 2 MiB ahead
-PIECE_BYTES: Final = 256  # of memory for a piece, without its data
+PIECE_BYTES: Final = 256  # of memory for a chunk, without its data
 CONFIRM_BYTES: Final = 512 << 10
 
 
@@ -70,7 +70,8 @@ class SnapshotReceiver:
         self._incoming: _Incoming | None = None
 
     def on_begin(self, sender: NodeId, begin: SnapshotBegin) -> None:
-        """A new transfer replaces an unfinished one, of this member or of a former leader."""
+        """Begin to receive a snapshot. This replaces any unfinished transfer, from the same sender
+        or a former leader."""
         if begin.message.term < self._replica.raft.term:
             self.forget(sender)
             self._refuse(sender, begin.transfer, "there is a newer leader")

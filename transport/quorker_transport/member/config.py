@@ -44,7 +44,8 @@ TIMINGS: Final[Mapping[Profile, Timing]] = MappingProxyType(
 ELECTION_MS_MIN: Final = 400
 """A shorter pause is usual for a member that saves a snapshot or runs on a busy machine."""
 ELECTIONS_PER_SESSION: Final = 5
-"""So a new leader renews the sessions of workers before they have to stop their jobs."""
+"""A session must outlast this many election timeouts, so that a new leader renews the sessions of
+workers before they have to stop their jobs."""
 HEARTBEAT_MS_MIN: Final = 60
 SNAPSHOT_MIB: Final = (4, 256)
 ENTRIES_PER_MIB: Final = 1_250

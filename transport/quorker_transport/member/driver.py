@@ -474,11 +474,11 @@ class Driver:
         index. `may_defer`: nobody here waits for what is committed, so stop after a write. A few
         entries are applied together in half the time, at the next tick at the latest.
         """
-        if not may_defer:  # else the leader has just been heard
+        if not may_defer:  # else the leader has just sent a message
             self.replica.tick(monotonic_ms(), wall_ms())
         raft, deferred, self._deferred_bytes = self.replica.raft, self._deferred_bytes, 0
         for number in range(PUMP_ROUNDS_MAX):
-            if number > 1 and raft.applying_paused:  # a long log, piece by piece
+            if number > 1 and raft.applying_paused:  # a long log, chunk by chunk
                 break
             has_effects = self._perform_effects()
             if self._outbox:

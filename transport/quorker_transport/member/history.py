@@ -87,7 +87,7 @@ class History:
         """Record a new leader, or the time at which this member lost its leader."""
         raft = self._replica.raft
         if changed.leader == NOBODY:
-            has_led = self._leader[0] == raft.node_id  # then it heard no other leader
+            has_led = self._leader[0] == raft.node_id  # then it heard from no other leader
             self._contact_ms = self._contact_ms or (raft.now if has_led else raft.last_leader_contact)
             return
         former, found = self._leader, (changed.leader, changed.term)

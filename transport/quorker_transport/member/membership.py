@@ -127,7 +127,8 @@ class Membership:
         self._connect()
 
     def _connect(self) -> None:
-        """Also connect to nodes that only the address book knows: they may have joined since."""
+        """Connect to the other members, including those that only the address book knows: they may
+        have joined while this node was down."""
         wanted = {*self.members, *self._book.known} - self._removed
         if self.members:
             self._roster.set_members(wanted, self._removed)

@@ -280,7 +280,7 @@ class MemoryConnection:
         self._receiver = None
 
     def cut(self) -> None:
-        """Hold back all commands and notices until `mend`. The session expires if that takes too
+        """Hold back all commands and notices until `heal`. The session expires if that takes too
         long."""
         self._healed = self._healed or trio.Event()
 

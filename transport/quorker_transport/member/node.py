@@ -391,7 +391,7 @@ class Node:
         log.error("%s", effect)
 
     def _end_contradiction(self, now_ms: int) -> None:
-        """A member that differs stops, or contradicts the others again. So the problem is solved
-        when all members run and none has contradicted for a while."""
+        """Clear the alarm about diverged states once all members run and none has disagreed for a
+        while. A member that still differed would have stopped or disagreed again."""
         if now_ms - self._contradicted_ms >= AGREEMENT_MS and not self.status_now().unreachable:
             self.contradiction = ""

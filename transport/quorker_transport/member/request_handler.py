@@ -62,7 +62,7 @@ NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyon
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
-Copy = tuple[int, Iterator[bytes]]  # a log index, and the pieces that were not sent yet
+Copy = tuple[int, Iterator[bytes]]  # a log index, and the chunks that were not sent yet
 
 
 class RequestHandler:
@@ -235,7 +235,8 @@ class ConnectedClient:
         raise explained(NotApplied(why), await node.out_of_reach())
 
     async def _copy(self, request: CopyStore) -> Answer:
-        """Send one piece per request, so a slow client uses no more memory than the copy."""
+        """Return the next chunk of a backup. Each chunk needs a request, so a slow client uses no
+        more memory than the copy of the store."""
         if request.begins:
             if not request.linearizable:
                 self._require_data()
@@ -266,7 +267,8 @@ class ConnectedClient:
         return Answer(number, index, 0, next(chunks, b""))
 
     async def _broadcast(self, request: Broadcast) -> Answer:
-        """A member without a leader may be cut off from the listeners, so it waits for one."""
+        """Broadcast a message once this member knows a leader. Without one, it may be cut off from
+        the listeners."""
         if self._node.replica.raft.leader == NOBODY:
             await self._query(Query(request.request, "clock", pack({}), True, 0, request.timeout_ms))
         self._broadcasts.spread(RelayedBroadcast(request.topic, request.data), self._node.links)

@@ -375,7 +375,8 @@ class _Prepared:
             self.fail(with_advice(final).to_error(f"node {peer} at {self.node.membership.address_of(peer)}"))
 
     def on_vote_restored(self) -> None:
-        """From now on, other members refuse another directory of this node."""
+        """Record that this node may vote again. From now on, other members refuse any other data
+        directory with its id."""
         self._set_party(replace(self.party, rejoins=False))
 
     def on_level_needed(self, level: int) -> None:
@@ -421,7 +422,8 @@ async def _running(prepared: _Prepared) -> AsyncGenerator[Node]:
 async def _run_parts(
     prepared: _Prepared, block: trio.CancelScope, *, task_status: trio.TaskStatus[None]
 ) -> None:
-    """Once started, the parts outlive a cancelled block, so it can still release what it holds."""
+    """Run the parts of the member. They outlive a cancelled block, so that the block can still
+    release what it holds."""
     try:
         with ExitStack() as stack, trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:

@@ -1,12 +1,12 @@
 """Secrets and certificates in files, which are read again when they change.
 
-Each handshake looks for changes, so a running cluster gets new ones without a stop. Open
+Each handshake checks for changes, so a running cluster gets new ones without a stop. Open
 connections keep what they began with.
 
 Windows tools save a secret with a byte order mark, or as UTF-16. Such a file stands for its text,
 so that it matches the same secret in a plain file. But version 0.2.0 uses the bytes of the file,
 and a random binary secret can look like text by chance. So both forms are valid: a member accepts
-either, and the dialling side offers both. A handshake has room for only two offers, so while there
+either, and the dialling side offers both. A handshake has space for only two offers, so while there
 is a next secret, the dialling side offers the two files as they are.
 """
 

@@ -107,7 +107,8 @@ class ClientLink:
             self.close()
 
     def offer(self, record: ClientAnswer) -> None:
-        """Like `send`, but a slow client misses it and stays connected."""
+        """Send a record unless the client is too slow. Such a client misses the record and stays
+        connected."""
         self._stream.offer(self._encoder.encode(record))
 
     @property
@@ -166,7 +167,8 @@ class ConnectionCounts:
         return True
 
     def leave(self, address: str) -> None:
-        """The connection was authenticated or closed. The next one from there takes its place."""
+        """End a handshake, because its connection was authenticated or closed. The next connection
+        from this address can then begin its own."""
         turns = self.turns.get(address)
         if turns:
             turns.unpark()
@@ -229,7 +231,8 @@ class Listener:
         handler: ConnectionHandler,
         host_of: Callable[[NodeId], str | None],
     ) -> None:
-        """`host_of` returns the host of a member, to check its certificate."""
+        """Create the listener. `host_of` returns the host of a member, against which its
+        certificate is checked."""
         self.counts = ConnectionCounts(credentials.limits)
         self.events: Counter[str] = Counter()
         self._party = party

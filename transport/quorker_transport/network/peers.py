@@ -63,11 +63,12 @@ class PeerEvents(Protocol):
     def on_peer_up(self, peer: NodeId) -> None: ...
 
     def on_peer_down(self, peer: NodeId) -> None:
-        """The last messages to it may be lost."""
+        """Handle the loss of the connection to a peer. The last messages to it may be lost."""
         ...
 
     def on_peer_refused(self, peer: NodeId, refusal: Refusal) -> None:
-        """One side refuses the other. Dialling continues until an operator corrects it."""
+        """Handle a handshake that either side has refused. Dialling continues until an operator
+        corrects the cause."""
         ...
 
 
@@ -148,7 +149,8 @@ class PeerLinks:
         dial: Dial = dial_tcp,
         seed: int | None = None,
     ) -> None:
-        """`dial` opens a stream to an endpoint, or raises OSError. `seed`: of the jitter."""
+        """Prepare the connections to peers. `dial` opens a stream to an endpoint, or raises
+        OSError. `seed` seeds the jitter of reconnection delays."""
         self._party = party
         self._credentials = credentials
         self._roster = roster

@@ -61,7 +61,7 @@ class Pipe(Protocol):
 
 
 class SocketPipe:
-    """A plain TCP or unix socket."""
+    """Sends and receives over a TCP or unix socket without TLS."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._socket = stream.socket
@@ -173,7 +173,8 @@ class FrameStream:
     def __init__(
         self, pipe: Pipe, reader: FrameReader, established: Established, config: StreamConfig
     ) -> None:
-        """`reader` knows its key, and may hold bytes that followed the handshake."""
+        """Wrap a pipe after its handshake. `reader` already has its key, and may hold bytes that
+        followed the handshake."""
         self.established = established
         self.dropped = 0  # messages that found the queue full
         self.rtt_ms: int | None = None
@@ -218,7 +219,8 @@ class FrameStream:
         return not self._closed
 
     def send_from_thread(self, frame: Outgoing, loop: trio.lowlevel.TrioToken) -> None:
-        """Like `send`, while the loop sleeps. The writer task gets what is left, and any error."""
+        """Send a frame from another thread while the event loop sleeps. The writer task takes over
+        unsent bytes and any error."""
         if self._closed or self._blocked:
             self.send((frame,))  # it only queues or drops
             return

@@ -1,4 +1,4 @@
-"""`quorker sim`: the simulator's command line.
+"""`quorker sim` is the command line of the simulator.
 
 This module works without the `sim` extra; the others are only loaded for a command of this group.
 """

@@ -1,4 +1,4 @@
-"""`quorker sim fuzz`: a campaign over many seeds, on all cores."""
+"""`quorker sim fuzz` runs the simulator with many seeds, on all cores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`quorker sim run|ls|keys|mutants|check-determinism`: scenarios and planted bugs."""
+"""`quorker sim run|ls|keys|mutants|check-determinism` run and list scenarios and planted bugs."""
 
 from __future__ import annotations
 

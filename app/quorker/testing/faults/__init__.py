@@ -1,4 +1,4 @@
-"""`@survives` and `try_faults`: tests whose workers die, freeze and lose answers."""
+"""`@survives` and `try_faults` run tests in which workers die, freeze and lose replies."""
 
 from quorker.testing.faults.assertions import at_least_once, each_once, in_order, no_orphans
 from quorker.testing.faults.exploring import Tried, survives, try_faults

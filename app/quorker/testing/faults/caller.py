@@ -116,7 +116,8 @@ class Caller:
         self.reach("after", what, subject)
 
     def reach(self, when: When, what: str = "", subject: Subject | None = None) -> None:
-        """A fault may strike here. Raises `Died`, and errors that the call might raise."""
+        """Mark a point at which a fault may be injected. Raises `Died`, or an error that the real
+        call might raise."""
         if self.is_dead:
             raise Died
         fault = self.run.fault_at(self, when, what, subject)

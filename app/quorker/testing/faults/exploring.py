@@ -231,7 +231,7 @@ def quiet() -> Generator[None]:
 
 @contextmanager
 def same_randomness() -> Generator[None]:
-    """Each run draws the same numbers from `random`."""
+    """Seed `random` during the block, so that each run draws the same numbers."""
     state = random.getstate()
     random.seed(0)
     try:

@@ -46,7 +46,7 @@ class InOrder(random.Random):
 
 @dataclass(frozen=True, slots=True)
 class RunsJobs:
-    """For `MemoryGateway`: whether jobs run at the moment, and how to run them."""
+    """Lets `MemoryGateway` find out whether jobs are running, and run them."""
 
     is_draining: bool
     run: Callable[[], None]

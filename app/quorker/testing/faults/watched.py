@@ -46,7 +46,7 @@ _SPECIAL: Final[dict[str, Callable[..., Any]]] = {
     "__repr__": repr,
     **{name: _by_name(name) for name in ("__enter__", "__exit__", "__aenter__", "__aexit__")},
 }
-"""Python looks these up in the class."""
+"""Python looks special methods up in the class, so they must be forwarded explicitly."""
 
 
 def _class_of(watched: Any) -> object:

@@ -1,4 +1,4 @@
-"""`World`: what a scenario uses to run jobs and web requests under faults."""
+"""Defines `World`, with which a scenario runs jobs and web requests under faults."""
 
 from __future__ import annotations
 
@@ -144,8 +144,8 @@ class World:
 def open_world(
     app: AppHost, plan: Plan, workers: int, seen: list[object]
 ) -> Generator[tuple[World, Simulation]]:
-    """A new world, to which the app is connected while the block runs. `seen`: the fakes of earlier
-    runs."""
+    """Yield a new world, to which the app is connected during the block. `seen` has the fakes of
+    earlier runs."""
     simulation = Simulation(app, plan, workers)
     connection = simulation.memory.connect("test")
     app.load_imports()

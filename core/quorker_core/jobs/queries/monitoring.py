@@ -1,4 +1,5 @@
-"""Reads about the whole store: statistics, queues, servers, sessions, locks, limits, health."""
+"""Answers queries about the whole store: statistics, queues, workers, sessions, locks, limits and
+health."""
 
 from __future__ import annotations
 
@@ -154,7 +155,7 @@ def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
 
 
 def servers(tables: Tables) -> list[Fields]:
-    """Return announced servers by id."""
+    """Return the workers that have announced themselves through the storage API, in order of id."""
     return [row._asdict() for row in tables.collections.servers]
 
 

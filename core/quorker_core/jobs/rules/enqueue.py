@@ -291,7 +291,8 @@ def _decide(tables: Tables, child: Job, parent_id: str, parent_state: str) -> No
 
 
 def delete_waiting(tables: Tables, parent_id: str, budget: int) -> int:
-    """The parent is about to be evicted: delete up to `budget` continuations. Returns how many."""
+    """Delete up to `budget` continuations of a parent that is about to be evicted, and return how
+    many."""
     waiting = list(islice(tables.index.children.get(parent_id, ()), budget))
     for child_id in waiting:
         enter(tables, tables.jobs[child_id], DELETED, f"{parent_id} was evicted")

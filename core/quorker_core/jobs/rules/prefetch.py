@@ -5,7 +5,7 @@ job is prefetched that another worker could start now. A prefetched job counts a
 other, and the session gets ordinary grants again once it has fewer jobs than slots.
 
 A prefetched job starts later than it is granted, or not at all. A job is therefore not prefetched
-if its grant would take a place under a limit, use a rate, end an expiry or free a unique key. Nor
+if its grant would take a slot under a limit, use a rate, end an expiry or free a unique key. Nor
 is a job that has lost a worker, which could otherwise be quarantined without ever running.
 Prefetching stops at the first such job, so the order of the queues is kept.
 """

@@ -29,7 +29,7 @@ from quorker_core.jobs.rules.locks import release_locks
 from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, ServerPause, Session, Shares
 from quorker_core.jobs.tables.tables import Tables
 
-PAUSES_MAX: Final = 1000  # of servers that are gone
+PAUSES_MAX: Final = 1000  # of workers that are gone
 NEEDS_SESSION: Final = rejected("no_session", "this command belongs to a session")
 
 
@@ -70,7 +70,7 @@ def close_session(tables: Tables, command: CloseSession) -> Reply:
 
 @handles(KeepAlive)
 def keep_alive(tables: Tables, command: KeepAlive) -> Reply:
-    """Every command renews its session; this one does nothing else."""
+    """Do nothing: like every command, this one has already renewed its session."""
     return OK if tables.session else NEEDS_SESSION
 
 

@@ -1,4 +1,4 @@
-"""The table of batches."""
+"""Stores the batches of jobs, as one table of the store."""
 
 from __future__ import annotations
 

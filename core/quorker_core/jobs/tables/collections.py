@@ -107,7 +107,8 @@ QUEUE_NAME_BYTES: Final = 120
 
 
 class ServerRow(NamedTuple):
-    """One server. `*_wt` are ms since the epoch, `heartbeat_lt` is ms of log time."""
+    """A worker that has announced itself through the storage API, which calls it a server. `*_wt`
+    are ms since the epoch, and `heartbeat_lt` is ms of log time."""
 
     server_id: str
     worker_count: int
@@ -118,7 +119,8 @@ class ServerRow(NamedTuple):
 
 
 class Servers:
-    """Announced servers by id. Rows are immutable and replaced on change."""
+    """Holds the workers that have announced themselves through the storage API, by id. Rows are
+    immutable and replaced on change."""
 
     __slots__ = ("_rows", "_usage")
 

@@ -35,7 +35,7 @@ OPTION_SETS_MAX: Final = 4096
 
 
 class PackedJob(NamedTuple):
-    """The arguments of `unpack_job`."""
+    """The stored form of a packed job, from which `unpack_job` rebuilds its record."""
 
     id: str
     options: Row

@@ -2,7 +2,7 @@
 
 A job with a key waits in a `LimitQueue`, one for each queue and key, instead of with the others of
 its priority. Its first job is offered to dispatch while the key allows a start; else it is skipped
-and keeps its place. So nothing polls, and no job moves.
+and keeps its position. So nothing polls, and no job moves.
 """
 
 from __future__ import annotations

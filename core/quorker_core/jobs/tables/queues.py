@@ -1,4 +1,4 @@
-"""The table of queues.
+"""Stores the queues and their waiting jobs, as one table of the store.
 
 A queue holds entries, each a job id at a position. Positions come from the store's running number.
 An entry that returns to the head gets the negated number, so ascending order is always the order of

@@ -73,7 +73,8 @@ class Job(NamedTuple):
 
     @property
     def due_lt(self) -> int:
-        """When its delay has passed by log time; 0 if it has none, or was planned below level 4."""
+        """The log time at which the job's delay ends; 0 if it has no delay, or was scheduled below
+        level 4."""
         data = self.current.data if self.current and self.due_wt else ()
         name, due_lt = data[1] if len(data) > 1 else ("", 0)
         return due_lt if name == "due_lt" and isinstance(due_lt, int) else 0
@@ -207,7 +208,7 @@ class Lock:
 
 class Session:
     """A client's numbered commands and its heartbeat. `replies`: of the sequences in the window.
-    `busy` counts dispatched jobs; `turn` is its place in the rotation of dispatch. `leases`,
+    `busy` counts dispatched jobs; `turn` is its position in the rotation of dispatch. `leases`,
     `locks` (token to resource, without those with a ttl) and `waits` (ticket to resource) end with
     it. `asked`: the slots it wants; `slots` is 0 while it is paused. `shares`: how its queues share
     them, None for strict order. `tasks`: names of the tasks that it can run; empty if unknown.

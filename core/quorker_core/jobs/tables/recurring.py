@@ -16,7 +16,7 @@ FIRED_SLOTS_ROW: Final = 26
 
 
 class RecurringJobs(dict[str, Recurring], Table):
-    """Recurring jobs by id.
+    """Holds recurring jobs by id.
 
     `ids` is sorted, for paging. `plan` has (next_wt, id) of the live ones, so those without a plan
     come first. From level 4 on, `fired_slots` has the cron slots that have fired, by id.

@@ -10,13 +10,14 @@ from operator import itemgetter
 from typing import Final, TypeAlias
 
 Expiry: TypeAlias = tuple[int, int, str]
-"""(expires_lt, created, job id)."""
+"""A row that says when a job expires: (expires_lt, created, job id)."""
 BUCKET_ROWS_MAX: Final = 512
 
 
 class Retention:
-    """Like `OrderedRows`, with 24 bytes for a row instead of 140: a bucket has three columns.
-    Added rows are sorted in many at a time."""
+    """Keeps the rows that say when jobs expire in sorted order. It works like `OrderedRows`, but
+    stores each bucket as three columns, so a row takes 24 bytes instead of 140. New rows are sorted
+    in batches."""
 
     __slots__ = ("_added", "_buckets", "_last", "head")
 

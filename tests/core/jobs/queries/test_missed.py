@@ -1,4 +1,4 @@
-"""What a reconnecting client hears about its session, also from a member that lags behind."""
+"""What a reconnecting client learns about its session, also from a member that lags behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ended jobs make room for new ones, and names that nothing uses are forgotten."""
+"""Ended jobs are evicted for new ones, and names that nothing uses are forgotten."""
 
 from __future__ import annotations
 
@@ -334,7 +334,7 @@ def test_names_of_unused_queues_free_capacity() -> None:
 
 
 def test_no_name_is_kept_for_good() -> None:
-    """Queues, tasks, tags, limits, unique keys and servers of jobs that have expired."""
+    """Queues, tasks, tags, limits, unique keys and workers of jobs that have expired."""
     lone = store_for(100)
     lone.pass_time(40 * 24 * HOUR)
     empty = lone.store.state_bytes

@@ -45,7 +45,7 @@ def by_cron(cron: str = "* * * * *", **fields: Any) -> SetRecurring:
 
 
 def run(lone: LoneStore, ms: int, step_ms: int = SECOND) -> None:
-    """Time passes, and the leader looks at its clocks once a second."""
+    """Time passes, and the leader reads its clocks once a second."""
     for _ in range(0, ms, step_ms):
         lone.pass_time(step_ms)
 
@@ -78,7 +78,7 @@ def retried(lone: LoneStore) -> str:
     return reported(lone, FailJob)
 
 
-def put_off(lone: LoneStore) -> str:
+def postponed(lone: LoneStore) -> str:
     return reported(lone, ReleaseJob)
 
 
@@ -88,7 +88,7 @@ def rescheduled(lone: LoneStore) -> str:
     return job_id
 
 
-DELAYS = [delayed, continued, retried, put_off, rescheduled]
+DELAYS = [delayed, continued, retried, postponed, rescheduled]
 
 
 @pytest.mark.parametrize("ahead", AHEAD)

@@ -318,7 +318,7 @@ def test_dispatch_never_searches_the_task_lists_of_workers(lone: LoneStore) -> N
 
 @pytest.fixture
 def patient() -> LoneStore:
-    """A store in which jobs wait for a server that has their task."""
+    """A store in which jobs wait for a worker that has their task."""
     return LoneStore()
 
 

@@ -26,7 +26,7 @@ def lone() -> LoneStore:
     return LoneStore(level=NEWEST)
 
 
-def test_job_keeps_its_place_its_key_its_batch_and_those_that_wait_for_it(lone: LoneStore) -> None:
+def test_job_keeps_its_position_its_key_its_batch_and_those_that_wait_for_it(lone: LoneStore) -> None:
     _, members, _ = lone.do(EnqueueBatch("letters", (NewJob("t", b"old", unique_key="one"),)))
     first, (second, child) = (
         members[0],

@@ -36,14 +36,14 @@ def running(lone: LoneStore, *jobs: NewJob) -> tuple[int, str, int]:
     return worker, job_id, lone.job(job_id).token
 
 
-def test_job_without_progress_or_lines_has_an_empty_journal(lone: LoneStore) -> None:
+def test_job_without_progress_or_lines_has_an_empty_job_log(lone: LoneStore) -> None:
     _, job_id, _ = running(lone)
     assert journal(lone, job_id) == {"state": "Processing", "progress": None, "lines": [], "dropped": 0}
     assert not lone.store.job_logs
     assert journal(lone, "nobody") is None
 
 
-def test_journal_keeps_the_newest_progress_and_all_lines(lone: LoneStore) -> None:
+def test_job_log_keeps_the_newest_progress_and_all_lines(lone: LoneStore) -> None:
     worker, job_id, token = running(lone)
     lone.do(WriteJournal(job_id, token, (1, 10, "one"), ("a",)), worker)
     lone.advance(500)
@@ -68,7 +68,7 @@ def test_only_the_worker_that_holds_the_job_may_write(lone: LoneStore) -> None:
     assert texts(lone, job_id) == []
 
 
-def test_journal_continues_over_attempts_and_is_deleted_with_its_job(lone: LoneStore) -> None:
+def test_job_log_continues_over_attempts_and_is_deleted_with_its_job(lone: LoneStore) -> None:
     worker, job_id, token = running(lone, NewJob("t", retry=RetryPolicy(1, (0,))))
     lone.do(WriteJournal(job_id, token, (1, 2, ""), ("first",)), worker)
     lone.do(FailJob(job_id, token, "E", "m", ""), worker)

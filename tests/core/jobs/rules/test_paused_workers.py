@@ -1,4 +1,4 @@
-"""A paused server finishes its running jobs and takes no new ones. The pause goes by name."""
+"""A paused worker finishes its running jobs and takes no new ones. The pause goes by name."""
 
 from __future__ import annotations
 

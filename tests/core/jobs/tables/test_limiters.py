@@ -98,7 +98,7 @@ def test_limit_counts_over_all_workers_and_queues(lone: LoneStore) -> None:
     assert tasks(lone) == ["b"]
 
 
-def test_job_waiting_for_a_limit_keeps_its_place_in_the_queue(lone: LoneStore) -> None:
+def test_job_waiting_for_a_limit_keeps_its_position_in_the_queue(lone: LoneStore) -> None:
     worker = lone.worker(slots=1)
     lone.enqueue(limited("a"), limited("b"), NewJob("plain"))
     finish(lone, lone.take_grant(), worker)
@@ -118,7 +118,7 @@ def test_priority_orders_jobs_with_and_without_limits(lone: LoneStore) -> None:
 
 
 def test_limit_of_the_first_waiting_job_decides(lone: LoneStore) -> None:
-    """No waiting job of the key overtakes it, even if its own limit has room."""
+    """No waiting job of the key overtakes it, even if its own limit allows a start."""
     worker = lone.worker(slots=5)
     lone.enqueue(limited("a", PAIR), limited("b", MUTEX), limited("c", PAIR))
     grant = lone.take_grant()
@@ -378,7 +378,7 @@ def test_limit_and_rate_apply_together(lone: LoneStore) -> None:
     assert tasks(lone) == ["t"]
 
 
-def test_keys_are_freed_in_pieces_and_none_is_forgotten() -> None:
+def test_keys_are_freed_in_batches_and_none_is_forgotten() -> None:
     lone = LoneStore(Limits(piece=2))
     lone.worker(slots=20)
     for number in range(5):

@@ -45,7 +45,7 @@ class Visit:
     at: datetime
 
 
-def put_off(visit: Visit, days: int) -> Visit:
+def postpone(visit: Visit, days: int) -> Visit:
     return replace(visit, at=visit.at + timedelta(days=days))
 
 

@@ -39,7 +39,7 @@ settings.load_profile(os.environ.get("QUORKER_HYPOTHESIS", "change"))
 
 TESTS: Final = Path(__file__).parent
 LONGEST: Final = (
-    "sim/mutants/test_mutants.py",
+    "sim/mutants/test_catalogue.py",
     "sim/scenarios/test_shipped.py",
     "e2e/cluster/test_kill_single.py",
     "project/test_notebooks.py",

@@ -38,7 +38,7 @@ ELSEWHERE: Final = {
     "E8 a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
     "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_missing_sync_is_detected",
     "S5 damage is taken for a torn end": "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_batch",
-    "S7 one damaged member takes everybody's data": "core/disk/test_rejoin.py::test_no_damage_leads_to_a_second_vote",
+    "S7 one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_damage_leads_to_a_second_vote",
     "S10 what was applied and its index differ": "core/jobs/test_replicas.py::test_replica_restored_at_any_point_stays_equal",
     "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_every_crash_state_recovers",
     "S12 a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",

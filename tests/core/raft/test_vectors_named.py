@@ -11,7 +11,7 @@ import pytest
 
 TESTS = Path(__file__).resolve().parents[2]
 USERS = (
-    "core/raft/test_quorum_vectors.py",
+    "core/raft/test_quorum.py",
     "core/raft/test_interaction_vectors.py",
     "jepsen_like/test_linearizability.py",
 )

@@ -72,7 +72,7 @@ def test_connections_keep_the_order_and_end_with_a_process():
 
 def test_datagrams_overtake_each_other():
     violation = find(Datagrams, 40).violation
-    assert violation.oracle.startswith("test_protocol.py:")
+    assert violation.oracle.startswith("test_service.py:")
 
 
 class Three(Connected):

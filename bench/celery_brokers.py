@@ -36,7 +36,7 @@ REDIS: Final = "Redis"
 
 @contextmanager
 def members(count: int, folder: Path) -> Generator[str]:
-    """Their URL."""
+    """Run `count` members during the block, and yield their broker URL."""
     addresses = dict(enumerate(free_addresses(count), 1))
     known = ",".join(f"{node}={address}" for node, address in addresses.items())
     command = [Path(sys.executable).with_name("quorker"), "node", "--cluster", "bench", "--members", known]

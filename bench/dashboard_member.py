@@ -1,4 +1,4 @@
-"""A member that serves the dashboard, stores jobs, and runs some at a constant rate."""
+"""Runs a member that serves the dashboard, stores jobs, and runs some at a constant rate."""
 
 from __future__ import annotations
 

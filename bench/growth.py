@@ -120,7 +120,8 @@ def with_queues(queues: int) -> Store:
 
 
 def compare(what: str, measures: dict[int, Callable[[], Figures]]) -> bool:
-    """Prints a table. False if something grows."""
+    """Print a table of the measurements. Return False if a cost grows with the size of the
+    store."""
     rounds = in_turns(list(measures.values()), ROUNDS)
     print(f"{'microseconds with':20}", *(f"{f'{size:,} {what}':>16}" for size in measures))
     is_level = True

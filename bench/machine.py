@@ -1,4 +1,4 @@
-"""The limits of the machine: fdatasync and loopback."""
+"""Measures the limits of the machine: fdatasync and loopback."""
 
 from __future__ import annotations
 

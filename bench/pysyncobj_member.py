@@ -1,4 +1,4 @@
-"""A PySyncObj member with a journal file and its fastest timers."""
+"""Runs a PySyncObj member with a journal file and its fastest timers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A quorker member that measures the tasks that it enqueues with `.aenqueue()`.
+"""Runs a quorker member that measures the tasks that it enqueues with `.aenqueue()`.
 
 It imports the names of 0.1.0, so that it runs on every release.
 """

@@ -55,7 +55,7 @@ def pysyncobj_cluster(folder: Path) -> Generator[list[Member]]:
 
 
 def find_leader(members: list[Member], patience: float = 20.0) -> tuple[Member, Member]:
-    """(leader, one follower), once all members agree."""
+    """Return the leader and one follower, once all members agree on who leads."""
     deadline = time.monotonic() + patience
     while time.monotonic() < deadline:
         answers = [member.ask("leader") for member in members]

@@ -30,7 +30,7 @@ ENVIRONMENT: Final = {
 
 
 class CannotInstall(Exception):
-    """The message says what is missing."""
+    """A program that the benchmark needs cannot be installed. The message says what is missing."""
 
 
 class Server(NamedTuple):

@@ -1,4 +1,5 @@
-"""A quorker member that measures how late its event loop is: how much longer a sleep of 5 ms takes.
+"""Runs a quorker member that measures how late its event loop is: how much longer a sleep of 5 ms
+takes.
 
 `busy_max_ms` is the CPU time of the loop's thread during a sleep: the part of the delay that other
 programs did not cause. `call_max_ms` is the longest enqueue of the load.

@@ -1,4 +1,4 @@
-"""What calls of `quorker` raise beyond `quorker_core.errors`.
+"""Defines the exceptions that `quorker` adds to those of `quorker_core.errors`.
 
 QuorkerError
 ├── InvalidInput

@@ -1,4 +1,4 @@
-"""Options of tasks, jobs and workers: checked, and converted to the units of the store."""
+"""Checks the options of tasks, jobs and workers, and converts them to the units of the store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The options of `@app.task`, `@app.recurring` and `task.using`, each with its type and default.
+"""Defines the options of `@app.task`, `@app.recurring` and `task.using`, each with its type and
+default.
 
 Durations are seconds, timedeltas or text such as "10m".
 """

@@ -236,7 +236,8 @@ class Task(Generic[P, R]):
         return self._maker.make(args, kwargs, self.host.payload_bytes_max)
 
     def _require_block(self) -> None:
-        """The job to wait for is collected by a batch, so only that batch can contain this one."""
+        """Raise `InvalidInput` unless this job joins an open batch. That is necessary because its
+        parent does not exist until the batch is enqueued."""
         batch = self.options.batch
         if batch is None or not batch.is_open:
             raise InvalidInput(

@@ -1,4 +1,5 @@
-"""The jobs on BullMQ with Redis. As a script, it is a worker with the given number of slots."""
+"""Defines the jobs on BullMQ with Redis. As a script, it is a worker with the given number of
+slots."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""The jobs on Celery with Redis. They are acknowledged after they ran."""
+"""Defines the jobs on Celery with Redis. They are acknowledged after they ran."""
 
 import celery
 import work

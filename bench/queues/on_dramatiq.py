@@ -1,4 +1,4 @@
-"""The jobs on Dramatiq with Redis."""
+"""Defines the jobs on Dramatiq with Redis."""
 
 import dramatiq
 import work

@@ -1,4 +1,4 @@
-"""The jobs on Huey with Redis. Huey does not acknowledge jobs."""
+"""Defines the jobs on Huey with Redis. Huey does not acknowledge jobs."""
 
 import work
 from huey import RedisHuey

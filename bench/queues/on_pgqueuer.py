@@ -1,4 +1,4 @@
-"""The jobs on PgQueuer. As a script, it is a worker with the given number of slots."""
+"""Defines the jobs on PgQueuer. As a script, it is a worker with the given number of slots."""
 
 import asyncio
 import json

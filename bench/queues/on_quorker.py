@@ -1,4 +1,4 @@
-"""The jobs on quorker. As in most projects, each task has a timeout and a retry rule."""
+"""Defines the jobs on quorker. As in most projects, each task has a timeout and a retry rule."""
 
 import work
 

@@ -1,4 +1,4 @@
-"""The jobs on streaQ with Redis."""
+"""Defines the jobs on streaQ with Redis."""
 
 import work
 from streaq import Worker

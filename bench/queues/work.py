@@ -1,4 +1,5 @@
-"""What the jobs of every queue do. Each job sets its own byte in memory that the benchmark reads.
+"""Defines what the jobs of every queue do. Each job sets its own byte in memory that the benchmark
+reads.
 
 The kinds of jobs are "parked" (never runs), "sync" (`finish`), "sleep" (`sleep`) and "hold".
 """

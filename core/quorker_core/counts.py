@@ -1,4 +1,5 @@
-"""Counters and histograms of members and workers. Only the exporters of metrics read them."""
+"""Defines counters and histograms of members and workers. Only the exporters of metrics read
+them."""
 
 from __future__ import annotations
 

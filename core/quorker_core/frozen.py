@@ -1,4 +1,4 @@
-"""Frozen records that are cheap to create, for messages, effects and log entries.
+"""Defines frozen records that are cheap to create, for messages, effects and log entries.
 
 A frozen dataclass with eight fields takes six times as long to create as an ordinary one, which
 slowed short simulated runs by a tenth. Here only type checkers keep a record from being changed.

@@ -1,5 +1,5 @@
-"""Deterministic random numbers: a hash of (seed, counter), so that no number depends on earlier
-ones.
+"""Generates deterministic random numbers: a hash of (seed, counter), so that no number depends on
+earlier ones.
 
 Not for secrets. The caller keeps the counter.
 """

@@ -1,4 +1,5 @@
-"""What the users of a session must know of it, without loading the session and Raft."""
+"""Defines what callers need to know about sessions, so that they need not import the session and
+Raft."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which granted jobs run in this process, and which must stop because their lease is lost.
+"""Decides which granted jobs run in this process, and which must stop because their lease is lost.
 
 The state machine grants jobs to free slots of a session. This module starts each grant once, even
 if it arrives twice, and names the jobs to stop when the session is lost or its local deadline

@@ -99,7 +99,7 @@ class FleetRun:
         return max(0, (await self._clients[0].status()).applied_index - before - IDLE_ENTRIES)
 
     async def _enqueue(self) -> None:
-        """Every client enqueues one job."""
+        """Enqueue one job from every client."""
 
         async def enqueue(client: Client) -> None:
             try:

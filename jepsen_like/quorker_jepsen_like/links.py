@@ -1,4 +1,4 @@
-"""TCP proxies that can be cut, between members and before each member's clients.
+"""Implements TCP proxies that can be cut, between members and before each member's clients.
 
 A member sends on connections that it opened, so one proxy is one direction. TCP never drops bytes
 in the middle of a stream: a cut link carries nothing, and its connections break when it heals.

@@ -1,4 +1,4 @@
-"""Clusters of member processes that tests kill, freeze, stop and restart."""
+"""Implements clusters of member processes that tests kill, freeze, stop and restart."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class ProcessCluster(LocalMembers):
         return ledger_environment(self.ledger, node)
 
     async def restart(self, *nodes: int) -> None:
-        """Stops and starts one after the other."""
+        """Restart the members one after the other."""
         for node in nodes:
             await self.stop(node)
             await self.start(node)

@@ -1,4 +1,5 @@
-"""Linearizable histories of many busy clients, and spoiled ones, to test and measure the search."""
+"""Generates linearizable histories of many busy clients, and spoiled ones, to test and measure the
+search."""
 
 from __future__ import annotations
 

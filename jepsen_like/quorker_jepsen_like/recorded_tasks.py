@@ -1,4 +1,4 @@
-"""Tasks that record their runs outside the cluster. Members serve `app`."""
+"""Defines tasks that record their runs outside the cluster. Members serve `app`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Which operation needs the state that another one gives. It spares the search most orders.
+"""Finds out which operation needs the state that another one produces, so that the linearizability
+search can skip most orders.
 
 A state that only one operation gives lasts for one stretch of time, in which all operations that
 need it take effect. Two such stretches cannot overlap (Gibbons and Korach, "Testing shared

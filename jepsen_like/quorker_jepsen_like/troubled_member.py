@@ -1,4 +1,4 @@
-"""A member whose wall clock is set from outside, and whose log may have no reader."""
+"""Runs a member whose wall clock is set from outside, and whose log may have no reader."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The real world around the core: trio, TCP, files and clocks. `quorker_sim` has their twins."""
+"""Connects the core to trio, TCP, files and clocks. `quorker_sim` has their simulated twins."""

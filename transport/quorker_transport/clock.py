@@ -1,4 +1,4 @@
-"""The clocks of a real node. The core gets their values with each input."""
+"""Reads the clocks of a real node. The core gets their values with each input."""
 
 from __future__ import annotations
 

@@ -138,7 +138,8 @@ class Connection(Protocol):
     async def query(
         self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
     ) -> QueryResult:
-        """Read. `local` is monotonic and sees this session's own acknowledged writes."""
+        """Run a query. A `local` read is monotonic and sees this session's own acknowledged
+        writes."""
         ...
 
     async def status(self) -> Status: ...

@@ -1,4 +1,4 @@
-"""What a member does when no file descriptor is free."""
+"""Decides what a member does when no file descriptor is free."""
 
 from __future__ import annotations
 

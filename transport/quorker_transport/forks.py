@@ -1,4 +1,5 @@
-"""Forked processes, which Windows does not have."""
+"""Registers functions that run in forked processes. Windows has no fork, so nothing is registered
+there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory that a process uses."""
+"""Measures the memory that a process uses."""
 
 from __future__ import annotations
 

@@ -17,7 +17,8 @@ _LIMIT: Final = trio.CapacityLimiter(16)
 
 
 async def in_thread(function: Callable[[*Arguments], T], *args: *Arguments, may_abandon: bool = False) -> T:
-    """Call it in a thread. `may_abandon`: a cancelled caller does not wait for the end."""
+    """Call the function in a thread. With `may_abandon`, a cancelled caller does not wait for it to
+    return."""
     return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=may_abandon, limiter=_LIMIT)
 
 

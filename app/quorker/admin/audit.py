@@ -1,4 +1,4 @@
-"""The audit trail, which records who changed what. It is replicated with the jobs.
+"""Implements the audit trail, which records who changed what. It is replicated with the jobs.
 
 An entry is written after its change, so a change that was refused leaves none. The entry is less
 important than the change: if the cluster cannot store it, the change still succeeds, and the entry

@@ -1,4 +1,4 @@
-"""The kinds of things that operators name, and the errors for wrong names."""
+"""Defines the kinds of things that operators name, and the errors for wrong names."""
 
 from __future__ import annotations
 

@@ -48,7 +48,8 @@ class MemberRow(Row):
 
 
 def member_rows(found: Status) -> list[MemberRow]:
-    """Members as one of them sees them. `behind`: missing entries, None if unknown."""
+    """Return a row for each member in one member's status. `behind` counts missing log entries, and
+    is None if unknown."""
     behind = {**dict(found.followers), found.leader: 0}
     return [
         MemberRow.of(

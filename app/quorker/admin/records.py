@@ -1,4 +1,4 @@
-"""The public records that `app.monitoring` returns, made from the replies of the store."""
+"""Defines the public records that `app.monitoring` returns, made from the replies of the store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The replies of the store's queries as typed records.
+"""Defines the replies of the store's queries as typed records.
 
 A field has the name that the query gives it, so showing another value takes one line here. Names
 that end in `_wt` are wall times in milliseconds, where 0 and None mean "never". A field that older

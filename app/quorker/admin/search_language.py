@@ -1,4 +1,4 @@
-"""The search language: `state:failed queue:mail,sms -task:test_* args.user_id:42`.
+"""Implements the search language: `state:failed queue:mail,sms -task:test_* args.user_id:42`.
 
 A search is a list of terms, and a job must match all of them. The filter options of the command
 line and of `app.monitoring` are turned into the same terms.

@@ -1,4 +1,5 @@
-"""The name of this module in 0.1.0. The newer names of `quorker.testing` need an extra."""
+"""Keeps imports working that use this module path of version 0.1.0. The newer names of
+`quorker.testing` need an extra."""
 
 from quorker.testing import AppUnderTest, JobRow, TestingStopped, open_memory
 

@@ -1,4 +1,4 @@
-"""The commands `backup` and `restore`."""
+"""Implements the commands `backup` and `restore`."""
 
 from __future__ import annotations
 

@@ -22,7 +22,8 @@ COLUMNS: Final[Columns[Fields]] = {
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """One line. `remedy` is empty if it is ok. `code` is set if the line shows a finding."""
+    """The result of one check of `quorker doctor`. `remedy` is empty if the check passed. `code` is
+    set if it shows a finding."""
 
     result: Result
     check: str

@@ -1,4 +1,4 @@
-"""The commands `queue`, `workers`, `lock`, `limit`, `task`, `store` and `audit`."""
+"""Implements the commands `queue`, `workers`, `lock`, `limit`, `task`, `store` and `audit`."""
 
 from __future__ import annotations
 

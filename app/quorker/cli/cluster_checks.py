@@ -1,4 +1,4 @@
-"""What `quorker doctor --address` checks: the findings and the setup of each member.
+"""Checks the findings and the setup of each member, for `quorker doctor --address`.
 
 One member names the others, and the command connects to each of them.
 """

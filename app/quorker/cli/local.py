@@ -1,4 +1,4 @@
-"""Commands that need no cluster: `dev`, `demo` and `wal`."""
+"""Implements commands that need no cluster: `dev`, `demo` and `wal`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `quorker doctor --data` checks: the disk, limits and settings of a member on this machine.
+"""Checks the disk, limits and settings of a member on this machine, for `quorker doctor --data`.
 
 It changes nothing but a temporary file, which it syncs as often as a busy member.
 """

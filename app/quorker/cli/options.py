@@ -1,4 +1,4 @@
-"""Options that commands share, and the connection that they describe.
+"""Defines options that commands share, and the connection that they describe.
 
 A value comes from the command line, else the environment, else quorker.toml, else the default. Only
 options that name the cluster or the output format may come from the environment or the file: no

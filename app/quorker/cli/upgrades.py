@@ -1,4 +1,4 @@
-"""The commands `upgrade`: which level the cluster is at, and when it rises."""
+"""`quorker upgrade` shows the level of the cluster, and controls when it rises."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The buttons of a job: where each is shown, what it does and what it says afterwards."""
+"""Defines the buttons of a job: where each is shown, what it does and what it says afterwards."""
 
 from __future__ import annotations
 

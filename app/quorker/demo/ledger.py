@@ -1,4 +1,4 @@
-"""A record of what really ran, outside the cluster: one file for each process.
+"""Keeps a record of what really ran, outside the cluster: one file for each process.
 
 Each line is appended with one write, so a killed process loses none that it has written.
 """

@@ -1,4 +1,4 @@
-"""The tasks of the demo: they do little, and record their runs in the ledger. Members serve
+"""Defines the tasks of the demo: they do little, and record their runs in the ledger. Members serve
 `app`."""
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Members as processes on this machine."""
+"""Runs members as processes on this machine."""

@@ -1,4 +1,4 @@
-"""A cluster of member processes on this machine.
+"""Runs a cluster of member processes on this machine.
 
 Members never outlive the process that starts them: on Linux the kernel kills them, elsewhere their
 standard input ends.

@@ -1,4 +1,4 @@
-"""What an App does differently in a Django project.
+"""Adapts an App to a Django project.
 
 This module imports neither Django nor `quorker.contrib.django` unless the process already uses
 Django, so other programs do not pay for it.

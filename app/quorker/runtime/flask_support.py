@@ -1,4 +1,4 @@
-"""What an App does differently in a Flask project.
+"""Adapts an App to a Flask project.
 
 This module never imports Flask, so other programs do not pay for it.
 """

@@ -1,4 +1,4 @@
-"""A small HTTP server for probes and scrapes, on the event loop whose health it shows.
+"""Implements a small HTTP server for probes and scrapes, on the event loop whose health it shows.
 
 It answers GET and HEAD with functions that return at once, one request for each connection. It asks
 for no secret, so it bounds the number, size and duration of requests.
@@ -30,7 +30,7 @@ TEXT: Final = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """An answer. The text of an error is one line that says why."""
+    """An HTTP response. The text of an error is one line that says why."""
 
     text: str
     status: int = 200
@@ -38,7 +38,7 @@ class Page:
 
 
 Pages: TypeAlias = Mapping[str, Callable[[], Page]]
-"""What to call for each path."""
+"""Maps each URL path to the function that answers it."""
 
 
 @asynccontextmanager

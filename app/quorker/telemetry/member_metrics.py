@@ -1,4 +1,5 @@
-"""What a member knows: its own health, and at the leader the queues and jobs of the cluster.
+"""Collects the metrics of a member: its own health, and at the leader the queues and jobs of the
+cluster.
 
 Only the leader shows jobs. Three copies would make every sum wrong, and a follower that is cut off
 would show old jobs forever. Its counters stay when another member leads.

@@ -1,4 +1,5 @@
-"""Metrics with names of OpenTelemetry's semantic conventions for messaging, which may change."""
+"""Defines metrics with names of OpenTelemetry's semantic conventions for messaging, which may
+change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The names of all metrics, and how their values are handed to exporters.
+"""Defines the names of all metrics, and how their values are handed to exporters.
 
 No value of a label is the name of a job, host or session, or the text of an error, and each label
 has at most `LABELS_MAX` values.
@@ -26,7 +26,7 @@ class Metric:
 
 
 class Sample(NamedTuple):
-    """One value. `labels` in the order of those of its metric."""
+    """One value of a metric. `labels` are in the order in which the metric declares them."""
 
     metric: Metric
     value: float | Histogram

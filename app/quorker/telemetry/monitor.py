@@ -1,4 +1,4 @@
-"""The pages of one process: /livez, /readyz and /metrics."""
+"""Serves the pages of one process: /livez, /readyz and /metrics."""
 
 from __future__ import annotations
 

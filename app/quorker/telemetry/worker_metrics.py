@@ -1,4 +1,4 @@
-"""What a client and a worker know, also in a process that is no member."""
+"""Collects the metrics of a client and a worker, also in a process that is not a member."""
 
 from __future__ import annotations
 

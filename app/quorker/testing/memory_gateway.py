@@ -1,4 +1,4 @@
-"""The gateway to an in-memory store, which runs every request at once."""
+"""Implements the gateway to an in-memory store, which runs every request at once."""
 
 from __future__ import annotations
 

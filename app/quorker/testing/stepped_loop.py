@@ -1,4 +1,5 @@
-"""The asyncio loop of a drain. It runs step by step inside the trio loop, on the same clock.
+"""Implements the asyncio loop of a drain. It runs step by step inside the trio loop, on the same
+clock.
 
 So asyncio tasks behave in a test as they do in a worker: they run side by side, can wait for each
 other, and are cancelled at their timeout. `asyncio.sleep` moves the clock of the test.

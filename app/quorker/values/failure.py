@@ -1,4 +1,4 @@
-"""Exceptions as text of bounded length, which the store keeps with a failed attempt."""
+"""Converts exceptions to text of bounded length, which the store keeps with a failed attempt."""
 
 from __future__ import annotations
 

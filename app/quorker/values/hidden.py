@@ -1,4 +1,4 @@
-"""Arguments that people do not see, such as tokens.
+"""Hides sensitive arguments, such as tokens, wherever jobs are displayed.
 
 Their names travel with each job, in a header. So they are also hidden by dashboards and commands
 that do not have the code of the task. The store and its clients have the values.

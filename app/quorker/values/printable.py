@@ -1,4 +1,4 @@
-"""Text of jobs and users for terminals and logs."""
+"""Makes the text of jobs and users safe to print in terminals and logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The jobs that a worker has received and not started, and how many it prefetches.
+"""Tracks the jobs that a worker has received and not started, and how many it prefetches.
 
 A job that was granted for a free slot starts at once. A prefetched job is held until another job
 ends. Three rules keep a held job from waiting behind a long one:

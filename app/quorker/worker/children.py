@@ -1,4 +1,4 @@
-"""The worker's handle of one worker process: its start, its pipe and its end."""
+"""Implements the worker's handle of one worker process: its start, its pipe and its end."""
 
 from __future__ import annotations
 

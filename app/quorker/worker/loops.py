@@ -1,4 +1,4 @@
-"""The event loops of async tasks.
+"""Runs the event loops of async tasks.
 
 Trio tasks run in the event loop of the connection. Asyncio tasks run in the asyncio loop that
 opened the connection, such as that of a web server, or else in a loop with a thread of its own.

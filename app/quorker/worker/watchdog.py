@@ -1,4 +1,5 @@
-"""The worker's side of the watchdog, which sends it deadlines and reads what it has killed."""
+"""Implements the worker's side of the watchdog, which sends it deadlines and reads what it has
+killed."""
 
 from __future__ import annotations
 

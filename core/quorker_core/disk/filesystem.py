@@ -1,4 +1,4 @@
-"""The file system that the disk layer needs, and what it relies on after a crash.
+"""Defines the file system that the disk layer needs, and what it relies on after a crash.
 
 `quorker_transport.directory.disk` implements it with real files, the simulator with files that lose
 unsynced writes. Paths are relative to the data directory and use "/"; "" is the directory itself.

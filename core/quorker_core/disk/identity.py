@@ -1,4 +1,5 @@
-"""The IDENT file: cluster, node and id of a data directory. Checked at each start."""
+"""Reads and writes the IDENT file, which names the cluster, node and id of a data directory and is
+checked at each start."""
 
 from __future__ import annotations
 

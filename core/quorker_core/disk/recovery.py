@@ -89,7 +89,7 @@ class LogShape:
             self._run_terms.append(entry.term)
 
     def goes_on_with(self, entries: Sequence[Entry]) -> bool:
-        """Return whether appending these changes nothing but `last_index`."""
+        """Return whether appending these entries changes nothing but `last_index`."""
         index, terms = self.last_index, self._run_terms
         for entry in entries:
             index += 1

@@ -1,4 +1,4 @@
-"""Snapshot files: a header, numbered blocks with chained checksums, and a footer.
+"""Reads and writes snapshot files: a header, numbered blocks with chained checksums, and a footer.
 
     header 64 B | block header 16 B, chunk | ... | footer header 16 B, name of the snapshot
 

@@ -1,4 +1,4 @@
-"""The state slots STATE.0 and STATE.1, overwritten in turn: a check on the log.
+"""Reads and writes the state slots STATE.0 and STATE.1, overwritten in turn: a check on the log.
 
 A slot names a position up to which the log was durable, so a log that lost its end is not taken for
 a shorter one. It also copies term, vote and incarnation. Only the slots, both of them, store that

@@ -1,4 +1,5 @@
-"""A member's storage: log, hard state and snapshots in one directory, on any `FileSystem`.
+"""Implements a member's storage: log, hard state and snapshots in one directory, on any
+`FileSystem`.
 
 Any number of `Persist` effects become one write and one fdatasync. Call from one thread at a time,
 except for `prepare` and `SnapshotWriter.add`. After the first failure all calls raise

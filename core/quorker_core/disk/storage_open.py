@@ -133,7 +133,8 @@ def _open_replaced(fs: GuardedFileSystem, identity: Identity, segment_bytes: int
 
 
 def is_unused(fs: GuardedFileSystem) -> bool:
-    """Return whether it was never used. Raises CorruptionError if only its IDENT is missing."""
+    """Return whether the data directory was never used. Raises CorruptionError if only its IDENT is
+    missing."""
     names = fs.listdir("")
     if IDENT in names:
         return False

@@ -1,4 +1,4 @@
-"""The format of the write-ahead log: segment headers, records and batches.
+"""Defines the format of the write-ahead log: segment headers, records and batches.
 
 A segment has a fixed size and is zero after its last record. A record starts at a multiple of 8:
 

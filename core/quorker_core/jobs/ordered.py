@@ -1,4 +1,5 @@
-"""Collections that keep an order while they change: rows by value, job ids by ascending number."""
+"""Implements collections that keep an order while they change: rows by value, job ids by ascending
+number."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The whole store as canonical bytes: rows of msgpack in chunks, between a header and a checksum.
+"""Encodes the whole store as canonical bytes: rows of msgpack in chunks, between a header and a
+checksum.
 
 The same applied entries give the same bytes on every member, whatever snapshots and restores
 happened in between. So tables are written in their own order, which is part of the state, without

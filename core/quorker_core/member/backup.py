@@ -1,4 +1,4 @@
-"""The file format of a backup.
+"""Defines the file format of a backup.
 
     magic 8 B | block: origin | block: chunk of the store ... | footer
 

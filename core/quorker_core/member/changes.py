@@ -1,4 +1,4 @@
-"""Membership changes: what an operator requests, why it is refused, and what goes into the log.
+"""Checks the membership changes that operators request, and turns them into log entries.
 
 A table in the job store holds the members' addresses and which learners will get a vote. The entry
 that changes the configuration also writes its row, so each member has both or neither. Before the

@@ -1,4 +1,4 @@
-"""The settings of a replica."""
+"""Defines the settings of a replica."""
 
 from __future__ import annotations
 

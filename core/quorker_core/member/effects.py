@@ -1,4 +1,4 @@
-"""What a replica asks its driver to do, in order, besides the effects of Raft."""
+"""Defines what a replica asks its driver to do, in order, besides the effects of Raft."""
 
 from __future__ import annotations
 

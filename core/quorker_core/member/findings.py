@@ -1,4 +1,5 @@
-"""The catalogue of findings: the situations in which jobs are refused, evicted, stuck or at risk.
+"""Defines the catalogue of findings: the situations in which jobs are refused, evicted, stuck or at
+risk.
 
 `quorker status`, `quorker doctor`, the dashboard, the log and the metrics all show findings of this
 one catalogue, so they cannot contradict each other. A healthy cluster has no findings, however busy

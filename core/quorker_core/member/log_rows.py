@@ -1,4 +1,4 @@
-"""The newest entries of a member's log, with their commands in words.
+"""Lists the newest entries of a member's log, with their commands in words.
 
 Arguments and results of jobs are left out: they are large, and may be secret.
 """

@@ -1,4 +1,4 @@
-"""Log time: how a leader continues it, and where entries store it.
+"""Advances log time at the leader, and stores it in log entries.
 
 Each entry with commands for the job store begins with the log time and wall time of its batch.
 """

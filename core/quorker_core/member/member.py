@@ -1,4 +1,4 @@
-"""One cluster member: its replica, its clients, and the callers that wait.
+"""Implements one cluster member: its replica, its clients, and the callers that wait.
 
 A driver hands in the messages of clients and members, and performs the effects in order.
 """

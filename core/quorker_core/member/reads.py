@@ -1,4 +1,5 @@
-"""Reads and waits at one member: when its state is new enough, and how old an answer may be."""
+"""Tracks reads and waits at one member. It decides when the state is new enough to answer, and how
+stale an answer may be."""
 
 from __future__ import annotations
 

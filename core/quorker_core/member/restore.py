@@ -1,4 +1,4 @@
-"""The first state of a cluster that is restored from a backup.
+"""Builds the first state of a cluster that is restored from a backup.
 
 Job ids, session ids and fencing tokens are made from a position in the log: an epoch and a log
 index. A restored cluster must begin at a position that no earlier cluster has reached. The backup

@@ -1,4 +1,5 @@
-"""When a replica saves a snapshot, and how much of its log it keeps in memory (decision 14)."""
+"""Decides when a replica saves a snapshot, and how much of its log it keeps in memory (decision
+14)."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is down
 
 
 class ReplicaState(Protocol):
-    """What the plan reads of its replica."""
+    """The parts of a replica that are needed to plan snapshots."""
 
     config: ReplicaConfig
     raft: Raft

@@ -1,4 +1,4 @@
-"""Configuration changes: their bytes, and how one configuration becomes the next.
+"""Encodes configuration changes, and computes the configuration that results from one.
 
 Pure functions from (configuration, progress) to a new pair. `membership` decides when a change
 takes effect.

@@ -1,4 +1,4 @@
-"""What a member starts with: its settings, and what its disk held."""
+"""Defines what a member starts with: its settings, and what its disk held."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One Raft member: a pure state machine from inputs to effects.
+"""Implements one Raft member: a pure state machine from inputs to effects.
 
 An input only appends to the list of effects. For each batch of inputs, the driver calls
 `observe_time(now)`, passes in what arrived, calls `tick(now)`, drains the effects and performs them

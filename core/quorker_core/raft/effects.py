@@ -1,4 +1,4 @@
-"""What the Raft core asks its driver to do: a closed union of frozen records.
+"""Defines what the Raft core asks its driver to do: a closed union of frozen records.
 
 A driver drains them in order and obeys four rules:
 

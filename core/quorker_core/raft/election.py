@@ -1,4 +1,5 @@
-"""Leader election: campaigns, votes, terms, timers, leadership transfer (§5.2, §5.4.1, §9.6).
+"""Implements leader election: campaigns, votes, terms, timers, leadership transfer (§5.2, §5.4.1,
+§9.6).
 
 Messages about votes and candidacies wait until these are durable.
 """

@@ -1,4 +1,5 @@
-"""Invariants of one member: of one state, and of two in a row. Reports violations, stops nobody.
+"""Checks the invariants of one member, in one state and between two consecutive states. It reports
+violations, but does not stop the member.
 
 The simulator and the tests call this after every step. The simulator itself checks the cluster.
 """

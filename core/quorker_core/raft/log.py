@@ -1,4 +1,4 @@
-"""The log in memory: entries after a base, which stands for all compacted ones."""
+"""Implements the log in memory: entries after a base, which stands for all compacted ones."""
 
 from __future__ import annotations
 

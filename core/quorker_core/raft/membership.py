@@ -1,4 +1,5 @@
-"""Membership changes: when they may be proposed, when they take effect, what follows (§4, §6).
+"""Implements membership changes: when they may be proposed, when they take effect, what follows
+(§4, §6).
 
 A change takes effect when its entry is applied, not when it is appended. Three rules make that
 safe: only one change may be pending, a new leader assumes that one is, and no member campaigns with

@@ -1,4 +1,4 @@
-"""The messages of Raft, and the records that they are made of.
+"""Defines the messages of Raft, and the records that they are made of.
 
 Node ids are positive integers; 0 means "nobody".
 """

@@ -1,4 +1,4 @@
-"""The order of writes to disk, and the messages that wait for them.
+"""Orders writes to disk, and holds back messages until the writes that they depend on are durable.
 
 One FIFO of numbered writes. The disk holds this very log up to `stable`. Truncating the log lowers
 `stable` at once, and limits what writes in flight can still raise it to, so that a late

@@ -1,4 +1,4 @@
-"""What a leader knows about one follower's log, and how fast it may send to it.
+"""Tracks what a leader knows about one follower's log, and how fast it may send to it.
 
 A `Progress` is a small state machine (probe, replicate, snapshot) with an in-flight window.
 """

@@ -1,4 +1,4 @@
-"""Proposals: appended by the leader, forwarded to it, or dropped with a reason.
+"""Handles proposals, which are appended by the leader, forwarded to it, or dropped with a reason.
 
 Only the proposer's own member answers (`Accepted`, `Dropped`); a forwarded proposal gets no answer.
 """

@@ -1,4 +1,4 @@
-"""Majorities, also joint ones, over sets of node ids. Sets are sorted tuples."""
+"""Computes majorities, also joint ones, over sets of node ids. Sets are sorted tuples."""
 
 from __future__ import annotations
 

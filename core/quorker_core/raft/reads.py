@@ -1,4 +1,5 @@
-"""Linearizable reads: the index to wait for, and proof that the leader still led (thesis §6.4).
+"""Implements linearizable reads: the index to wait for, and proof that the leader still led (thesis
+§6.4).
 
 A leader numbers the reads of its term, and heartbeats carry the newest number. A response confirms
 all reads up to that number, so a repeated or late one never confirms a newer read.

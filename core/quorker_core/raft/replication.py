@@ -1,4 +1,5 @@
-"""Log replication and commitment (§5.3, §5.4.2), on the leader's and on the follower's side."""
+"""Implements log replication and commitment (§5.3, §5.4.2), on the leader's and on the follower's
+side."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each role remembers, and what a member that rejoins does. `state` changes them.
+"""Defines what each role remembers, and what a member that rejoins does. `state` changes them.
 
 The promises of a role end with its record.
 """

@@ -1,4 +1,4 @@
-"""Snapshots: when to send one instead of entries, how to install it, compaction (§7).
+"""Sends snapshots to followers that need them, installs received ones, and compacts the log (§7).
 
 Raft sees names only. The driver moves, verifies and installs the bytes.
 """

@@ -1,4 +1,4 @@
-"""Everything one member remembers, and the actions that every part of the core needs.
+"""Holds everything one member remembers, and the actions that every part of the core needs.
 
 The other modules are functions over this record: each decides one matter and imports only modules
 before it, in this order: `reads`, `rejoin`, `snapshots`, `replication`, `membership`, `proposals`,

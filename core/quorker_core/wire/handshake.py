@@ -1,4 +1,5 @@
-"""The handshake in which two processes authenticate each other: one sans-IO state machine per side.
+"""Implements the handshake in which two processes authenticate each other: one sans-IO state
+machine per side.
 
     dialling side                              accepting side
     HELLO     role, identity, nonce      ->

@@ -1,4 +1,4 @@
-"""The format of Raft's messages: `kind u8 | length of head u8 | head | rest`.
+"""Defines the format of Raft's messages: `kind u8 | length of head u8 | head | rest`.
 
 The head is a flat msgpack array of the message's numbers, in the order of its fields. The rest is
 a snapshot's configuration, or the entries as one flat array `[term, index, kind, data, term, ...]`,

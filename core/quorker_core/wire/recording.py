@@ -1,4 +1,5 @@
-"""The format of a flight recording: the initial state of a member's core and all its inputs.
+"""Defines the format of a flight recording: the initial state of a member's core and all its
+inputs.
 
 `QKREC1\\n`, then frames of `length u32 | crc32 u32 | crc32 u32 | payload`. The checksums, of length
 and payload, are chained, so damage never looks like the end of the file. The first payload is the

@@ -1,4 +1,4 @@
-"""The messages on a connection after its handshake.
+"""Defines the messages on a connection after its handshake.
 
 Each is a msgpack array of its fields. Data of users and of the job store (groups of commands,
 arguments, results, notices) is an opaque `bytes` field, decoded where it is used.
@@ -101,7 +101,8 @@ class ProposeRefused:
 
 @record
 class SnapshotBegin:
-    """Chunks follow. The receiver's Raft gets `message` once all are verified."""
+    """Announces that the chunks of a snapshot follow. The receiver's Raft gets `message` once all
+    are verified."""
 
     transfer: int
     message: InstallSnapshot

@@ -21,7 +21,7 @@ def _ignore(*_: object) -> None:
 
 
 class Roster:
-    """The known members. `members` None: unknown yet, any id may connect."""
+    """Holds the known members. While `members` is None they are unknown, and any id may connect."""
 
     def __init__(
         self, local: PeerIdentity, members: Iterable[NodeId] | None, on_alarm: Callable[[str], None] = _ignore

@@ -1,1 +1,1 @@
-"""Scenarios of the simulator on real processes."""
+"""Runs scenarios of the simulator on real processes."""

@@ -1,4 +1,4 @@
-"""Which cases of the simulator real processes can run, and how much longer they take."""
+"""Decides which cases of the simulator real processes can run, and how much longer they take."""
 
 from __future__ import annotations
 

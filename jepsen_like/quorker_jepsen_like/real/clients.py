@@ -1,4 +1,4 @@
-"""Clients that perform a scenario's operations on real members.
+"""Runs clients that perform a scenario's operations on real members.
 
 Proposals of bare Raft members become jobs and register writes in turn. Reads are linearizable reads
 of these registers.

@@ -1,4 +1,4 @@
-"""Rare situations that hide bugs. A campaign that never reached them proves little.
+"""Lists rare situations that hide bugs. A campaign that never reached them proves little.
 
 The simulator notes them with `World.note`. A scenario can require some in `sometimes`.
 """

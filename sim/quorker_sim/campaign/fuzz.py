@@ -1,4 +1,4 @@
-"""Campaigns: many seeds of several profiles on all cores.
+"""Runs campaigns: many seeds of several profiles on all cores.
 
 A campaign runs chunks of neighboring seeds. It records each finished seed, so it can stop anywhere
 and continue later. Each failure becomes a scenario.

@@ -47,7 +47,7 @@ class NothingToShrink(ValueError):
 
 
 class Interrupted(KeyboardInterrupt):
-    """Ctrl-C. `found`: the smallest case so far."""
+    """Shrinking was interrupted by Ctrl-C. `found` is the smallest case so far."""
 
     def __init__(self, found: Shrunk) -> None:
         super().__init__(found)
@@ -150,7 +150,7 @@ class _Shrinker:
             self._try(_with_knob(self.case, section, name, plain), what, self.reseeds)
 
     def _refine(self) -> None:
-        """Makes what is left shorter, earlier and milder."""
+        """Make the remaining parts of the case shorter, earlier and milder."""
         reseeds = min(FINE_RESEEDS, self.reseeds)
         for name, ways in ITEMS.items():
             for position, item in enumerate(getattr(self.case, name)):

@@ -1,4 +1,5 @@
-"""A run as data: everything that decides it. Times are ns since the start, chances are per million.
+"""Defines a run as data: everything that decides it. Times are ns since the start, chances are per
+million.
 
 `quorker sim keys` prints these records as keys of scenario files, with their docstrings and
 comments.

@@ -1,4 +1,4 @@
-"""Cases as plain tables, for scenario files and replay tokens.
+"""Encodes cases as plain tables, for scenario files and replay tokens.
 
 The records of `quorker_sim.cases.case` are the schema. `READABLE` is for people, `RAW` for tokens.
 

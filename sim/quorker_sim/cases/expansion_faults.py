@@ -1,4 +1,4 @@
-"""Further faults of a seed: on networks, hosts and disks, and by operators."""
+"""Draws further faults of a seed: on networks, hosts and disks, and by operators."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""What each kind of fault needs: its amount, the number of nodes, and the parts of a case that it
-strikes."""
+"""Defines what each kind of fault needs: its amount, the number of nodes, and the parts of a case
+that it strikes."""
 
 from __future__ import annotations
 

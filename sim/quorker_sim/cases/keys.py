@@ -1,4 +1,4 @@
-"""The keys and words of scenario files, which `quorker sim keys` prints. They come from the
+"""Lists the keys and words of scenario files, which `quorker sim keys` prints. They come from the
 records."""
 
 from __future__ import annotations

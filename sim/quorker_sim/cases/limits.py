@@ -1,4 +1,4 @@
-"""Limits of a case that no type expresses, each with its own message.
+"""Defines limits of a case that no type expresses, each with its own message.
 
 Only cases from people are checked. A test shows that seeds keep these limits, too.
 """

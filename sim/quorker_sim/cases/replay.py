@@ -1,4 +1,4 @@
-"""Commands that repeat a run on any machine: by a token with the whole case, or by seed and
+"""Builds commands that repeat a run on any machine: by a token with the whole case, or by seed and
 profile.
 
 A token names its sources, because other code may take another course.

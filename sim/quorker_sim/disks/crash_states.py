@@ -1,4 +1,4 @@
-"""A file system that can list every state in which a crash may leave it.
+"""Implements a file system that can list every state in which a crash may leave it.
 
 It implements `quorker_core.disk.filesystem`. Every unsynced sector, size and name
 independently keeps any of its versions. Operations can also fail on request, and the disk can be

@@ -1,4 +1,5 @@
-"""A simulated disk of Raft's Persist records. Twin of `quorker_transport.directory.disk`.
+"""Implements a simulated disk of Raft's Persist records. Twin of
+`quorker_transport.directory.disk`.
 
 Records become durable in order and in groups. After a crash any prefix of the unacknowledged
 records may be there. The disk can be slow, stall or fail an fsync. `quorker_sim.disks.file_disk`

@@ -1,4 +1,4 @@
-"""A simulated disk of files: the real storage code on a file system with faults.
+"""Implements a simulated disk of files: the real storage code on a file system with faults.
 
 To its host it is a `quorker_sim.disks.disk`; to the storage, `quorker_transport.directory.disk`. A
 write takes effect when its fsync would return, and a crash interrupts it. After every crash the
@@ -280,7 +280,8 @@ class FileDisk(LogDisk):
         self.storage = storage
 
     def _begins_anew(self, found: Held, forgotten: DataLoss) -> bool:
-        """Return whether a damaged disk gave up its data, said so, and still tells the truth."""
+        """Return whether a damaged disk has discarded its data, has reported that, and reports
+        nothing false."""
         if not self.damaged or not forgotten or found.entries or found.snapshot != NO_SNAPSHOT:
             return False
         promises = [(ledger.hard_state.term, ledger.hard_state.voted_for) for ledger in self._candidates()]

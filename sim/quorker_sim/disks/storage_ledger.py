@@ -14,7 +14,7 @@ NO_SNAPSHOT = SnapshotMeta()
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What a restart must find."""
+    """The data that a storage must still have after a restart."""
 
     term: int
     voted_for: int

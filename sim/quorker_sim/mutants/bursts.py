@@ -1,4 +1,5 @@
-"""Planted bugs that need the trouble of `cases/expansion_bursts.py`. Ordinary runs find each."""
+"""Defines planted bugs that need the trouble of `cases/expansion_bursts.py`. Ordinary runs find
+each."""
 
 from __future__ import annotations
 

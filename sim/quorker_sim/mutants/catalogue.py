@@ -1,4 +1,4 @@
-"""All planted bugs, and those that the tests look for."""
+"""Lists all planted bugs, and those that the tests look for."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Planted bugs of durable data: writes of Raft, and the code that stores logs and snapshots.
+"""Defines planted bugs of durable data: writes of Raft, and the code that stores logs and
+snapshots.
 
 Bugs of the storage code need runs whose disks are files.
 """

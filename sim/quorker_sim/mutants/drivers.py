@@ -1,4 +1,5 @@
-"""Planted bugs around Raft and the store: replicas, log time, clients, queries and the wire."""
+"""Defines planted bugs around Raft and the store: replicas, log time, clients, queries and the
+wire."""
 
 from __future__ import annotations
 

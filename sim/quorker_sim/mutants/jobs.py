@@ -1,4 +1,5 @@
-"""Planted bugs of the job store: jobs, sessions, locks, batches, schedules, limits and job logs."""
+"""Defines planted bugs of the job store: jobs, sessions, locks, batches, schedules, limits and job
+logs."""
 
 from __future__ import annotations
 

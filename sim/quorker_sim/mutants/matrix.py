@@ -1,4 +1,5 @@
-"""The matrix of planted bugs: the oracle that found each, the number of runs and the CPU time."""
+"""Builds the matrix of planted bugs: the oracle that found each, the number of runs and the CPU
+time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A planted bug: what is wrong, which attributes change, and which oracles must report it.
+"""Defines a planted bug: what is wrong, which attributes change, and which oracles must report it.
 
 It changes the core or the twin of a driver where a programmer would make the mistake. That code
 knows nothing of it.

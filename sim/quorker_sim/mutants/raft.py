@@ -1,4 +1,4 @@
-"""Planted bugs of Raft: elections, replication, commits, membership, snapshots, reads and
+"""Defines planted bugs of Raft: elections, replication, commits, membership, snapshots, reads and
 rejoins."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Planted bugs of upgrades: when the level rises, and who may still read the log."""
+"""Defines planted bugs of upgrades: when the level rises, and who may still read the log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The names of all oracles, with what each promises. Brackets name the guarantee.
+"""Lists the names of all oracles, with what each promises. Brackets name the guarantee.
 
 `tests/oracles.toml` names the test that shows each oracle a trace to reject.
 """

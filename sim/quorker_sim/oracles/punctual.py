@@ -1,4 +1,4 @@
-"""No due job waits longer than its lag allows [T6].
+"""Checks that no due job waits longer than its lag allows [T6].
 
 Judged from level 4 on, once all wall clocks are right, as long as one leader stays. What was
 planned while clocks were wrong counts as well.

@@ -1,4 +1,4 @@
-"""Invariants of every job store after every entry.
+"""Checks invariants of every job store after every entry.
 
 A restore rebuilds all indexes, queues and counters from the records. The store must have kept the
 same ones, so a missed index or leaked lease shows at its entry. The records must also agree with

@@ -1,4 +1,5 @@
-"""One process of a protocol, and the machine that it runs on: crashes, files, timers, messages.
+"""Simulates one process of a protocol, and the machine that it runs on: crashes, files, timers,
+messages.
 
 Twin of `quorker_sim.world.host`, which runs members of quorker. `quorker_sim.faults` strikes both.
 """

@@ -92,7 +92,7 @@ class Service(ABC):
 
 
 class ServiceRun(Phases[Any]):
-    """One run. A host is a `Machine` here."""
+    """Runs one case of a protocol, with a `Machine` for each host."""
 
     empty_state = 0
 

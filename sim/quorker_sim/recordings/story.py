@@ -1,4 +1,4 @@
-"""Recordings of real members as one story.
+"""Merges the flight recordings of real members into one story of events.
 
 Each recording is replayed alone. Messages are then matched by their bytes. The fastest messages of
 both directions align the members' clocks, so recordings from several machines fit together.

@@ -40,7 +40,7 @@ CHANGES: Final[dict[OpKind, Callable[[Op], ConfigChange]]] = {
     OpKind.REMOVE: _one(ChangeKind.REMOVE),
     OpKind.SWAP: _swap,
 }
-"""What the leader is asked for, by kind of operation."""
+"""Maps each kind of operation to the membership change that it requests from the leader."""
 
 
 def address_of(node: NodeId) -> str:

@@ -1,4 +1,4 @@
-"""A bare Raft member, whose state machine is a digest of everything applied.
+"""Implements a bare Raft member, whose state machine is a digest of everything applied.
 
 Twin of `quorker_transport.member.node` as far as Raft goes. `replica_node` adds a job store.
 """

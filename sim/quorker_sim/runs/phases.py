@@ -1,4 +1,4 @@
-"""The phases of every run: faults, recovery, a power cut, and a check of the disks.
+"""Runs the phases of every run: faults, recovery, a power cut, and a check of the disks.
 
 Subclasses in `cluster` and `jobs_cluster` define the replicated state and its clients.
 """

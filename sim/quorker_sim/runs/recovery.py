@@ -1,4 +1,4 @@
-"""The last phase: after all faults, the cluster must serve every member and its replicas must
+"""Runs the last phase: after all faults, the cluster must serve every member and its replicas must
 agree.
 
 A leader that cannot commit looks healthy, too. Therefore each member first answers a read, so that

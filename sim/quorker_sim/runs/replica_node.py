@@ -1,4 +1,4 @@
-"""A member with a job store: the real replica, and connections to clients.
+"""Implements a member with a job store: the real replica, and connections to clients.
 
 Twin of `node` and `request_handler` in `quorker_transport.member`. It knows which
 client uses which session; the core does the rest. Snapshots are written and read as bytes.
@@ -191,7 +191,7 @@ class ReplicaNode(Host):
                 client.start()
 
     def stop(self, restart_after_ns: int) -> None:
-        """Twin of `quorker_transport.member.start._stop`."""
+        """Shut the member down gracefully. Twin of `quorker_transport.member.start._stop`."""
         shutdown = Shutdown(self.member, self.colocated, self.now_ms)
         self._continue_shutdown(shutdown, self.replica.is_leader, restart_after_ns)
 

@@ -1,4 +1,4 @@
-"""A story as one HTML file: a space-time diagram with zoom, filters, search and causes.
+"""Renders a story as one HTML file: a space-time diagram with zoom, filters, search and causes.
 
 This module writes and reads the data of the page. `space_time/` has its scripts and styles.
 """

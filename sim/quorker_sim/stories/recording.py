@@ -1,4 +1,4 @@
-"""An event queue and a network that carry causes along, for runs that record a story.
+"""Implements an event queue and a network that carry causes along, for runs that record a story.
 
 They behave exactly like the ordinary ones, which all other runs use.
 """

@@ -1,4 +1,5 @@
-"""The lasting parts of a story: terms and roles, downtime, freezes, faults, writes and holds."""
+"""Computes the lasting parts of a story: terms and roles, downtime, freezes, faults, writes and
+holds."""
 
 from __future__ import annotations
 

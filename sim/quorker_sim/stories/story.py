@@ -165,7 +165,7 @@ class Story:
         self._pending = (lane, text)
 
     def remember(self, requests: Iterable[tuple[int, int]], number: int) -> None:
-        """Event `number` requests these (session, sequence) pairs."""
+        """Record that event `number` requests these (session, sequence) pairs."""
         self._requests.update(dict.fromkeys(requests, number))
 
     def requested(self, requests: Iterable[tuple[int, int]]) -> list[int]:

@@ -1,4 +1,4 @@
-"""Messages, records and commands in plain words, for stories."""
+"""Describes messages, records and commands in plain words, for stories."""
 
 from __future__ import annotations
 

@@ -1,2 +1,2 @@
-"""What all members of a run share: time, clocks, network, connections, machines and random
+"""Holds what all members of a run share: time, clocks, network, connections, machines and random
 draws."""

@@ -1,4 +1,4 @@
-"""A machine that runs a member: crashes, timers, disk writes and messages.
+"""Simulates a machine that runs a member: crashes, timers, disk writes and messages.
 
 It obeys the four rules of `quorker_core.raft.effects`, and is otherwise as unhelpful as a machine
 can be: it crashes between any two effects, freezes, restarts within a millisecond and writes

@@ -1,4 +1,4 @@
-"""The event queue of a simulated world: simpy's, with cheaper events.
+"""Implements the event queue of a simulated world: simpy's, with cheaper events.
 
 Time is true time in nanoseconds. Frequent events, such as deliveries and timers, are slotted `Call`
 objects. Rare ones can be simpy processes.

@@ -1,4 +1,5 @@
-"""Numbers that name messages. They key the network's draws and the digest."""
+"""Computes numbers that identify messages, as keys for the network's random draws and for the
+digest."""
 
 from __future__ import annotations
 

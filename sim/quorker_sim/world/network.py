@@ -1,4 +1,5 @@
-"""The network between simulated nodes, with faults. Twin of `quorker_transport.network.peers`.
+"""Simulates the network between simulated nodes, with faults. Twin of
+`quorker_transport.network.peers`.
 
 Messages are delayed, lost, duplicated, reordered and held, and they outlive restarts. Each
 direction of a link has its own faults: cuts, delays, narrow bandwidth, filters and resets. Callers

@@ -1,4 +1,4 @@
-"""All random draws of a run, each keyed by its seed and purpose.
+"""Generates all random draws of a run, each keyed by its seed and purpose.
 
 A new draw never changes the others, and a removed fault does not change all latencies. Only integer
 arithmetic is used, so a seed means the same on every Python and platform.

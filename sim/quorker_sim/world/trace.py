@@ -1,4 +1,4 @@
-"""The record of a run: a rolling digest of all events, and a story if requested.
+"""Keeps the record of a run: a rolling digest of all events, and a story if requested.
 
 Equal cases have equal digests in every process.
 """

@@ -1,4 +1,4 @@
-"""What the nodes of a run share: time, network, oracles, trace and traps."""
+"""Holds what the nodes of a run share: time, network, oracles, trace and traps."""
 
 from __future__ import annotations
 

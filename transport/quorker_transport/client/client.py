@@ -1,4 +1,4 @@
-"""A client: one session, over a connection to any member, which forwards to the leader.
+"""Implements a client: one session, over a connection to any member, which forwards to the leader.
 
 When the connection ends, the client repeats unanswered requests at the next member. Commands keep
 their session and sequence number, so they apply once. Reads never return an older state than this

@@ -1,4 +1,4 @@
-"""Errors of opening a data directory, with its whole path and advice.
+"""Builds the errors for a data directory that cannot be opened, with its full path and advice.
 
 Mistakes of the operator become a ConfigurationError, errors of the device a StorageFailed. Only for
 the start: a running member handles a full disk itself.

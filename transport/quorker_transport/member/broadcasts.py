@@ -15,7 +15,7 @@ class Broadcasts:
         self._prefixes: dict[ClientLink, tuple[str, ...]] = {}
 
     def listen(self, client: ClientLink, prefixes: tuple[str, ...]) -> None:
-        """Replaces what the client listened to."""
+        """Replace the topic prefixes to which a client listens."""
         if prefixes:
             self._prefixes[client] = prefixes
         else:

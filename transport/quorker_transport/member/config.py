@@ -1,4 +1,4 @@
-"""The configuration of one member, checked before anything is opened."""
+"""Defines the configuration of one member, checked before anything is opened."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ SNAPSHOT_ENTRIES: Final = 20_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """One member of one cluster.
+    """The configuration of one member of a cluster.
 
     `members`: "host:port" by node id, to begin a new cluster; empty: this node alone. An existing
     cluster only uses them to find members whose addresses the log lacks.

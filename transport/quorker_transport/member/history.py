@@ -1,4 +1,5 @@
-"""What a member remembers of itself: who led and why that changed, lost members, its disk.
+"""Records a member's recent history: changes of leader and their reasons, lost members, and the
+state of its disk.
 
 It begins with the process and is bounded. The dashboard reads it from each member.
 """
@@ -124,7 +125,8 @@ class History:
             self.add("slow write", lasted_ms=took_ms)
 
     def check(self, now_ms: int, late_ms: int, writes: Histogram) -> None:
-        """Call it often. `late_ms`: how much later than asked."""
+        """Record what has changed since the last call. Call this often; `late_ms` is how much later
+        than planned the call comes."""
         if late_ms >= SLOW_SECONDS * 1000:
             self.add("pause", lasted_ms=late_ms)
         if now_ms - self._minute_ms >= MINUTE_MS:

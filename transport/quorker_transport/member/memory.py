@@ -1,4 +1,4 @@
-"""A job store in memory with a manual clock, for tests of apps and storage users.
+"""Implements a job store in memory with a manual clock, for tests of apps and storage users.
 
 Each command is packed, decoded and applied as one log entry, and due work is proposed as by a
 leader. There is no replication and no disk. Only timeouts of waiting calls use real time.

@@ -1,4 +1,4 @@
-"""A running member as a `Connection`, with the session of its own process.
+"""Implements a running member as a `Connection`, with the session of its own process.
 
 `start.py` creates it, `driver.py` runs it, and `request_handler.py` serves its connections.
 """

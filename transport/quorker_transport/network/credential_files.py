@@ -1,4 +1,4 @@
-"""Secrets and certificates in files, which are read again when they change.
+"""Reads secrets and certificates in files, which are read again when they change.
 
 Each handshake checks for changes, so a running cluster gets new ones without a stop. Open
 connections keep what they began with.
@@ -32,7 +32,8 @@ T = TypeVar("T")
 
 
 class FromFiles(Generic[T]):
-    """What `read` gets from `paths`. If they change and it fails, the last value stays."""
+    """Holds the value that `read` gets from the files at `paths`. If they change and reading fails,
+    the last value stays."""
 
     def __init__(self, what: str, paths: tuple[Path, ...], read: Callable[[], T]) -> None:
         """Read the files, or raise the `ConfigurationError` of `read`. `what` names the value in

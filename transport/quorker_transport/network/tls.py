@@ -1,4 +1,4 @@
-"""Mutual TLS 1.3 from three files: certificate, key, and the cluster's own authority.
+"""Implements mutual TLS 1.3 from three files: certificate, key, and the cluster's own authority.
 
 The system's authorities are not trusted. The ssl module checks the name of the accepting side,
 `names_node` that of the dialling member.

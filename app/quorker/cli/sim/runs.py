@@ -1,4 +1,5 @@
-"""The commands about one run: `replay`, `explain`, `html`, `shrink` and `replay-recording`.
+"""Implements the commands about one run: `replay`, `explain`, `html`, `shrink` and
+`replay-recording`.
 
 The other `sim` commands also use this module to select a run, plant a bug and print reports.
 """

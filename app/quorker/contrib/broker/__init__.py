@@ -1,4 +1,4 @@
-"""The parts that the Celery transport and the Dramatiq broker share.
+"""Holds the parts that the Celery transport and the Dramatiq broker share.
 
 Both are ordinary clients of a cluster, which a `quorker://` URL names (`url.py`). A message is
 stored as a job whose arguments hold the serialized message (`messages.py`), so delays, priorities

@@ -1,4 +1,4 @@
-"""A broker, a result backend and a rate limiter backend for Dramatiq.
+"""Implements a broker, a result backend and a rate limiter backend for Dramatiq.
 
 The broker (`broker.py`) stores each message as a job. Delays and retries wait in the store, so
 there are no delay queues. A worker process receives all its queues together (`consumers.py`), and

@@ -1,4 +1,4 @@
-"""The responses that are sent in chunks: server-sent events, and exports of jobs."""
+"""Implements the responses that are sent in chunks: server-sent events, and exports of jobs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ COLUMNS: Final = (
     *("created (UTC)", "changed (UTC)", "failures", "error", "message"),
 )
 BYTE_ORDER_MARK: Final = "\ufeff"
-"""Without it, Excel does not read UTF-8."""
+"""Excel reads a file as UTF-8 only if it begins with this mark."""
 COMPUTED: Final = re.compile(r"[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20]|[\d.,]+(E\d+)?\Z", re.IGNORECASE)
 """What a spreadsheet takes for a formula or a number, such as the id 000000000E053."""
 INNER_FORMULA: Final = re.compile(r';(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')

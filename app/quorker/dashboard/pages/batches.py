@@ -1,4 +1,4 @@
-"""The list of batches, and the page that draws one batch as a graph.
+"""Serves the list of batches, and the page that draws one batch as a graph.
 
 In the graph, continuations are to the right of their parents, and callbacks follow all other jobs.
 """

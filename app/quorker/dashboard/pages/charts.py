@@ -1,4 +1,4 @@
-"""Bar charts of finished jobs. Successes and failures are stacked on one scale."""
+"""Draws bar charts of finished jobs. Successes and failures are stacked on one scale."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fault timeline of this cluster, or of a recording that was dropped onto the page."""
+"""Serves the fault timeline of this cluster, or of a recording that was dropped onto the page."""
 
 from __future__ import annotations
 

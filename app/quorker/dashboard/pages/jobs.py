@@ -1,4 +1,4 @@
-"""The list of jobs with its search, the list of retries, and the page of a job."""
+"""Serves the list of jobs with its search, the list of retries, and the page of a job."""
 
 from __future__ import annotations
 

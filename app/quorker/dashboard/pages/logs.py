@@ -1,4 +1,4 @@
-"""The pages of the audit trail and of a member's Raft log."""
+"""Serves the pages of the audit trail and of a member's Raft log."""
 
 from __future__ import annotations
 

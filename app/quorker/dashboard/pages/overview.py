@@ -1,4 +1,5 @@
-"""The overview and the pages of queues and tasks, which show the same things for fewer jobs."""
+"""Serves the overview and the pages of queues and tasks, which show the same things for fewer
+jobs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages of the workers, and of the limits and locks that their jobs hold."""
+"""Serves the pages of the workers, and of the limits and locks that their jobs hold."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Checks of lists that name what is wrong, for the end of a test under faults."""
+"""Provides assertions about lists for the end of a test under faults. Their messages name the wrong
+items."""
 
 from __future__ import annotations
 

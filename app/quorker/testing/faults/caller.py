@@ -1,4 +1,4 @@
-"""User code that runs in a simulated process, and the faults that strike it."""
+"""Runs user code that runs in a simulated process, and the faults that strike it."""
 
 from __future__ import annotations
 

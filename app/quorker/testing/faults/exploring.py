@@ -46,7 +46,7 @@ class Tried:
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """One run. `error`: what the scenario raised."""
+    """The result of one run of a scenario. `error` is what the scenario raised."""
 
     plan: Plan
     simulation: Simulation

@@ -1,4 +1,4 @@
-"""The faults, and the points of user code at which they can strike."""
+"""Defines the faults, and the points of user code at which they can strike."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Reads of the job store. `catalogue` finds them by name."""
+"""Answers reads of the job store. `catalogue` finds them by name."""

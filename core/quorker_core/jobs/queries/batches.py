@@ -1,4 +1,4 @@
-"""Reads of batches of jobs: one of them, pages of them, and pages of their members."""
+"""Answers reads of batches of jobs: one of them, pages of them, and pages of their members."""
 
 from __future__ import annotations
 

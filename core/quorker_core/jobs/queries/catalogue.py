@@ -1,4 +1,4 @@
-"""Every read of the job store, by name. Reads answer from indexes, not by scanning jobs."""
+"""Lists every read of the job store, by name. Reads answer from indexes, not by scanning jobs."""
 
 from __future__ import annotations
 

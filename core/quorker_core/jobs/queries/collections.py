@@ -1,4 +1,4 @@
-"""Reads of sets, lists, hashes and counters, as Hangfire's storage API defines them.
+"""Answers reads of sets, lists, hashes and counters, as Hangfire's storage API defines them.
 
 Missing keys read as empty. Ranges are zero-based and inclusive. Expired keys are readable until a
 command evicts them.

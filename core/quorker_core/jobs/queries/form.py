@@ -1,4 +1,5 @@
-"""How a query is declared: a function of the tables and of arguments whose types name their bounds.
+"""Defines how a query is declared: a function of the tables and of arguments whose types name their
+bounds.
 
 Queries change nothing. They return what msgpack can pack, or raise `QueryError`.
 """

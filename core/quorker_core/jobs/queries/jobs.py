@@ -1,4 +1,4 @@
-"""Reads of jobs: one, its details, and pages by state, task, tag, schedule and queue.
+"""Answers reads of jobs: one, its details, and pages by state, task, tag, schedule and queue.
 
 Pages come from indexes: their cost depends on what they return and skip, not on the number of jobs.
 Queue entries whose job is gone are shown as (id, None).

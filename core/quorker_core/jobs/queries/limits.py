@@ -1,4 +1,4 @@
-"""Reads of limit keys: their rules, and the jobs that run or wait under one."""
+"""Answers reads of limit keys: their rules, and the jobs that run or wait under one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Reads of recurring jobs: one, and pages by id, which have only the beginning of long arguments.
+"""Answers reads of recurring jobs, singly or in pages by id. Pages have only the beginning of long
+arguments.
 
 `next_wt` is None while a recurring job is paused, has an error, has ended or is not planned yet.
 """

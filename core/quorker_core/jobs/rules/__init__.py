@@ -1,1 +1,1 @@
-"""What each command does to jobs, sessions and locks, and what follows from it."""
+"""Applies each command to jobs, sessions and locks, with all its consequences."""

@@ -1,4 +1,5 @@
-"""How a lease ends: reported by its worker, released, revoked, or lost with the worker.
+"""Ends the lease of a job when its worker reports it, releases it or is lost, or when it is
+revoked.
 
 Every report is fenced by its token. A stale token is refused with `lease_lost`: another worker has,
 or had, the job. The right token of an ended job is refused with `wrong_state`: this delivery was

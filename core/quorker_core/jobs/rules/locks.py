@@ -1,4 +1,5 @@
-"""Named locks with fencing tokens and waiters in order, for sessions and for storage API calls.
+"""Implements named locks with fencing tokens and waiters in order, for sessions and for storage API
+calls.
 
 A lock is bound to its session, or has a time to live in log time. On release or expiry the first
 waiter whose session lives gets the next token, in the same apply. A lock is never re-entrant.

@@ -1,4 +1,5 @@
-"""Recurring jobs: declare, remove, trigger, pause, and fire the slots that the leader found due.
+"""Declares, removes, triggers and pauses recurring jobs, and fires the slots that the leader found
+due.
 
 No schedule is evaluated here: a step of `AdvanceRecurring` counts only if its numbers match the
 present plan. If two leaders find the same slot due, the second step no longer matches, so one job

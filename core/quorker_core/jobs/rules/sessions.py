@@ -1,4 +1,4 @@
-"""Sessions: opening, renewing, subscribing, pausing, and what their end releases.
+"""Opens, renews, subscribes and pauses sessions, and releases what they hold when they end.
 
 A session is the numbered commands of a client and its heartbeat. It ends when it is closed (its
 jobs are released), replaced by a restarted process, or expired (its deliveries were lost).

@@ -24,7 +24,7 @@ MEMBER_COUNTS: Final = {
 
 
 class Batches(dict[str, JobBatch], Table):
-    """Batches by id. `by_creation` lists their ids for paging."""
+    """Holds batches by id. `by_creation` lists their ids for paging."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs

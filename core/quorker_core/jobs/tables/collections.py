@@ -1,4 +1,4 @@
-"""All sets, lists, hashes, counters and announced servers, and their rows in a snapshot.
+"""Stores all sets, lists, hashes, counters and announced servers, and their rows in a snapshot.
 
 Rows are sorted by (kind, key). A long key is cut into segments by its content alone, so that the
 same state always gives the same rows.

@@ -1,4 +1,5 @@
-"""Indexes over jobs: by state, task, tag and batch, scheduled ones, expiring ones, continuations.
+"""Keeps indexes over jobs: by state, task, tag and batch, scheduled ones, expiring ones,
+continuations.
 
 They are functions of the job and lease records: rebuilt after a restore and never stored. The lists
 that only queries need (states, tasks, tags, batches) are updated when a query asks, or when many

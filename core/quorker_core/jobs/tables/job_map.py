@@ -1,4 +1,4 @@
-"""A mapping from job id to `Job` that needs little memory.
+"""Implements a mapping from job id to `Job` that needs little memory.
 
 As Python objects, a job takes 1 to 2 KB, and the garbage collector has to visit them. So only the
 jobs that run or have changed recently are kept as objects. `pack` encodes the others as bytes, with

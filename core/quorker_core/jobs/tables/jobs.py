@@ -1,4 +1,4 @@
-"""The table of jobs, and the small tables that hold more about some of them."""
+"""Stores the table of jobs, and the small tables that hold more about some of them."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""The keyed tables of the storage API: sorted sets, lists, hashes, counters, each key with an
-expiry.
+"""Implements the keyed tables of the storage API: sorted sets, lists, hashes, counters, each key
+with an expiry.
 
 No change can fail. Expiry instants are log time (ms); an expired key stays readable until a command
 evicts it. Frozen copies share the rows, which are copied before they change.

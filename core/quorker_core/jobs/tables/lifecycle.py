@@ -1,4 +1,4 @@
-"""The states of a job and the legal transitions between them, as one table.
+"""Defines the states of a job and the legal transitions between them, as one table.
 
 Commands of the store follow the table, and the docs draw it. Storage API calls may set any state,
 also others than these.
@@ -87,7 +87,7 @@ TRANSITIONS: Final[dict[tuple[str, str], str]] = {
     (QUARANTINED, SCHEDULED): "rescheduled by hand",
     (QUARANTINED, DELETED): "deleted",
 }
-"""(from, to) -> what happened."""
+"""Maps each legal pair of old and new state to a description of that transition."""
 
 _KNOWN: Final = frozenset({NO_STATE, *STATES})
 

@@ -1,4 +1,4 @@
-"""Concurrency limits and rates by key, and the queues of the jobs that they limit.
+"""Implements concurrency limits and rates by key, and the queues of the jobs that they limit.
 
 A job with a key waits in a `LimitQueue`, one for each queue and key, instead of with the others of
 its priority. Its first job is offered to dispatch while the key allows a start; else it is skipped

@@ -41,7 +41,8 @@ def _first_entry(job: Job) -> QueueEntry:
 
 
 class Queues(dict[str, Queue], Table):
-    """Queues by name. `to_dispatch` names those in which a job may have become able to start."""
+    """Holds queues by name. `to_dispatch` names those in which a job may have become able to
+    start."""
 
     def __init__(self) -> None:
         self.limiters = Limiters()

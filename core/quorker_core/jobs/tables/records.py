@@ -1,4 +1,4 @@
-"""The records of the store: jobs, leases, locks, sessions, queues, batches, recurring jobs.
+"""Defines the records of the store: jobs, leases, locks, sessions, queues, batches, recurring jobs.
 
 `Job`, `StateRecord` and `Lease` are immutable and replaced on change, so a copy of a table is a
 consistent snapshot. `order` and `created` come from a running number that rises with every change.

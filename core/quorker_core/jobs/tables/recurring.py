@@ -1,4 +1,4 @@
-"""The table of recurring jobs."""
+"""Stores the table of recurring jobs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ended jobs in the order in which they expire."""
+"""Keeps ended jobs in the order in which they expire."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tables of sessions and of what they hold: leases and locks."""
+"""Stores the tables of sessions and of what they hold: leases and locks."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class PausedWorkers(dict[str, ServerPause], Table):
 
 
 class Sessions(dict[int, Session], Table):
-    """Sessions by id. `by_nonce` and `by_name` find their ids."""
+    """Holds sessions by id. `by_nonce` and `by_name` find their ids."""
 
     def __init__(self, queues: Queues, paused: PausedWorkers) -> None:
         self._queues = queues

@@ -1,4 +1,4 @@
-"""The interface that every table of the store implements.
+"""Defines the interface that every table of the store implements.
 
 A table owns its records and their indexes, its rows in a snapshot, its share of the store's size,
 its expiry and its invariants. To add a table, subclass `Table` and create it in `Tables.__init__`.
@@ -53,7 +53,8 @@ MEASURED_WEIGHTS: Final = Weights(
     job=120, state=55, header=4, tag=20, parameter=10, link=30, schedule_row=120, awaited_parent=250,
     queue_entry=16, tracked_job=200, limited_entry=170, lease=1400, unique_key=200,
 )  # fmt: skip
-"""What 64-bit CPython needs. A test compares these weights with the allocated memory."""
+"""The memory that records need on 64-bit CPython. A test compares these weights with the allocated
+memory."""
 
 
 class Table:

@@ -1,4 +1,4 @@
-"""All tables of the store, with the context of the log entry that is being applied."""
+"""Holds all tables of the store, with the context of the log entry that is being applied."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""How long a job has waited for a worker. Its delay, and its waits for other jobs, do not count."""
+"""Computes how long a job has waited for a worker. Its delay, and its waits for other jobs, do not
+count."""
 
 from __future__ import annotations
 

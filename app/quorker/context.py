@@ -132,8 +132,8 @@ _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorke
 
 
 def enter_job(job: JobContext | Callable[[], JobContext]) -> None:
-    """Make `job` the current one. Each attempt has its own context, so nothing has to be reset.
-    Most tasks never ask for it, so it may be a function."""
+    """Set the job that `current_job` shows. Each attempt has its own context, so nothing has to be
+    reset. `job` may be a function that builds it on first use, because most tasks never read it."""
     _running.set(job)
 
 

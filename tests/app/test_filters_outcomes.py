@@ -115,7 +115,7 @@ def test_filter_can_refuse_a_success(app: App, quorker: AppUnderTest) -> None:
         five.enqueue().result()
 
 
-def test_filter_can_give_the_job_back(app: App, quorker: AppUnderTest) -> None:
+def test_filter_can_release_the_job(app: App, quorker: AppUnderTest) -> None:
     gave_back: list[int] = []
 
     def once(election: Election) -> None:

@@ -8,6 +8,6 @@ from collections.abc import Callable
 
 
 def call_in_forked_child(function: Callable[[], object]) -> None:
-    """Call it in each process that is forked from this one."""
+    """Call the function in each process that is forked from this one."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=function)

@@ -59,7 +59,8 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class DemoResult(Verdict):
-    """Counts of jobs. A job may have several reasons for its runs."""
+    """Counts what happened to the jobs of the demo. A job that ran more than once may be counted
+    under several reasons."""
 
     acknowledged: int = counted("acknowledged")
     succeeded: int = counted("succeeded")

@@ -273,7 +273,8 @@ class ForgetfulFileSystem:
             yield self._after_crash(files, [draw.randrange(radix) for radix in radices])
 
     def _radices(self, files: Sequence[ForgetfulFile]) -> list[int]:
-        """Return the number of versions of each unsynced change: names first, then contents."""
+        """Return for each unsynced change in how many versions it can survive a crash: file names
+        first, then contents."""
         return [
             *(change.choices for change in self._changes),
             *(count for file in files for count in file.choices()),

@@ -172,7 +172,7 @@ async def test_every_kind_of_job_sees_the_shutdown(
         assert [await job.aresult() for job in jobs] == ["cancelled: False"] * 4
 
 
-async def test_job_can_give_itself_back_at_shutdown(app: App, serve: Serve) -> None:
+async def test_job_can_release_itself_at_shutdown(app: App, serve: Serve) -> None:
     started = threading.Event()
 
     @app.task(runs_in="thread", retry=NO_RETRY)

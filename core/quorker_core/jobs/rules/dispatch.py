@@ -191,7 +191,7 @@ def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) ->
 def defer(tables: Tables, job: Job) -> None:
     """Postpone a job whose task no worker has, as during a deployment. The delay doubles up to half
     a minute, and after `untaken_ms` the job is quarantined."""
-    tables.next_token()  # so that one entry does not put aside more than it could grant
+    tables.next_token()  # so that one entry does not defer more than it could grant
     since_lt = next((value for name, value in _data_before(job) if name == "since_lt"), None)
     if type(since_lt) is int:  # it was only offered again meanwhile
         job = forget_records(tables, job, 2)

@@ -37,7 +37,7 @@ async def test_worker_is_shown_with_its_jobs(shop, open_dashboard, see):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_worker_that_is_no_member_tells_its_version_and_memory(shop, open_dashboard):
+async def test_worker_that_is_no_member_reports_its_version_and_memory(shop, open_dashboard):
     worker = App("shop")
 
     async with open_dashboard(workers=0) as browser:

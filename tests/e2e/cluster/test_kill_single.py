@@ -9,7 +9,7 @@ import pytest
 
 from quorker_jepsen_like.kill_single import CallOutcomes, judge_calls, kill_single
 
-KILLS = 20
+KILLS = 8  # `make kill-test` makes 200
 
 
 @pytest.mark.slow

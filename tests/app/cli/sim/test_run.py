@@ -68,6 +68,7 @@ DOCUMENTS = {
     "fuzz": "fuzz --seeds 2 --jobs 1",
     "mutants": f"mutants --only {BUG} --replay 3",
     "ls": "ls",
+    "check": "check --voters 1",
     "keys": "keys",
     "check-determinism": "check-determinism {small}",
 }

@@ -27,7 +27,7 @@ from quorker.values.typed_values import (
     typed_arguments,
 )
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import NewJob
+from quorker_core.jobs.commands.new_job import NewJob, options_of
 
 SHAPES_MAX: Final = 256  # a task with `**kwargs` can be called in any number of ways
 _limits_of: Final = attrgetter("concurrency", "rate", "expires_ms", "expires_wt")
@@ -115,11 +115,12 @@ class JobMaker:
     def make(self, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int) -> NewJob:
         """Return the job of a call. Raises `BadPayload`, or `InvalidInput` for a wrong key."""
         template = self._template
-        own: dict[str, Any] = {"args": self._encoder.encode(args, kwargs, bytes_max)}
+        job = NewJob(template.task, self._encoder.encode(args, kwargs, bytes_max), *options_of(template))
         if self._start is not None and template.start is None:
-            own["start"] = self._start.rules_of(args, kwargs)
+            job = job._replace(start=self._start.rules_of(args, kwargs))
         if self._unique is not None:
-            own["unique_key"] = checked_option("unique", self._unique.key_of(args, kwargs), bounds.KEY)
+            key = checked_option("unique", self._unique.key_of(args, kwargs), bounds.KEY)
+            job = job._replace(unique_key=key)
         elif template.unique_ms and not template.unique_key and not self._options.is_key_removed:
             warn_about_missing_key(template.task)
-        return template._replace(**own)
+        return job

@@ -146,14 +146,15 @@ class Executor:
 
     async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None) -> Done | Failure:
         """Run one attempt. It sets `current_job`, so call it with the job's own context."""
-        if task.runs_in == "process":
+        runs_in = task.runs_in
+        if runs_in == "process":
             call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
             return await self._pool.run(call, answer, partial(_add_notes, job), run)
         enter_job(job.context)
         args, kwargs = typed_arguments(task.function, *decode_call(job.grant.args))
-        if task.runs_in == "trio":
+        if runs_in == "trio":
             result = await task.job_function()(*args, **kwargs)
-        elif task.runs_in == "asyncio":
+        elif runs_in == "asyncio":
             result = await self._run_on_asyncio(task, args, kwargs)
         else:
             result = await self._run_in_thread(task, args, kwargs)

@@ -22,11 +22,9 @@ from quorker_core.jobs.commands.wire_form import *
 
 def encode(command: Command) -> Wire:
     """Return the wire form of a command: `[OP, *fields]`, as values that msgpack can pack."""
-    if type(command) is EnqueueJobs:
-        jobs = [*map(compact_to_wire, command.jobs)]
-        if all(jobs):
-            return [EnqueueJobs.OP, jobs]
-    elif type(command) is CompleteJobs:
+    if isinstance(command, EnqueueJobs):
+        return [command.OP, new_jobs_to_wire(command.jobs)]
+    if type(command) is CompleteJobs:
         return [CompleteJobs.OP, [*command.tokens], [*command.results]]
     return to_wire(command)
 

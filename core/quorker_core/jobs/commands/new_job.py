@@ -6,7 +6,8 @@ milliseconds, and `*_wt` an instant in milliseconds since the epoch.
 
 from __future__ import annotations
 
-from operator import itemgetter
+from collections.abc import Iterable
+from operator import is_, itemgetter
 from typing import Annotated, Any, Final, NamedTuple
 
 from quorker_core.jobs.commands import bounds
@@ -26,7 +27,14 @@ from quorker_core.jobs.commands.bounds import (
     TaskName,
     Token,
 )
-from quorker_core.jobs.commands.wire_form import FromLevel, Wire, all_from_wire, from_wire
+from quorker_core.jobs.commands.wire_form import (
+    FromLevel,
+    Wire,
+    all_from_wire,
+    fields_to_wire,
+    from_wire,
+    to_wire,
+)
 
 DEFAULT_QUEUE: Final = "default"
 PLACEHOLDER_TASK: Final = "quorker.result"
@@ -138,8 +146,9 @@ class NewJob(NamedTuple):
     start: Annotated[StartRules | None, bounds.maybe(start_rules_from_wire)] = None
 
 
-_options: Final = itemgetter(slice(NewJob._fields.index("queue") + 1, None))
-_NO_OPTIONS: Final = _options(NewJob(""))
+options_of: Final = itemgetter(slice(NewJob._fields.index("args") + 1, None))
+"""Returns the fields of a `NewJob` that follow its task and its arguments."""
+_DEFAULT_OPTIONS: Final = options_of(NewJob(""))
 
 
 class JobGrant(NamedTuple):
@@ -177,11 +186,17 @@ def new_jobs_from_wire(value: Any) -> tuple[NewJob, ...]:
 _one_by_one: Final = bounds.many("jobs", new_job_from_wire, 1, bounds.JOBS_PER_COMMAND_MAX)
 
 
-def compact_to_wire(job: NewJob) -> Wire | None:
-    """Encode a job without options faster than `to_wire` does. Return None for other jobs."""
-    if _options(job) != _NO_OPTIONS or not job.args:
-        return None
-    return [job.task, job.args] if job.queue == DEFAULT_QUEUE else [job.task, job.args, job.queue]
+def new_jobs_to_wire(jobs: Iterable[NewJob]) -> list[Wire]:
+    """Encode each job as `to_wire` does. Options that consecutive jobs share are encoded once."""
+    rows: list[Wire] = []
+    shared = _DEFAULT_OPTIONS
+    encoded: Wire = []
+    for job in jobs:
+        options = options_of(job)
+        if not all(map(is_, options, shared)):  # `==` would take True or 1.0 for 1
+            shared, encoded = options, fields_to_wire(options, _DEFAULT_OPTIONS)
+        rows.append([job.task, job.args, *encoded] if job.args else to_wire(job))
+    return rows
 
 
 def grant_to_wire(grant: JobGrant) -> tuple[Any, ...]:

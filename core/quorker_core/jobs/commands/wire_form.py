@@ -155,14 +155,15 @@ def from_numbered(what: str, wire: Any, known: Mapping[int, type[Any]]) -> Any:
 def to_wire(record: object) -> Wire:
     """Return the number of a record, if it has one, and its fields, without trailing defaults."""
     shape = _shape_of(type(record))
-    values, defaults = shape.values(record), shape.defaults
+    return [*shape.numbers, *fields_to_wire(shape.values(record), shape.defaults)]
+
+
+def fields_to_wire(values: Sequence[Any], defaults: Sequence[Any]) -> Wire:
+    """Return the wire forms of field values, without those at the end that equal their default."""
     size = len(values)
     while size and values[size - 1] == defaults[size - 1]:
         size -= 1
-    return [
-        *shape.numbers,
-        *[value if type(value) in _SCALARS else _nested_to_wire(value) for value in values[:size]],
-    ]
+    return [value if type(value) in _SCALARS else _nested_to_wire(value) for value in values[:size]]
 
 
 def _nested_to_wire(value: Any) -> Any:

@@ -5,6 +5,7 @@ A running job is revoked, and its worker gets an order to stop.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
 
 from quorker_core.jobs.commands.catalogue import (
@@ -23,7 +24,7 @@ from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacit
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import revoke
-from quorker_core.jobs.rules.transitions import KEEP, enter
+from quorker_core.jobs.rules.transitions import KEEP, enter, enter_all
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, FAILURES, SCHEDULED, WAITING
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job, StateData
@@ -35,23 +36,32 @@ def delete_job(tables: Tables, command: DeleteJob) -> Reply:
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
         return _unexpected(job, command)
-    if job.state == DELETED:
-        return NO
-    _delete(tables, job, "deleted by hand")
-    return YES
+    return YES if _delete_by_hand(tables, [job]) else NO
 
 
 @handles(DeleteJobs)
 def delete_jobs(tables: Tables, command: DeleteJobs) -> Reply:
-    replies = [delete_job(tables, DeleteJob(job_id, command.expected_states)) for job_id in command.job_ids]
-    return done(replies.count(YES))
+    found = map(tables.jobs.get, dict.fromkeys(command.job_ids))
+    return done(_delete_by_hand(tables, [job for job in found if job and _is_expected(job, command)]))
 
 
-def _delete(tables: Tables, job: Job, reason: str) -> None:
-    """Delete a job, and record its start deadline so that it can be restored with it."""
-    start_by_wt = tables.start_by.get(job.id) if tables.records_deleted_deadlines else None
-    data = (("start_by_wt", start_by_wt),) if start_by_wt else ()
-    enter(tables, withdraw(tables, job, "deleted"), DELETED, reason, data)
+def _delete_by_hand(tables: Tables, jobs: Sequence[Job]) -> int:
+    """Delete the jobs that are not deleted yet, and return their number."""
+    remaining = [job for job in jobs if job.state != DELETED]
+    _delete(tables, remaining, "deleted by hand")
+    return len(remaining)
+
+
+def _delete(tables: Tables, jobs: Sequence[Job], reason: str) -> None:
+    """Delete distinct jobs, and record their start deadlines so that they can be restored."""
+    data: list[StateData] = []
+    orders: list[int] = []
+    for job in jobs:
+        start_by_wt = tables.start_by.get(job.id) if tables.records_deleted_deadlines else None
+        data.append((("start_by_wt", start_by_wt),) if start_by_wt else ())
+        withdraw(tables, job, "deleted")  # freeing a slot may take a running number too
+        orders.append(tables.next_order())
+    enter_all(tables, jobs, DELETED, reason, data, orders)
 
 
 @handles(RequeueJob)
@@ -109,7 +119,7 @@ def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
     return OK
 
 
-def _is_expected(job: Job, command: DeleteJob | RequeueJob | RescheduleJob) -> bool:
+def _is_expected(job: Job, command: DeleteJob | DeleteJobs | RequeueJob | RescheduleJob) -> bool:
     return not command.expected_states or job.state in command.expected_states
 
 
@@ -172,7 +182,6 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     members = tables.index.batches.get(command.batch_id, Timeline())
     limit = tables.limits.piece
     page = list(islice(members.after(command.after), limit))
-    unfinished = [job_id for _, job_id in page if tables.jobs[job_id].state not in ENDED]
-    for job_id in unfinished:
-        _delete(tables, tables.jobs[job_id], "deleted with its batch")
+    unfinished = [job for _, job_id in page if (job := tables.jobs[job_id]).state not in ENDED]
+    _delete(tables, unfinished, "deleted with its batch")
     return done((len(unfinished), page[-1][0] if len(page) == limit else None))

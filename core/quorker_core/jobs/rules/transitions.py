@@ -145,17 +145,16 @@ def enter_all(
     delivery.
     """
     weights, has_ended = tables.jobs.weights, name in ENDED
+    wt, log_index, history_max = tables.wt, tables.applied_index, tables.limits.history_max
     changed: list[Job] = []
     for job, own_data, order, token, result in zip(jobs, data, orders, tokens, results, strict=False):
         before = job.current.name if job.current else NO_STATE
         assert (before, name) in TRANSITIONS or is_legal(before, name), (
             f"{before} to {name} is not in the table"
         )
-        record: StateRecord = new_tuple(
-            StateRecord, (name, reason, tables.wt, own_data, tables.applied_index)
-        )
+        record: StateRecord = new_tuple(StateRecord, (name, reason, wt, own_data, log_index))
         history, size = (*job.history, record), job.size + _state_bytes(weights, record)
-        if len(history) > tables.limits.history_max:
+        if len(history) > history_max:
             history, size = _cut(tables, history, size)
         if result or job.result:
             size += len(result or b"") - len(job.result or b"")

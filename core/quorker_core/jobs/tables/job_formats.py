@@ -29,7 +29,7 @@ from quorker_core.jobs.tables.records import Job, StateRecord, index_of, job_id_
 from quorker_core.jobs.tables.table import FIRST_WEIGHTS, Row, without_defaults
 
 _codec: Any = msgpack
-_EMPTY: Final[Row] = ()
+_NO_DATA: Final[tuple[Row, Row]] = (), ()
 LAST_OF_HISTORY: Final = -1
 
 
@@ -120,12 +120,10 @@ def pack_bodies(jobs: Iterable[Job]) -> Iterator[bytes]:
     for job in jobs:
         states: list[Row] = []
         for record in job.history:
-            data = sum(record.data, _EMPTY)  # keys and values in turn
-            layout = record.name, data[::2]
+            keys, values = zip(*record.data) if record.data else _NO_DATA  # noqa: B905  see `unpack_job`
+            layout = record.name, keys
             number = _LAYOUT_NUMBERS.get(layout, layout)
-            states.append(
-                (number, record.reason, record.at_wt - job.created_wt, record.log_index, data[1::2])
-            )
+            states.append((number, record.reason, record.at_wt - job.created_wt, record.log_index, values))
         yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), states))
 
 

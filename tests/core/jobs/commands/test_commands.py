@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+from itertools import product
 from typing import Any
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -50,7 +51,6 @@ from quorker_core.jobs.commands.catalogue import (
     grant_from_wire,
     grant_to_wire,
 )
-from quorker_core.jobs.commands.new_job import compact_to_wire
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.jobs.commands.wire_form import to_wire
 
@@ -409,10 +409,13 @@ def test_completions_of_many_jobs_have_bounds(fields: list[Any]) -> None:
         commands.decode([commands.CompleteJobs.OP, *fields])
 
 
-@pytest.mark.parametrize("job", [job for job, fits in JOBS if fits])
-def test_fast_encoding_of_plain_jobs_gives_the_same_wire_form(job: list[Any]) -> None:
-    made = NewJob(*job)
-    assert compact_to_wire(made) in (to_wire(made), None)
+@pytest.mark.parametrize("kind", [commands.EnqueueJobs, commands.EnqueueUnique, commands.EnqueueFollowUps])
+def test_wire_form_of_a_job_does_not_depend_on_the_job_before_it(kind: type[commands.EnqueueJobs]) -> None:
+    jobs = [NewJob(*job) for job, fits in JOBS if fits]
+    jobs += [NewJob("t", b"a", priority=one) for one in (1, True, 1.0)]
+    jobs += [NewJob("t", args, retry=commands.RetryPolicy(one)) for args in (b"", b"a") for one in (1, True)]
+    for pair in product(jobs, repeat=2):
+        assert msgpack.packb(encode(kind(pair))) == msgpack.packb(to_wire(kind(pair)))
 
 
 def test_fast_encoding_of_completions_gives_the_same_wire_form() -> None:
@@ -420,9 +423,11 @@ def test_fast_encoding_of_completions_gives_the_same_wire_form() -> None:
     assert encode(completed) == to_wire(completed)
 
 
-def test_plain_jobs_are_encoded_the_fast_way() -> None:
-    assert compact_to_wire(NewJob("t", b"a")) == ["t", b"a"]
-    assert compact_to_wire(NewJob("t", b"a", "q")) == ["t", b"a", "q"]
+def test_options_that_jobs_share_are_encoded_once() -> None:
+    job = NewJob("t", b"a", retry=commands.RetryPolicy(3))
+    _, (first, second) = encode(commands.EnqueueJobs((job, job._replace(args=b"b"))))
+    assert second == ["t", b"b", "default", 0, 0, [3]]
+    assert first[-1] is second[-1]
 
 
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])

@@ -136,6 +136,16 @@ def test_bulk_delete_skips_other_jobs_and_can_be_undone(pair):
     assert [pair.do(c.RestoreJob(job_id)) for job_id in scheduled] == [("Scheduled", ())] * 2
 
 
+def test_bulk_delete_takes_running_waiting_and_deleted_jobs_together(pair):
+    pair.worker(2)
+    *doomed, deleted, survivor = pair.jobs(5)
+    doomed += pair.jobs(1, parent_id=doomed[0])
+    pair.do(c.DeleteJob(deleted))
+    assert pair.do(c.DeleteJobs((*doomed, deleted, *doomed))) == 4
+    assert [*pair.store.index.states["Deleted"].values()] == [deleted, *doomed]
+    assert pair.store.jobs[survivor].state == "Processing"
+
+
 def test_quarantined_job_does_not_run_when_it_is_edited_or_restored(pair):
     pair.set_limits(max_lost_deliveries=1)
     pair.worker(1)

@@ -367,7 +367,7 @@ def test_grant_of_a_member_names_its_batch(lone: LoneStore) -> None:
     assert grant.batch_id == made.id
     assert grant_from_wire(grant_to_wire(grant)) == grant
     plain = grant._replace(batch_id="")
-    assert len(grant_to_wire(plain)) == len(plain) - 2
+    assert len(grant_to_wire(plain)) == plain._fields.index("batch_id")
     assert grant_from_wire(grant_to_wire(plain)) == plain
 
 

@@ -94,7 +94,8 @@ class JobMaker:
         options: JobSettings,
         like: JobMaker | None = None,
     ) -> None:
-        """`like` is a maker of the same task with other options. Raises `InvalidInput`."""
+        """Prepare to turn calls of a task into jobs with these options, or raise `InvalidInput`.
+        `like` is a maker of the same task with other options."""
         self._options = options
         self._encoder = like._encoder if like else ArgumentEncoder(task, function, signature)
         if like and _limits_of(like._options) == _limits_of(options):

@@ -1,7 +1,7 @@
 """Common mistakes with directories, identities, ports and missing members on the command line.
 
 Each ends with the documented exit code and a message that names both sides; none shows a traceback.
-Mistakes in a single option are in `test_cli.py`.
+Mistakes in a single option are tested with their commands.
 """
 
 from __future__ import annotations

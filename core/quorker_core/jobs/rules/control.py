@@ -1,4 +1,4 @@
-"""Delete, requeue, reschedule and edit jobs, cancel batches, pause queues, set limits.
+"""Deletes, requeues, reschedules and edits jobs, cancels batches, pauses queues and sets limits.
 
 A running job is revoked, and its worker gets an order to stop.
 """

@@ -1,4 +1,4 @@
-"""Changes of a job's state, with everything that follows inside the store.
+"""Changes the state of a job, with all consequences inside the store.
 
 They keep expiry, statistics, unique keys, batches and continuations consistent. The caller decides
 whether a change is wanted, and handles the lease and the queues.

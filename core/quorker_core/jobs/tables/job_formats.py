@@ -1,4 +1,4 @@
-"""The encodings of a `Job`. No other module knows the order of their fields.
+"""Defines the encodings of a `Job`. No other module knows the order of their fields.
 
 The packed encoding holds any job. It is used in memory for jobs that have not changed recently, and
 in snapshots from level 5 on. Snapshots of levels 3 and 4 have a full row for each job, except that

@@ -143,7 +143,7 @@ def test_attributes_of_a_celery_app_name_their_replacement(app: App) -> None:
     for name, instead in (
         ("AsyncResult", r"app\.job\(id\)"),
         ("conf", "options of App"),
-        ("control", r"app\.servers"),
+        ("control", r"app\.workers"),
     ):
         with pytest.raises(AttributeError, match=rf"'App' object has no attribute '{name}': write {instead}"):
             getattr(celery, name)

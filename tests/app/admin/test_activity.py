@@ -18,7 +18,7 @@ class Shop:
     """A store that also serves as the connection, and that remembers when its jobs finished."""
 
     def __init__(self):
-        self.lone = LoneStore()
+        self.lone = LoneStore(careful=False)
         self.worker = self.lone.worker("mail", "images", ttl_ms=600_000)
         self.finished = []
         self.queries = 0

@@ -1,9 +1,11 @@
-"""Notebooks run from top to bottom and have no stored output. Those about the simulator contain
-only calls and plots."""
+"""Notebooks run from top to bottom and store small outputs. Those about the simulator contain only
+calls and plots."""
 
 from __future__ import annotations
 
 import ast
+import os
+import re
 from pathlib import Path
 from typing import Any
 
@@ -59,10 +61,16 @@ def test_all_notebooks_exist() -> None:
 
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_is_stored_without_output(path: Path) -> None:
-    for cell in code_of(read(path)):
-        assert cell.outputs == []
-        assert cell.execution_count is None
+def test_stored_outputs_are_small_and_name_no_local_path(path: Path) -> None:
+    cells = code_of(read(path))
+    assert [cell.execution_count for cell in cells] == list(range(1, len(cells) + 1)), "make notebook-outputs"
+    assert any(cell.outputs for cell in cells)
+    assert path.stat().st_size < 100_000
+    assert re.findall(r"""[\s"'(~]/\w+/\S*|site-packages|ipykernel_""", path.read_text()) == []
+
+
+def test_index_links_every_notebook() -> None:
+    assert re.findall(r"\((\w+)\.ipynb\)", NOTEBOOKS[0].with_name("README.md").read_text()) == NAMES
 
 
 @pytest.mark.parametrize(
@@ -96,12 +104,21 @@ def test_notebook_has_a_heading_and_enough_text(path: Path) -> None:
     assert "ccc" not in kinds
 
 
+@pytest.fixture(scope="module")
+def client(tmp_path_factory):
+    """All notebooks share one kernel, because its start and the imports take most of the time."""
+    settings = {"MPLBACKEND": "agg", "IPYTHONDIR": str(tmp_path_factory.mktemp("ipython"))}
+    client = NotebookClient(nbformat.v4.new_notebook(), timeout=CELL_SECONDS, kernel_name="python3")
+    with client.setup_kernel(env=os.environ | settings):
+        yield client
+
+
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_runs(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("MPLBACKEND", "agg")
-    monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
-    notebook = read(path)
-    NotebookClient(notebook, timeout=CELL_SECONDS, kernel_name="python3").execute()
+def test_notebook_runs(path: Path, client: NotebookClient) -> None:
+    client.nb = notebook = read(path)
+    notebook.cells.insert(0, nbformat.v4.new_code_cell("%reset -f"))
+    for position, cell in enumerate(notebook.cells):
+        client.execute_cell(cell, position)
     for cell in code_of(notebook):
         failed = [output.ename for output in cell.outputs if output.output_type == "error"]
         assert failed == (["AssertionError"] if FAILS in cell.metadata.get("tags", []) else [])

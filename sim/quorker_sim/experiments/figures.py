@@ -23,6 +23,7 @@ TERM_COLOURS: Final = ("#4c78a8", "#f58518", "#54a24b", "#b279a2", "#eeca3b", "#
 ROLE_HEIGHTS: Final = {"leader": 0.62, "candidate": 0.4, "pre-candidate": 0.4}
 FOLLOWER_HEIGHT: Final = 0.18
 FAULT_COLOUR: Final = "#d62728"
+MESSAGE_COLOURS: Final = {"pre-vote": "#9467bd", "vote": "#008080", "log entry or heartbeat": "#888888"}
 MESSAGES_MAX: Final = 1_500  # more arrows are unreadable
 
 
@@ -39,14 +40,22 @@ def members_over_time(
     _, axes = _plot.subplots(figsize=(11, 0.9 * len(lanes) + 1.2))
     for span in spans_of(run.story):
         _draw_span(axes, span, lanes, window)
-    for event in run.events:
-        if event.kind is Kind.COMMIT and event.lane in lanes:
-            axes.plot(event.at_ns / MS, lanes[event.lane] - 0.32, ".", color="black", markersize=3, zorder=4)
+    commits = [event for event in run.events if event.kind is Kind.COMMIT and event.lane in lanes]
+    times, rows = [event.at_ns / MS for event in commits], [lanes[event.lane] - 0.32 for event in commits]
+    axes.plot(times, rows, ".", color="black", markersize=3, zorder=4, label="commit")
     if messages:
         _draw_messages(axes, run.events, lanes, window)
-    axes.set(xlim=(window[0] / MS, window[1] / MS), ylim=(-0.6, len(lanes) - 0.4), xlabel="true time, ms")
+    axes.set(
+        xlim=(window[0] / MS, window[1] / MS), ylim=(-0.6, len(lanes) - 0.4), xlabel="simulated time, ms"
+    )
     axes.set_yticks(list(lanes.values()), list(lanes))
     axes.set_title(f"{run.scenario.name}, seed {run.case.seed}")
+    handles, labels = axes.get_legend_handles_labels()
+    legend = dict(sorted(zip(labels, handles, strict=True), key=lambda entry: entry[0]))
+    style = {"loc": "upper left", "bbox_to_anchor": (1, 1), "frameon": False, "alignment": "left"}
+    axes.legend(
+        legend.values(), legend, title="thick bar: leader\nmedium: candidate\nthin: follower", **style
+    )
     _tidy_axes(axes)
     return axes
 
@@ -55,26 +64,35 @@ def _draw_span(axes: Any, span: Span, lanes: dict[str, int], window: tuple[int, 
     begin, end = max(span.from_ns, window[0]), min(span.to_ns, window[1])
     if begin >= end:
         return
+    bar = [(begin / MS, (end - begin) / MS)]
     if span.kind == "fault":
-        axes.axvspan(begin / MS, end / MS, color=FAULT_COLOUR, alpha=0.10, linewidth=0)
+        axes.axvspan(begin / MS, end / MS, color=FAULT_COLOUR, alpha=0.10, linewidth=0, label="fault")
         axes.text(begin / MS, len(lanes) - 0.5, f" {span.text}", fontsize=7, color=FAULT_COLOUR, va="center")
     elif span.kind == "life" and span.lane in lanes:
         height = ROLE_HEIGHTS.get(span.text, FOLLOWER_HEIGHT)
         colour = TERM_COLOURS[span.term % len(TERM_COLOURS)]
         position = lanes[span.lane] - height / 2
-        axes.broken_barh([(begin / MS, (end - begin) / MS)], (position, height), color=colour, zorder=2)
+        axes.broken_barh(bar, (position, height), color=colour, zorder=2, label=f"term {span.term:2}")
         if span.text == "leader":
             style = {"color": "white", "fontsize": 9, "va": "center", "zorder": 5}
             axes.text(begin / MS, lanes[span.lane], f" term {span.term}", **style)
     elif span.kind == "frozen" and span.lane in lanes:
-        bar = [(begin / MS, (end - begin) / MS)]
-        axes.broken_barh(bar, (lanes[span.lane] - 0.35, 0.7), hatch="///", facecolor="none", edgecolor="grey")
+        axes.broken_barh(
+            bar,
+            (lanes[span.lane] - 0.35, 0.7),
+            hatch="///",
+            facecolor="none",
+            edgecolor="grey",
+            label="frozen",
+        )
 
 
 def _draw_messages(
     axes: Any, events: Sequence[Event], lanes: dict[str, int], window: tuple[int, int]
 ) -> None:
     sent = {event.number: event for event in events if event.kind is Kind.SEND and event.lane in lanes}
+    for purpose, colour in MESSAGE_COLOURS.items():
+        axes.plot([], [], color=colour, label=f"message: {purpose}")  # arrows have no legend entries
     drawn = 0
     for event in events:
         causes = [sent[cause] for cause in event.causes if cause in sent]
@@ -83,8 +101,15 @@ def _draw_messages(
         if window[0] <= causes[0].at_ns and event.at_ns <= window[1] and drawn < MESSAGES_MAX:
             drawn += 1
             start = (causes[0].at_ns / MS, lanes[causes[0].lane])
-            arrow = {"arrowstyle": "->", "color": "#222222", "alpha": 0.45, "linewidth": 0.7}
+            arrow = {"arrowstyle": "->", "color": MESSAGE_COLOURS[_purpose(causes[0])]}
             axes.annotate("", (event.at_ns / MS, lanes[event.lane]), start, arrowprops=arrow, zorder=3)
+
+
+def _purpose(sent: Event) -> str:
+    """Return the key of `MESSAGE_COLOURS` for a request or its response."""
+    if "Vote" not in str(sent.details.get("message")):
+        return "log entry or heartbeat"
+    return "pre-vote" if "would" in sent.text else "vote"
 
 
 def overlaps(rows: Iterable[Overlap]) -> Any:
@@ -96,12 +121,19 @@ def overlaps(rows: Iterable[Overlap]) -> Any:
     for lease_time, colour in ((LeaseTime.SUBMITTER, "#d62728"), (LeaseTime.LOG, "#2ca02c")):
         mine = [row for row in found if row.lease_time is lease_time]
         measured = [row.overlap_ms for row in mine]
-        axes.plot([row.skew_ms for row in mine], measured, "o", color=colour, alpha=0.5)
+        axes.plot(
+            [row.skew_ms for row in mine],
+            measured,
+            "o",
+            color=colour,
+            alpha=0.5,
+            label=f"{lease_time} time: measured",
+        )
         bounds = [bound_ms(lease_time, skew) for skew in skews]
-        axes.plot(skews, bounds, color=colour, label=f"{lease_time} time: at most")
+        axes.plot(skews, bounds, color=colour, label=f"{lease_time} time: upper bound")
     axes.set(
-        xlabel="the holder's wall clock is behind by, ms",
-        ylabel="both believe to hold the job, ms",
+        xlabel="skew of the worker's wall clock, ms",
+        ylabel="time with two holders, ms",
         title=f"A lease of {LEASE_MS} ms",
     )
     axes.legend()
@@ -127,9 +159,9 @@ def sizes(steps: Sequence[Any]) -> Any:
     """Plot how a failing case shrank: what was left after each number of runs."""
     _, axes = _plot.subplots(figsize=(8, 3.2))
     runs = [step.runs for step in steps]
-    for position, name in enumerate(("faults and traps", "operations", "members", "unusual knobs")):
+    for position, name in enumerate(("faults and traps", "operations", "members", "changed settings")):
         axes.step(runs, [step.size[position] for step in steps], where="post", label=name)
-    axes.set(xlabel="runs tried", ylabel="left")
+    axes.set(xlabel="runs tried", ylabel="number remaining")
     axes.legend()
     _tidy_axes(axes)
     return axes

@@ -1,0 +1,61 @@
+"""The controls of a notebook repeat a run with their values."""
+
+import html
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim import run
+from quorker_sim.cases.scenario import parse
+from quorker_sim.stories.diagram import read_story
+
+pytestmark = pytest.mark.slow
+
+CRASH = """
+name = '"><b>crash'
+chaos = "300ms"
+plan = [{ at = "150ms", kind = "crash", target = "leader", for = "50ms" }]
+"""
+
+
+@pytest.fixture
+def widgets():
+    from quorker_sim.experiments import widgets  # slow to import, so not during the collection
+
+    return widgets
+
+
+@pytest.fixture
+def crash():
+    return run(parse(CRASH))
+
+
+def test_controls_repeat_the_run(widgets, crash, monkeypatch):
+    plotted = []
+    monkeypatch.setattr(widgets, "_as_png", lambda shown: plotted.append(shown.case) or b"picture")
+    panel, verdict, picture = widgets.explore(crash).children
+    for control, value in zip(panel.children, (7, 80, 15, "pause", "follower", 100, 20), strict=True):
+        control.value = value
+    case, (fault,) = plotted[-1], plotted[-1].plan
+    assert (case.seed, case.raft.election_ms, case.raft.heartbeat_ms) == (7, 80, 15)
+    assert (fault.kind, fault.target, fault.at_ns, fault.for_ns) == ("pause", "follower", 100e6, 20e6)
+
+    controls = {control.description: control for control in panel.children}
+    for kind in widgets.FAULTS:
+        controls["Fault"].value = kind
+        assert (plotted[-1].plan[0].kind, verdict.value) == (kind, "All guarantees hold.")
+    controls["Heartbeat, ms"].value = 100
+    assert "heartbeat" in verdict.value
+    assert not picture.value
+
+
+def test_run_without_a_fault_is_refused(widgets, crash):
+    with pytest.raises(InvalidInput, match="has no fault"):
+        widgets.explore(run(replace(crash.case, plan=())))
+
+
+def test_timeline_holds_the_whole_story_in_one_frame(widgets, crash):
+    frame = widgets.Timeline(crash)._repr_html_()
+    assert frame.count("<") == 2
+    assert len(read_story(html.unescape(frame).encode()).events) == len(crash.events)

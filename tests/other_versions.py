@@ -19,7 +19,7 @@ from typing import Final
 ROOT: Final = Path(__file__).parents[1]
 PYTHONS: Final = os.environ.get("PYTHONS", "3.11 3.12 3.13").split()
 """Versions or paths of interpreters."""
-FOR_TOOLS: Final = ("bench", "lint", "notebooks", "test")  # extras that no user of quorker needs
+FOR_TOOLS: Final = ("bench", "docs", "lint", "notebooks", "test")  # extras that no user of quorker needs
 NAME_AND_LOWEST: Final = re.compile(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)(?:; *(.*))?")
 
 

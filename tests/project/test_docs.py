@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import importlib.util
 import re
+import runpy
 import subprocess
 import tomllib
 from pathlib import Path
-from types import ModuleType
 
 import pytest
+
+import quorker
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -45,7 +46,7 @@ def test_make_help_describes_every_target():
 
 def test_prose_wraps_at_100_columns():
     """Code, tables and single links cannot wrap."""
-    written = [page for page in (*DOCUMENTS, ROOT / "CHANGELOG.md") if page.name != "reference.md"]
+    written = [*DOCUMENTS, ROOT / "CHANGELOG.md", ROOT / "notebooks/README.md"]
     prose = "".join(re.sub(r"(?s)```.*?```", "", page.read_text()) for page in written)
     assert [line for line in prose.splitlines() if len(line) > 100 and line.lstrip()[0] not in "|!["] == []
 
@@ -117,7 +118,9 @@ def test_named_extras_exist() -> None:
     assert named - EXTRAS.keys() == set()
 
 
-@pytest.mark.parametrize("extra", sorted(EXTRAS.keys() - {"all", "bench", "lint", "notebooks", "test"}))
+@pytest.mark.parametrize(
+    "extra", sorted(EXTRAS.keys() - {"all", "bench", "docs", "lint", "notebooks", "test"})
+)
 def test_extra_is_used(extra: str) -> None:
     text = "\n".join(path.read_text() for part in ("app", "sim") for path in (ROOT / part).rglob("*.py"))
     needs = {re.split(r"[<>=;\[ ]", need)[0].replace("-", "_") for need in EXTRAS[extra]} - {"quorker"}
@@ -125,23 +128,48 @@ def test_extra_is_used(extra: str) -> None:
     assert {name for name in needs if not re.search(rf"\b{name}\b", text)} == set()
 
 
-def load_generator() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("make_reference", ROOT / "docs/make_reference.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
+def reference_entries(pages="*"):
+    text = "".join(page.read_text() for page in ROOT.glob(f"docs/reference/{pages}.md"))
+    return set(re.findall(r"^::: (\S+)", text, re.MULTILINE))
 
 
-def test_reference_is_up_to_date() -> None:
-    page = load_generator().reference()
-    if page != (ROOT / "docs/reference.md").read_text():
-        pytest.fail("docs/reference.md is out of date: run `make reference`", pytrace=False)
+def test_reference_lists_every_public_name_and_error():
+    assert {f"quorker.{name}" for name in quorker.__all__} - reference_entries() == set()
+    source = (ROOT / "core/quorker_core/errors.py").read_text() + (ROOT / "app/quorker/errors.py").read_text()
+    listed = {name.rpartition(".")[2] for name in reference_entries("errors")}
+    assert set(re.findall(r"^class (\w+)", source, re.MULTILINE)) - listed == set()
 
 
 @pytest.mark.slow
-def test_reference_describes_everything() -> None:
-    sections = re.split(r"^### ", load_generator().reference(), flags=re.MULTILINE)[1:]
-    silent = [lines[0] for lines in map(str.splitlines, sections) if lines[2:3] in (["```python"], [])]
-    assert silent == []
+def test_reference_describes_every_name_and_long_parameter_list():
+    import griffe
+
+    extensions = griffe.load_extensions(str(ROOT / "docs/site/public_api.py"))
+    loader = griffe.GriffeLoader(extensions=extensions, docstring_parser="google")
+    for package in ("quorker_core", "quorker_transport", "quorker"):
+        loader.load(package)
+    entries = [loader.modules_collection[name] for name in reference_entries() - reference_entries("types")]
+    assert [entry.path for entry in entries if not entry.docstring] == []
+
+    members = [member for entry in entries for name, member in entry.members.items() if name[0] != "_"]
+    missing = []
+    for function in (each for each in entries + members if each.is_function and each.docstring):
+        names = {each.name for each in function.parameters if "variadic" not in each.kind.value} - {"self"}
+        tables = [section.value for section in function.docstring.parsed if section.kind == "parameters"]
+        if len(names) > 2:
+            missing += [
+                (function.path, name) for name in names - {row.name for rows in tables for row in rows}
+            ]
+    assert missing == []
+
+
+@pytest.mark.slow
+def test_site_rewrites_only_links_to_existing_files_outside_docs(monkeypatch):
+    with_site_links = runpy.run_path(str(ROOT / "docs/site/hooks.py"))["with_site_links"]
+    kept = "[a](../tasks.md#retries) [b](../../missing.py) [c](https://example.com)\n```\n[d](../../LICENSE)\n```\n"
+    monkeypatch.setattr(
+        Path, "read_text", lambda *_, **__: kept + "[e](../../Makefile) [f](../../notebooks/#top)"
+    )
+    text, targets = with_site_links(ROOT / "docs/recipes/page.md")
+    assert text == kept + "[e](../project/Makefile.md) [f](../project/notebooks/README.md#top)"
+    assert targets == {ROOT / "docs/tasks.md", ROOT / "Makefile", ROOT / "notebooks/README.md"}

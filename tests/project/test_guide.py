@@ -16,7 +16,7 @@ PAGES = {
     *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {
-    "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md", "reference.md",
+    "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
 }  # fmt: skip
 
 

@@ -140,7 +140,13 @@ class QuorkerBackend(BaseTaskBackend):
         new_result(task, "", args, kwargs)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
-        """Enqueue a job. Raises what `Task.enqueue` of quorker raises."""
+        """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
+
+        Args:
+            task: The Django task.
+            args: The positional arguments of the job.
+            kwargs: The keyword arguments of the job.
+        """
         result = self._prepare(task, args, kwargs)
         self.open_connection()
         return self._enqueued(result, self.app_task(task).enqueue(*args, **kwargs).id)

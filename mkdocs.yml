@@ -1,0 +1,150 @@
+# The documentation site: `make docs` serves it, and `make site` builds it in dist/site.
+site_name: quorker
+site_description: Background jobs for Python with no Redis, database or broker
+site_dir: dist/site
+use_directory_urls: false
+hooks: [docs/site/hooks.py]
+watch: [app, notebooks]
+extra_css: [site/style.css]
+extra_javascript: [site/search.js]
+exclude_docs: |
+  *.py
+  __pycache__/
+  /playground/runtime/
+not_in_nav: |
+  /decisions/0*
+  /project/
+
+# With --strict, each warning fails the build.
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, toc.follow]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: { icon: material/weather-night, name: Switch to dark mode }
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: { icon: material/weather-sunny, name: Switch to light mode }
+
+markdown_extensions:
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } } # as on GitHub
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+
+plugins:
+  - search:
+      separator: '[\s\-,:!?=\[\]()"`/@]+|\.(?!\d)'
+      fields: { title: { boost: 4.0 } }
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [app, core, transport]
+          options:
+            extensions: [docs/site/public_api.py]
+            preload_modules: [quorker_core]
+            filters: ["!^_", "^__call__$"]
+            members_order: source
+            separate_signature: true
+            line_length: 88
+            show_signature_annotations: true
+            signature_crossrefs: true
+            show_overloads: false
+            show_root_heading: true
+            show_root_full_path: false
+            show_source: false
+            show_labels: false
+            show_symbol_type_heading: true
+
+nav:
+  - Start:
+      - Overview: index.md
+      - Tutorial: tutorial.md
+      - concepts.md
+      - topologies.md
+      - hosting.md
+      - Comparison: comparison.md
+      - playground.md
+  - Guides:
+      - tasks.md
+      - workers.md
+      - scheduling.md
+      - workflows.md
+      - limits-and-locks.md
+      - filters.md
+      - testing.md
+  - Frameworks:
+      - django.md
+      - frameworks.md
+      - celery.md
+      - dramatiq.md
+  - Recipes:
+      - recipes/idempotency.md
+      - recipes/sentry.md
+      - recipes/failure-alerts.md
+      - recipes/fan-out.md
+      - recipes/large-files.md
+      - recipes/debounce.md
+  - Operations:
+      - operations.md
+      - dashboard.md
+      - monitoring.md
+      - troubleshooting.md
+      - runbook.md
+      - performance.md
+      - Deployment:
+          - docker.md
+          - kubernetes.md
+          - systemd.md
+  - Reference:
+      - cli.md
+      - settings.md
+      - limits.md
+      - extras.md
+      - api.md
+      - storage-api.md
+      - guarantees.md
+      - glossary.md
+      - project/CHANGELOG.md
+      - Python API:
+          - Overview: reference.md
+          - reference/app.md
+          - reference/tasks.md
+          - reference/jobs.md
+          - reference/workflows.md
+          - reference/filters.md
+          - reference/monitoring.md
+          - reference/testing.md
+          - reference/frameworks.md
+          - reference/errors.md
+          - reference/types.md
+  - Internals:
+      - architecture.md
+      - decisions/README.md
+      - contributing.md
+      - Simulator:
+          - simulation.md
+          - scenarios.md
+          - simulated-run.md
+      - Notebooks:
+          - Overview: project/notebooks/README.md
+          - project/notebooks/1_an_election.ipynb.md
+          - project/notebooks/2_a_partition.ipynb.md
+          - project/notebooks/3_leases_and_clocks.ipynb.md
+          - project/notebooks/4_a_disk_that_lies.ipynb.md
+          - project/notebooks/5_searching_for_bugs.ipynb.md
+          - project/notebooks/6_another_protocol.ipynb.md
+          - project/notebooks/7_break_your_own_job.ipynb.md

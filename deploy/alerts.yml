@@ -2,34 +2,33 @@
 #
 # Give each cluster its own `job`, and let that name contain "quorker": rules never mix two jobs.
 # `max` and not `sum`: at a change of leader, two members may show the same queues for one scrape.
+# Rules about findings have no thresholds of their own, so they agree with `quorker status`.
 groups:
   - name: quorker-jobs
     rules:
       - alert: QuorkerQueueLate
-        expr: max by (job, queue) (quorker_queue_oldest_waiting_age_seconds) > 300
+        expr: max by (job) (quorker_findings{code="queue_late"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Queue {{ $labels.queue }} has been late for 5 minutes. Its first job has waited
-            {{ humanizeDuration $value }}.
-          runbook: If all worker slots are busy, start more workers. If none are, look for a paused
-            queue or a missing worker. See docs/runbook.md#queue_late
+          summary: A queue has been late for 5 minutes, although it has workers.
+          runbook: Run `quorker status` to see which queue. Start more workers, or look for jobs
+            that hang. See docs/runbook.md#queue_late
 
       - alert: QuorkerQueuePaused
-        expr: max by (job, queue) (quorker_queue_paused) > 0
+        expr: max by (job) (quorker_findings{code="queue_paused"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Queue {{ $labels.queue }} has been paused for an hour.
-          runbook: Run `quorker queue resume {{ $labels.queue }}`, unless somebody still needs the
-            pause. See docs/runbook.md#queue_paused
+          summary: Jobs have waited in a paused queue for an hour.
+          runbook: Run `quorker status` to see which queue, and resume it unless somebody still
+            needs the pause. See docs/runbook.md#queue_paused
 
       - alert: QuorkerJobsQuarantined
-        expr: max by (job) (quorker_jobs{state="Quarantined"}) > 0
+        expr: max by (job) (quorker_findings{code="jobs_quarantined"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: The cluster has quarantined {{ $value }} jobs. Each lost many workers and may have
-            killed them.
+          summary: The cluster has quarantined jobs, which will not run until they are requeued.
           runbook: Check them with `quorker job ls --state quarantined`, then requeue or delete
             them. See docs/runbook.md#jobs_quarantined
 
@@ -123,25 +122,21 @@ groups:
             slowest. See docs/monitoring.md#export-metrics
 
       - alert: QuorkerDiskSlow
-        expr: |
-          histogram_quantile(0.99,
-            sum by (job, instance, le) (rate(quorker_disk_fsync_duration_seconds_bucket[5m]))) > 0.1
-        for: 10m
+        expr: max by (job, instance) (quorker_findings{code="disk_slow"}) > 0
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: For 10 minutes, one fsync in a hundred at {{ $labels.instance }} has taken
-            {{ humanizeDuration $value }} or more.
+          summary: The disk of {{ $labels.instance }} has been slow for 5 minutes.
           runbook: Move the data to a local SSD, and other load away from it. See
             docs/runbook.md#disk_slow
 
       - alert: QuorkerDiskFull
-        expr: quorker_disk_free_bytes < 1024 * 1024 * 1024
+        expr: max by (job, instance) (quorker_findings{code=~"disk_low|disk_full"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The disk of {{ $labels.instance }} has had less than 1 GiB free for 5 minutes,
-            now {{ humanize1024 $value }}B.
-          runbook: Free some space. At 128 MiB, the leader refuses new jobs. See
+          summary: The disk of {{ $labels.instance }} has had little free space for 5 minutes.
+          runbook: Free some space. A leader with a full disk refuses new jobs. See
             docs/runbook.md#disk_low
 
       # Not `quorker_store_usage_ratio`: a busy store is always full of succeeded jobs, which it evicts.
@@ -167,7 +162,7 @@ groups:
         expr: |
           max by (job, code) (
             quorker_findings{code=~"queue_without_worker|task_without_worker|schedule_broken|restore_paused"}
-            or quorker_findings{code=~"failed_jobs_evicted|overloaded|disk_slow"}
+            or quorker_findings{code=~"failed_jobs_evicted|overloaded"}
           ) > 0
         for: 5m
         labels: {severity: warning}
@@ -177,25 +172,21 @@ groups:
             docs/runbook.md#{{ $labels.code }}
 
       - alert: QuorkerMemberBehind
-        expr: |
-          max by (job, peer) (quorker_raft_follower_lag_entries) > 10000
-          or max by (job, instance) (quorker_raft_apply_lag_entries) > 10000
+        expr: max by (job) (quorker_findings{code="member_behind"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Member {{ $labels.peer }}{{ $labels.instance }} has been more than 10,000 log
-            entries behind for 10 minutes.
-          runbook: Look at its disk, processor and network. Restart no other member until it has
+          summary: A member has been far behind the leader for 10 minutes.
+          runbook: Run `quorker status` to see which member. Restart no other member until it has
             caught up. See docs/runbook.md#member_behind
 
       - alert: QuorkerClockOff
-        expr: max by (job, peer) (quorker_clock_difference_seconds) > 1
+        expr: max by (job) (quorker_findings{code="clock_skew"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of member {{ $labels.peer }} has been off by
-            {{ humanizeDuration $value }} for 5 minutes.
-          runbook: Synchronize the clocks. Schedules follow that of the leader. See
+          summary: The clock of a member has differed from the leader's for 5 minutes.
+          runbook: Run `quorker status` to see which member, and synchronize the clocks. See
             docs/runbook.md#clock_skew
 
       - alert: QuorkerMemberAlarm
@@ -204,8 +195,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Member {{ $labels.instance }} has reported {{ $labels.kind }} for a minute.
-          runbook: Run `quorker status`, and restart no other member until you know the cause. See
-            members_disagree, member_rejoining and disk_full in docs/runbook.md
+          runbook: Run `quorker status`, and restart no other member until you know the cause, which
+            is members_disagree, member_rejoining or disk_full. See docs/runbook.md#members_disagree
 
       - alert: QuorkerConnectionsRefused
         expr: |

@@ -24,40 +24,40 @@ tests:
   - name: QuorkerQueueLate, with its text
     interval: 1m
     input_series:
-      - {series: 'quorker_queue_oldest_waiting_age_seconds{job="quorker", queue="mail"}', values: 310x10}
-      - {series: 'quorker_queue_oldest_waiting_age_seconds{job="quorker", queue="default"}', values: 300x10}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="queue_late"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="queue_late"}', values: 0x10}
     alert_rule_test:
-      - {alertname: QuorkerQueueLate, eval_time: 4m, exp_alerts: []}
+      - {alertname: QuorkerQueueLate, eval_time: 5m, exp_alerts: []}
       - alertname: QuorkerQueueLate
-        eval_time: 5m
+        eval_time: 6m
         exp_alerts:
-          - exp_labels: {severity: warning, job: quorker, queue: mail}
+          - exp_labels: {severity: warning, job: quorker}
             exp_annotations:
-              summary: Queue mail has been late for 5 minutes. Its first job has waited 5m 10s.
-              runbook: If all worker slots are busy, start more workers. If none are, look for a paused
-                queue or a missing worker. See docs/runbook.md#queue_late
+              summary: A queue has been late for 5 minutes, although it has workers.
+              runbook: Run `quorker status` to see which queue. Start more workers, or look for jobs
+                that hang. See docs/runbook.md#queue_late
 
   - name: QuorkerQueuePaused
     interval: 1m
     input_series:
-      - {series: 'quorker_queue_paused{job="quorker", queue="mail"}', values: 1x70}
-      - {series: 'quorker_queue_paused{job="quorker", queue="default"}', values: 1x30 0x40}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="queue_paused"}', values: 0 1x64}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="queue_paused"}', values: 0x65}
     promql_expr_test:
-      - {expr: 'ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"}', eval_time: 59m, exp_samples: []}
-      - expr: count by (queue) (ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"})
+      - {expr: 'ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"}', eval_time: 60m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"})
         eval_time: 61m
-        exp_samples: [{labels: '{queue="mail"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerJobsQuarantined
     interval: 1m
     input_series:
-      - {series: 'quorker_jobs{job="quorker", state="Quarantined"}', values: 0x4 1x5}
-      - {series: 'quorker_jobs{job="quorker", state="Failed"}', values: 5x9}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="jobs_quarantined"}', values: 0 1x4}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="jobs_quarantined"}', values: 0x5}
     promql_expr_test:
-      - {expr: 'ALERTS{alertname="QuorkerJobsQuarantined"}', eval_time: 4m, exp_samples: []}
-      - expr: count(ALERTS{alertname="QuorkerJobsQuarantined", alertstate="firing"})
-        eval_time: 5m
-        exp_samples: [{value: 1}]
+      - {expr: 'ALERTS{alertname="QuorkerJobsQuarantined", alertstate="firing"}', eval_time: 0m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerJobsQuarantined", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerJobsFail
     interval: 1m
@@ -180,27 +180,24 @@ tests:
   - name: QuorkerDiskSlow
     interval: 1m
     input_series:
-      - {series: 'quorker_disk_fsync_duration_seconds_bucket{job="quorker", instance="a", le="0.1"}', values: 0+98x30}
-      - {series: 'quorker_disk_fsync_duration_seconds_bucket{job="quorker", instance="a", le="0.25"}', values: 0+100x30}
-      - {series: 'quorker_disk_fsync_duration_seconds_bucket{job="quorker", instance="a", le="+Inf"}', values: 0+100x30}
-      - {series: 'quorker_disk_fsync_duration_seconds_bucket{job="quorker", instance="b", le="0.1"}', values: 0+100x30}
-      - {series: 'quorker_disk_fsync_duration_seconds_bucket{job="quorker", instance="b", le="+Inf"}', values: 0+100x30}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="disk_slow"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="disk_slow"}', values: 0x10}
     promql_expr_test:
-      - {expr: 'ALERTS{alertname="QuorkerDiskSlow", alertstate="firing"}', eval_time: 9m, exp_samples: []}
-      - expr: count by (instance) (ALERTS{alertname="QuorkerDiskSlow", alertstate="firing"})
-        eval_time: 15m
-        exp_samples: [{labels: '{instance="a"}', value: 1}]
+      - {expr: 'ALERTS{alertname="QuorkerDiskSlow", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerDiskSlow", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerDiskFull
     interval: 1m
     input_series:
-      - {series: 'quorker_disk_free_bytes{job="quorker", instance="a"}', values: 1e9x9}
-      - {series: 'quorker_disk_free_bytes{job="quorker", instance="b"}', values: 2e9x9}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="disk_low"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="disk_low"}', values: 0x10}
     promql_expr_test:
-      - {expr: 'ALERTS{alertname="QuorkerDiskFull", alertstate="firing"}', eval_time: 4m, exp_samples: []}
-      - expr: count by (instance) (ALERTS{alertname="QuorkerDiskFull", alertstate="firing"})
+      - {expr: 'ALERTS{alertname="QuorkerDiskFull", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerDiskFull", alertstate="firing"})
         eval_time: 6m
-        exp_samples: [{labels: '{instance="a"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerStoreFull
     interval: 1m
@@ -238,26 +235,24 @@ tests:
   - name: QuorkerMemberBehind
     interval: 1m
     input_series:
-      - {series: 'quorker_raft_follower_lag_entries{job="quorker", instance="a", peer="2"}', values: 10001x20}
-      - {series: 'quorker_raft_follower_lag_entries{job="quorker", instance="a", peer="3"}', values: 10000x20}
-      - {series: 'quorker_raft_apply_lag_entries{job="quorker", instance="a"}', values: 0x20}
-      - {series: 'quorker_raft_apply_lag_entries{job="quorker", instance="b"}', values: 10001x20}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="member_behind"}', values: 0 1x14}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="member_behind"}', values: 0x15}
     promql_expr_test:
-      - {expr: 'ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"}', eval_time: 9m, exp_samples: []}
-      - expr: count by (peer, instance) (ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"})
+      - {expr: 'ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"}', eval_time: 10m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"})
         eval_time: 11m
-        exp_samples: [{labels: '{peer="2"}', value: 1}, {labels: '{instance="b"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerClockOff
     interval: 1m
     input_series:
-      - {series: 'quorker_clock_difference_seconds{job="quorker", instance="a", peer="2"}', values: 1.2x9}
-      - {series: 'quorker_clock_difference_seconds{job="quorker", instance="a", peer="3"}', values: 0x9}
+      - {series: 'quorker_findings{job="quorker", instance="a", code="clock_skew"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="clock_skew"}', values: 0x10}
     promql_expr_test:
-      - {expr: 'ALERTS{alertname="QuorkerClockOff", alertstate="firing"}', eval_time: 4m, exp_samples: []}
-      - expr: count by (peer) (ALERTS{alertname="QuorkerClockOff", alertstate="firing"})
+      - {expr: 'ALERTS{alertname="QuorkerClockOff", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerClockOff", alertstate="firing"})
         eval_time: 6m
-        exp_samples: [{labels: '{peer="2"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
   - name: QuorkerMemberAlarm
     interval: 1m

@@ -11,7 +11,9 @@ import pytest
 import yaml
 
 from quorker.telemetry import messaging, metrics
+from quorker.telemetry.member_metrics import ALARMS
 from quorker.telemetry.metrics import Metric
+from quorker_core.member.findings import KINDS
 
 ROOT = Path(__file__).parents[2]
 METRICS = {
@@ -49,6 +51,10 @@ def metric_of(series):
 def metrics_in(query):
     """Each metric that it reads, with its `label="value"` conditions."""
     return [(metric_of(series), matchers) for series, matchers in SELECTOR.findall(GROUPING.sub("", query))]
+
+
+def codes_in(rule):
+    return [code for codes in re.findall(r'code=~?"(.*?)"', rule["expr"]) for code in codes.split("|")]
 
 
 def grouping_of(query):
@@ -97,11 +103,18 @@ def test_panels_have_their_own_ids_and_places():
 @pytest.mark.parametrize("rule", ALERTS, ids=lambda rule: rule["alert"])
 def test_alert_says_what_to_do(rule):
     assert rule["labels"]["severity"] in ("warning", "critical")
-    page, anchor = re.findall(r"See (docs/\w+\.md)#([\w-]+)$", rule["annotations"]["runbook"])[0]
+    page, anchor = re.findall(r"See (docs/\w+\.md)#(.+)$", rule["annotations"]["runbook"])[0]
     headings = re.findall(r"^#+ (.*)$", (ROOT / page).read_text(), re.MULTILINE)
-    assert anchor in {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+    anchors = set(codes_in(rule)) if anchor == "{{ $labels.code }}" else {anchor}
+    assert anchors <= {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
     minutes = {"1m": "minute", "5m": "5 minutes", "10m": "10 minutes", "1h": "hour"}
     assert minutes.get(rule.get("for"), "") in rule["annotations"]["summary"]
+
+
+def test_alerts_read_every_finding_instead_of_its_own_threshold():
+    codes = {code for rule in ALERTS for code in codes_in(rule)}
+    without_threshold = {"no_leader", "member_unreachable", *ALARMS.values()}
+    assert codes | without_threshold == KINDS.keys()
 
 
 def test_each_alert_is_tested():

@@ -58,9 +58,7 @@ async def forgotten() -> None: pass
 def in_seconds(rules):
     """The same rules with seconds instead of minutes."""
     text = re.sub(r"\b(\d+)m\b", r"\1s", rules)
-    text = re.sub(r"\b1h\b", "60s", text)
-    assert text.count("> 300") == 1  # seconds that a job may wait
-    return text.replace("> 300", "> 5")
+    return re.sub(r"\b1h\b", "60s", text)
 
 
 class Cluster:
@@ -165,7 +163,7 @@ def test_each_panel_finds_series(cluster):
 
 def test_alerts_fire_when_it_happens(cluster):
     happening = {
-        "QuorkerQueueLate",
+        "QuorkerFinding",
         "QuorkerWorkerProcessDied",
         "QuorkerAttemptsLost",
         "QuorkerProcessDown",
@@ -173,7 +171,7 @@ def test_alerts_fire_when_it_happens(cluster):
     }
     until(lambda: not happening & cluster.firing().keys(), "a quiet cluster")
     cluster.enqueue("forgotten")
-    assert "Queue forgotten has been late" in cluster.wait_firing("QuorkerQueueLate")
+    assert "queue_without_worker" in cluster.wait_firing("QuorkerFinding")
 
     cluster.enqueue("crash", wait=True)
     assert cluster.http[3] in cluster.wait_firing("QuorkerWorkerProcessDied")

@@ -22,7 +22,7 @@ from quorker.client.gateway import Submit
 from quorker.client.operations import Operation
 from quorker.errors import JobNotFound
 from quorker.values.checks import checked_option
-from quorker_core.errors import QuorkerError, Rejected
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
     Command,
@@ -36,7 +36,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.recurring import PauseRecurring, RemoveRecurring, TriggerRecurring
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, SCHEDULED, UNFINISHED
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.limits import Limits, range_of
 
 States: TypeAlias = tuple[str, ...]
 Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
@@ -205,7 +205,11 @@ def submit_audited(actor: str, command: Command, what: str, path: str = "") -> O
 
 
 def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
-    """Change limits of the store. The keys are field names of `StoreLimitsRow`."""
+    """Change limits of the store. The keys are field names of `StoreLimitsRow`.
+
+    Raises `InvalidInput` and changes nothing if any value is out of range.
+    """
+    _check_store_limits(limits)
     names = [each.name for each in fields(Limits)]
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
@@ -215,3 +219,12 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     if (least_ms := limits.get(LEAST_RETENTION)) is not None:
         command = SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(least_ms)),))
         yield from submit_audited(actor, command, f"Set store limits: {LEAST_RETENTION}={least_ms}")
+
+
+def _check_store_limits(limits: Mapping[str, int]) -> None:
+    if not limits:
+        raise InvalidInput("no limit was given: give a new value for at least one")
+    for name, value in limits.items():
+        low, high = (0, bounds.DURATION_MAX) if name == LEAST_RETENTION else range_of(name)
+        if not low <= value <= high:
+            raise InvalidInput(f"{name} is {shortened(str(value), 40)}: give {low} to {high}")

@@ -8,7 +8,7 @@ Lists return a `Page` of at most `limit` rows, or of all rows if `limit` is None
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
@@ -86,14 +86,22 @@ def page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
 
 
 def _by_rank(
-    query: str, limit: int | None, after: str, at_a_time: int = PAGE_ROWS, **args: Any
-) -> Operation[Page[Any]]:
-    """Read a query that takes `start` and `count`. Concurrent changes can hide a row."""
-    start, found = position(after), list[Any]()
+    query: str,
+    convert: Callable[[Any], T],
+    limit: int | None,
+    after: str,
+    at_a_time: int = PAGE_ROWS,
+    **args: Any,
+) -> Operation[Page[T]]:
+    """Read a query that takes `start` and `count`. Concurrent changes can hide a row.
+
+    Each reply is converted before the next query, so that a long list does not hold the event loop.
+    """
+    start, found = position(after), list[T]()
     while count := at_a_time if limit is None else min(at_a_time, limit + 1 - len(found)):
         reply = yield QueryRequest(query, {**args, "start": start + len(found), "count": count})
         rows = reply["rows"] if query == "jobs_by_state" else reply
-        found += rows
+        found += map(convert, rows)
         if len(rows) < count:
             break
     return page_from(start, found, limit)
@@ -101,8 +109,13 @@ def _by_rank(
 
 def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Operation[Page[JobRow]]:
     """Read a list of pairs of id and job, without the jobs that have expired."""
-    page = yield from _by_rank(query, limit, after, **args)
-    return Page(tuple([JobRow.of(job) for _, job in page if job is not None]), page.after)
+
+    def job_of(entry: tuple[str, Mapping[str, Any] | None]) -> JobRow | None:
+        _, job = entry
+        return None if job is None else JobRow.of(job)
+
+    page = yield from _by_rank(query, job_of, limit, after, **args)
+    return Page(tuple([job for job in page if job is not None]), page.after)
 
 
 def _if_supported(query: str, **args: Any) -> Operation[Any]:
@@ -171,7 +184,7 @@ def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobR
     """Return the jobs that wait for another attempt after a failure, the next one first."""
     position(after)
     try:
-        return (yield from _by_rank("retry_jobs", limit, after)).map(JobRow.of)
+        return (yield from _by_rank("retry_jobs", JobRow.of, limit, after))
     except (InvalidInput, Rejected):
         raise Rejected(
             "too_old", "members before 0.3.0 cannot list retries: search for state:scheduled"
@@ -180,8 +193,7 @@ def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobR
 
 def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
     """Return the jobs that wait for a parent, the oldest first."""
-    page = yield from _by_rank("jobs_by_state", limit, after, state=AWAITING, newest_first=False)
-    return page.map(JobRow.of)
+    return _by_rank("jobs_by_state", JobRow.of, limit, after, state=AWAITING, newest_first=False)
 
 
 # Queues and workers -----------------------------------------------------------------------------
@@ -193,10 +205,12 @@ def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operati
     for worker in (yield from workers()):
         for name in worker.queues:
             slots[name].append(worker.slots_by_queue.get(name, worker.slots))
-    page = yield from _by_rank("queues", limit, after, PAGE_ROWS // (first + 1), first=first)
-    return page.map(
-        lambda row: QueueRow.of(row, workers=len(slots[row["name"]]), slots=sum(slots[row["name"]]))
-    )
+
+    def queue_of(row: Mapping[str, Any]) -> QueueRow:
+        of_workers = slots.get(row["name"], ())
+        return QueueRow.of(row, workers=len(of_workers), slots=sum(of_workers))
+
+    return (yield from _by_rank("queues", queue_of, limit, after, PAGE_ROWS // (first + 1), first=first))
 
 
 def workers(
@@ -205,7 +219,7 @@ def workers(
     """Return the workers, the longest connected first. `with_clients` adds the processes that run
     no jobs."""
     start = position(after)
-    found = [*map(_worker_of_session, (yield from _by_rank("sessions", None, "")))]
+    found = list((yield from _by_rank("sessions", _worker_of_session, None, "")))
     if announced := (yield QueryRequest("servers", {})):
         now_lt = (yield QueryRequest("clock", {}))["lt"]
         found += [_worker_of_storage_api(row, now_lt) for row in announced]
@@ -313,14 +327,17 @@ def recurring_job(recurring_id: str) -> Operation[RecurringRow]:
 
 def locks(limit: int | None = None, after: str = "") -> Operation[Page[LockRow]]:
     """Return the locks that are held, in the order in which they were first taken."""
-    return (yield from _by_rank("locks", limit, after)).map(LockRow.of)
+    return _by_rank("locks", LockRow.of, limit, after)
 
 
 def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow]]:
     """Return the limit keys that are in use, by name."""
-    page = yield from _by_rank("limits", limit, after)
     now_lt = (yield QueryRequest("clock", {}))["lt"]
-    return page.map(lambda row: LimitRow.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt)))
+
+    def limit_of(row: Mapping[str, Any]) -> LimitRow:
+        return LimitRow.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt))
+
+    return (yield from _by_rank("limits", limit_of, limit, after))
 
 
 def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
@@ -340,7 +357,7 @@ def jobs_of_limit(key: str, count: int) -> Operation[LimitJobsRow | None]:
 
 def tasks(limit: int | None = None, after: str = "") -> Operation[Page[TaskRow]]:
     """Return the tasks of the stored jobs, by name."""
-    return (yield from _by_rank("tasks", limit, after)).map(TaskRow.of)
+    return _by_rank("tasks", TaskRow.of, limit, after)
 
 
 def task_stats(task: str, sample: int = SAMPLE_MAX) -> Operation[TaskStatsRow]:

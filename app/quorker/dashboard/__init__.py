@@ -35,8 +35,9 @@ def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
         app: The App whose cluster the dashboard shows.
         allow: A sync or async function that gets Starlette's request and returns a role or None.
             The roles are "read", "act" (which may also change jobs and queues) and "administer"
-            (which may also change the members). A pair, such as `("act", "ada")`, names the user
-            for the audit. Without `allow`, only browsers on this machine may use the dashboard.
+            (which may also change the members and the limits of the store). A pair, such as
+            `("act", "ada")`, names the user for the audit. Without `allow`, only browsers on this
+            machine may use the dashboard.
     """
     with needing_extra():
         from quorker.dashboard.mounted import MountedDashboard

@@ -34,7 +34,7 @@ ROLE: Final = "quorker.role"
 ROLES: Final = ("read", "act", "administer")
 USER: Final = "quorker.user"
 """Under this key, the ASGI scope has the name of the user, if the web app knows it."""
-MEMBERS_PATHS: Final = ("/cluster/", "/api/v1/cluster")
+ADMINISTERED_PATHS: Final = ("/cluster/", "/api/v1/cluster", "/store", "/api/v1/store")
 """Changes below these paths need the role "administer"."""
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -123,8 +123,10 @@ class Guard:
                 return refused(why, is_api)
             if not may_act(request):
                 return refused("You may look at the jobs, but not change them.", is_api)
-            if path.startswith(MEMBERS_PATHS) and not may_administer(request):
-                return refused("You may change jobs and queues, but not the members.", is_api)
+            if path.startswith(ADMINISTERED_PATHS) and not may_administer(request):
+                return refused(
+                    "You may change jobs and queues, but not the members or the store limits.", is_api
+                )
         if not self._access.token or path == "/login" or path.startswith("/static/"):
             return None
         if self._access.is_login(request.cookies.get(self._access.cookie_name, "")):
@@ -177,7 +179,8 @@ def may_act(request: Request) -> bool:
 
 
 def may_administer(request: Request) -> bool:
-    """Return whether this user may change the members. Whoever has the token may do so."""
+    """Return whether this user may change the members and the limits of the store. Whoever has the
+    token may do so."""
     return ROLE not in request.scope or request.scope[ROLE] == "administer"
 
 

@@ -12,7 +12,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.admin.reads import run
 from quorker.client.operations import Operation
 from quorker.dashboard.guard import user_of
 from quorker.dashboard.sources import Sources
@@ -64,7 +63,7 @@ class SiteRequest(Request):
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation of `quorker.admin`."""
-        return await run(self.connection, operation)
+        return await self.sources.run(operation)
 
 
 View: TypeAlias = Callable[[SiteRequest], Awaitable[Response]]

@@ -25,6 +25,7 @@ from quorker.dashboard.pages import (
     members,
     overview,
     recurring,
+    store,
     workers,
 )
 from quorker.dashboard.pages.rendering import bare_page, redirect
@@ -42,6 +43,7 @@ ROUTES: Final = (
     *recurring.ROUTES,
     *batches.ROUTES,
     *workers.ROUTES,
+    *store.ROUTES,
     *members.ROUTES,
     *faults.ROUTES,
     *logs.ROUTES,
@@ -95,7 +97,7 @@ def _login_routes(access: Access) -> list[Route]:
 
 async def _error_page(request: Request, error: Exception) -> Response:
     if not isinstance(error, HTTPException):
-        error = HTTPException(status_of(error), str(error))
+        error = HTTPException(status_of(error), await SiteRequest(request.scope).sources.explain(error))
     title = TITLES.get(error.status_code, "Refused")
     response = await bare_page(
         SiteRequest(request.scope), "error.html", error.status_code, title=title, text=error.detail

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -16,22 +17,26 @@ import trio
 from quorker.admin import reads
 from quorker.admin.activity import Activity, Window
 from quorker.admin.counts import JobCounts, count_jobs
-from quorker.admin.health import read_findings
+from quorker.admin.health import ANSWER_SECONDS, read_findings
 from quorker.admin.member_reports import Report, read_reports
-from quorker.admin.reads import run
-from quorker.admin.rows import TaskStatsRow
+from quorker.admin.records import Page
+from quorker.admin.rows import QueueRow, TaskStatsRow
 from quorker.admin.search_language import current_moment, current_search
-from quorker.client.gateway import OpensClients
-from quorker.client.operations import ConnectionHost, Operation, run_operation_sync
-from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.member.findings import Finding
+from quorker.client.gateway import OpensClients, QueryRequest, Request, Submit
+from quorker.client.operations import ConnectionHost, Operation, run_operation, run_operation_sync
+from quorker.dashboard.pages.quorum import quorum_of
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import EnqueueJobs
+from quorker_core.member.findings import NO_LEADER, Finding
 from quorker_transport.connection import Connection, Status
+from quorker_transport.member.health import status_findings
 
 K = TypeVar("K")
 T = TypeVar("T")
 
 FRESH_SECONDS: Final = 1.0
 COUNTS_FRESH_SECONDS: Final = 5.0
+MAJORITY_WAIT_SECONDS: Final = 5.0
 CACHED_MAX: Final = 500
 THREADS_MAX: Final = 2  # each busy thread delays the event loop by the interpreter's switch interval
 TASK_SAMPLE: Final = 200
@@ -63,8 +68,32 @@ class Cache(Generic[K, T]):
         self._results.clear()
 
 
-class _FromThread(ConnectionHost):
-    """Lets an operation that runs in a thread use the connection."""
+async def _require_majority(connection: Connection) -> None:
+    status = await connection.status()
+    if status.leader or quorum_of(status).spare >= 0:
+        return
+    with trio.move_on_after(MAJORITY_WAIT_SECONDS):
+        # If only this member is cut off, the unanswered read makes a client try another member.
+        await reads.run(connection, reads.stored_time("linearizable"))
+        return
+    raise NotApplied("nothing was changed, because this request needs a majority of the members")
+
+
+def _gives_up_early(request: Request) -> bool:
+    """Return whether a request needs a majority, and is not worth a long wait for it. New jobs are
+    worth it: they wait as long as those that an app enqueues."""
+    if isinstance(request, Submit):
+        return not isinstance(request.command, EnqueueJobs)
+    return isinstance(request, QueryRequest) and request.consistency == "linearizable"
+
+
+class _Gateway(ConnectionHost):
+    """Performs the requests of an operation, which may run in a thread."""
+
+    async def request(self, request: Request) -> Any:
+        if _gives_up_early(request):
+            await _require_majority(self.connection)
+        return await super().request(request)
 
     def request_blocking(self, request: Any) -> Any:
         return trio.from_thread.run(self.request, request)
@@ -84,6 +113,7 @@ class Sources:
         self.findings = Cache[None, list[Finding]](
             lambda _: read_findings(connection, clients), FRESH_SECONDS
         )
+        self.queues = Cache[None, Page[QueueRow]](lambda _: self.run(reads.queues()), COUNTS_FRESH_SECONDS)
         self.activity = Cache(self._update_activity, FRESH_SECONDS)
         self.counts = Cache(self._count, COUNTS_FRESH_SECONDS)
         self.task_stats = Cache(self._read_task_stats, COUNTS_FRESH_SECONDS)
@@ -96,6 +126,25 @@ class Sources:
         """Forget the results that a change may have outdated."""
         self.findings.clear()
         self.counts.clear()
+        self.queues.clear()
+
+    async def require_majority(self) -> None:
+        """Raise `NotApplied` if the member reaches no majority within a few seconds. A command
+        would wait much longer, and then its outcome might be unknown."""
+        await _require_majority(self.connection)
+
+    async def explain(self, error: Exception) -> str:
+        """Return the message of an error, with the remedy if a missing leader has caused it."""
+        causes: list[Finding] = []
+        if isinstance(error, NotApplied | Unknown):
+            with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
+                findings = status_findings(await self.connection.status())
+                causes = [each for each in findings if each.code == NO_LEADER.code]
+        return "; ".join(map(str, (error, *causes)))
+
+    async def run(self, operation: Operation[T]) -> T:
+        """Run an operation in the event loop."""
+        return await run_operation(operation, _Gateway(self.connection))
 
     async def compute(self, function: Callable[[], T]) -> T:
         """Call a function in a thread."""
@@ -103,7 +152,7 @@ class Sources:
 
     async def run_in_thread(self, operation: Operation[T]) -> T:
         """Run an operation that computes a lot between its requests."""
-        call = partial(run_operation_sync, operation, _FromThread(self.connection))
+        call = partial(run_operation_sync, operation, _Gateway(self.connection))
         return await trio.to_thread.run_sync(call, limiter=self._operating)
 
     async def _update_activity(self, window: Window) -> Activity | None:
@@ -118,7 +167,7 @@ class Sources:
     async def _count(self, text: str) -> JobCounts:
         """Count the newest matches of a search with one query. Raises `InvalidInput`."""
         search = await current_search(self.connection, text)
-        return await run(self.connection, count_jobs(search, lambda: True, "error", "queue", "task"))
+        return await self.run(count_jobs(search, lambda: True, "error", "queue", "task"))
 
     async def _read_task_stats(self, task: str) -> TaskStatsRow:
-        return await run(self.connection, reads.task_stats(task, TASK_SAMPLE))
+        return await self.run(reads.task_stats(task, TASK_SAMPLE))

@@ -12,6 +12,7 @@ from typing import Final
 
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, JobGrant
+from quorker_core.jobs.rules.restore import RESTORED
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.records import Job
@@ -43,7 +44,7 @@ class JobCounts:
             ends = [
                 (job.spec.queue, job.spec.task, _end_of(job))
                 for job in ended
-                if job.spec.task != PLACEHOLDER_TASK
+                if job.spec.task != PLACEHOLDER_TASK and not _is_restored(job)
             ]
             for (queue, task, state), alike in groupby(ends):
                 self.ended[queues[queue], tasks[task], state] += len([*alike])
@@ -58,6 +59,11 @@ class JobCounts:
         could_start = [(grant.queue, could_start_wt(store.jobs[grant.job_id], STARTED)) for grant in grants]
         for (queue, since_wt), alike in groupby(could_start):
             self.waits[queue].add((store.wt - since_wt) / 1000, len([*alike]))
+
+
+def _is_restored(job: Job) -> bool:
+    """Return whether the job has only returned to a failure that was already counted."""
+    return job.state in ENDED and job.current is not None and job.current.reason == RESTORED
 
 
 def _end_of(job: Job) -> str:

@@ -86,7 +86,7 @@ def test_only_administrators_change_the_members(mount, see):
 
     with browse(mount(allow=allow), host="shop.example") as browser:
         for role, status, text in (
-            ("act", 403, "You may change jobs and queues, but not the members."),
+            ("act", 403, "You may change jobs and queues, but not the members or the store limits."),
             ("administer", 409, "node 1 is the only voter"),
         ):
             headers = {"x-role": role, **OWN}

@@ -131,6 +131,9 @@ async def test_remedies_work_while_new_jobs_are_refused(shop, open_embedded, mon
             return finding in (await browser.get("/api/v1/health")).text or None
 
         await poll(is_reported, finding)
+        words = {"store_full": "store is full", "disk_full": "disk of member 1 is nearly full"}
+        assert words[finding] in (await browser.get("/")).text
+        assert (await browser.post("/store", data={"deleted_ttl_ms": "1h"})).status_code == 303
         assert (await browser.post("/queues/pause", data={"name": "default"})).status_code == 303
         assert (await browser.post(f"/jobs/{jobs[0].id}/cancel")).status_code == 303
         assert (await browser.delete(f"/api/v1/jobs/{jobs[1].id}")).json()["changed"]

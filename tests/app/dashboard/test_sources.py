@@ -5,10 +5,14 @@ import threading
 import pytest
 import trio
 
-from quorker.admin.rows import CallRow
+from quorker.admin import reads
+from quorker.admin.rows import CallRow, QueueRow
+from quorker.client.gateway import QueryRequest
 from quorker.dashboard.api import jobs, streams
 from quorker.dashboard.routing import Quota
 from quorker.dashboard.sources import Cache
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.queries import search
 from quorker_jepsen_like.waiting import poll
 
 
@@ -95,3 +99,28 @@ async def test_long_requests_beyond_their_quota_are_refused_and_pages_still_work
             assert "already serves 1 streams" in (await browser.get("/api/v1/events")).text
         for _ in range(2):
             await poll(stream_is_free, "the stream has ended")
+
+
+@pytest.mark.trio
+async def test_long_list_is_converted_between_its_queries(open_embedded, monkeypatch):
+    steps, convert = [], QueueRow.of
+    monkeypatch.setattr(reads, "PAGE_ROWS", 2)
+    monkeypatch.setattr(reads, "QueryRequest", lambda *args: steps.append(args[0]) or QueryRequest(*args))
+    monkeypatch.setattr(QueueRow, "of", lambda row, **more: steps.append(row["name"]) or convert(row, **more))
+    async with open_embedded() as (browser, connection):
+        await connection.submit(EnqueueJobs(tuple(NewJob("send", queue=name) for name in "abc")))
+        await browser.get("/api/v1/queues")
+    assert steps[-5:] == ["queues", "a", "b", "queues", "c"]
+
+
+@pytest.mark.parametrize("task", ["task29", "*29"])
+@pytest.mark.trio
+async def test_search_does_not_compare_the_names_of_all_tasks(open_embedded, monkeypatch, task):
+    compared, is_like = [], search.is_like
+    monkeypatch.setattr(search, "MATCHED_TASKS_MAX", 10)
+    monkeypatch.setattr(search, "is_like", lambda *args: compared.append(args) or is_like(*args))
+    async with open_embedded() as (_, connection):
+        await connection.submit(EnqueueJobs(tuple(NewJob(f"task{number}") for number in range(30))))
+        found = await connection.query("search_jobs", {"task": task, "examine": 5})
+    assert [row["task"] for row in found.value["rows"]] == ["task29"]
+    assert len(compared) <= 5

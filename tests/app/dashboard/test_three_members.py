@@ -5,8 +5,9 @@ from __future__ import annotations
 import httpx2
 import pytest
 
-from quorker.dashboard import asgi
+from quorker.dashboard import asgi, sources
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_jepsen_like.waiting import poll
 from tests.support.local_cluster import local_cluster
 
 
@@ -39,3 +40,38 @@ async def test_mounted_dashboard_asks_the_leader_with_the_secret_of_its_app(tmp_
         async with client, httpx2.AsyncClient(transport=web, base_url="http://127.0.0.1") as browser:
             shown = see((await browser.get("/cluster")).text).text
             assert f"as member {leader.node_id} sees it" in shown
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_without_a_majority_pages_work_and_refusals_name_the_remedy(
+    tmp_path, open_dashboard_of, monkeypatch
+):
+    async def is_reported():
+        return remedy in (await browser.get("/api/v1/health")).text or None
+
+    remedy = "quorker backup FILE --stale"
+    monkeypatch.setattr(sources, "MAJORITY_WAIT_SECONDS", 0)
+    async with local_cluster(tmp_path) as cluster:
+        leader, (survivor, other) = await cluster.wait_followers()
+        (job_id,) = await survivor.submit(EnqueueJobs((NewJob("send_receipt", b""),)))
+        async with open_dashboard_of(survivor.address) as browser:
+            browser.headers["Sec-Fetch-Site"] = "same-origin"
+            await cluster.stop(other.node_id)
+            await cluster.stop(leader.node_id)
+            await poll(is_reported, "the finding")
+            assert remedy in (await browser.get("/")).text
+            for path in ("/store", "/cluster", "/queues", "/workers", "/recurring", f"/jobs/{job_id}"):
+                assert "may be out of date" in (await browser.get(path)).text, path
+                assert "Quorker-Stale" in (await browser.get(f"/api/v1{path}")).headers, path
+            for answer in (
+                await browser.get("/jobs/unknown"),
+                await browser.post("/store", data={"max_jobs": 5}),
+                await browser.post("/cluster/remove", data={"member": other.node_id}),
+                await browser.delete(f"/api/v1/cluster/members/{other.node_id}"),
+                await browser.delete(f"/api/v1/jobs/{job_id}"),
+                await browser.post("/api/v1/jobs/cancel", json={"q": "queue:default", "at_most": 1}),
+            ):
+                assert answer.status_code == 503, answer.url
+                assert "needs a majority" in answer.text
+                assert remedy in answer.text

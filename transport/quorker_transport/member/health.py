@@ -55,15 +55,15 @@ def _other_members(status: Status) -> Iterator[Finding]:
 
 def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
     node = status.node_id
-    free = f"the disk of member {node} has {status.disk_free_bytes >> 20:,} MiB free"
+    disk, free = f"the disk of member {node}", f"{status.disk_free_bytes >> 20:,} MiB free"
     if status.disk_free_bytes >= DISK_LOW_FACTOR * low_bytes:
         return
     if status.disk_free_bytes >= low_bytes:
-        yield kinds.DISK_LOW.found(f"{free}, and is full at {low_bytes >> 20} MiB", node)
+        yield kinds.DISK_LOW.found(f"{disk} has {free}, and is full at {low_bytes >> 20} MiB", node)
     elif status.leader == node:
-        yield kinds.DISK_FULL.found(f"{free}, so new jobs are refused", node)
+        yield kinds.DISK_FULL.found(f"{disk} is nearly full ({free}), so new jobs are refused", node)
     else:  # only the leader's full disk ends the retention of deleted jobs
-        summary = f"{free}, so that member will stop storing jobs"
+        summary = f"{disk} is nearly full ({free}), so that member will stop storing jobs"
         yield kinds.DISK_FULL.found(summary, node, remedy=kinds.DISK_LOW.remedy)
 
 

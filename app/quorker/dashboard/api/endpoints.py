@@ -178,6 +178,9 @@ ENDPOINTS: Final = (
     Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.", PAGE),
 
     Endpoint("GET /health", "readHealth", resources.health, "Health", "Read what needs attention."),
+    Endpoint("GET /store", "readStore", resources.store, "Store", "Read the size and limits of the store."),
+    Endpoint("POST /store", "setStoreLimits", resources.set_store_limits, "Store",
+             "Change some limits of the store.", body=("NewStoreLimits", {"max_jobs": 2_000_000})),
     Endpoint("GET /cluster", "readCluster", resources.cluster, "Cluster", "Read members and job counts."),
     Endpoint("POST /cluster/members/{member_id}", "addMember",
              partial(resources.change_members, Action.ADD), "MemberChanged", "Add a member.", [ADDRESS]),
@@ -273,7 +276,8 @@ async def _respond_to_error(request: Request, error: Exception) -> Response:
     for kind, status, code in ERRORS:
         if isinstance(error, kind):
             headers = {"Retry-After": "1"} if kind is Busy else {}
-            return error_response(status, code, str(error).removeprefix("--"), **headers)
+            message = await SiteRequest(request.scope).sources.explain(error)
+            return error_response(status, code, message.removeprefix("--"), **headers)
     return error_response(500, "internal", "This is a fault of quorker: the log of the dashboard has more.")
 
 

@@ -191,6 +191,7 @@ async def change_matching(action: Action, request: SiteRequest) -> object:
         raise InvalidInput('q is missing: send the search in every call, or "q": "" to match all jobs')
     text, after = field_value(fields, "q", str, "a search"), field_value(fields, "after", str, "text")
     at_text, colon, cursor = after.partition(":")
+    await request.sources.require_majority()
     at = read_moment(at_text) if after else await current_moment(request.connection, "linearizable")
     if at is None or (after and not colon):
         raise unknown_page(after)

@@ -12,8 +12,9 @@ from quorker.admin.member_reports import read_workers
 from quorker.admin.members import change_member, leaders_view, member_rows
 from quorker.admin.records import Page
 from quorker.admin.text import queue_shares
-from quorker.dashboard.api.parsing import read_limit
+from quorker.dashboard.api.parsing import field_value, read_limit, read_object
 from quorker.dashboard.api.responses import document
+from quorker.dashboard.api.schemas import NEW_STORE_LIMITS, STORE_LIMITS
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.quorum import survives
 from quorker.dashboard.pages.timetable import schedule_words
@@ -54,7 +55,7 @@ async def workers(request: SiteRequest) -> object:
 
 
 async def recurring(request: SiteRequest) -> object:
-    rows = await request.run(reads.recurring_jobs(*_optional_paging(request)))
+    rows = await request.sources.run_in_thread(reads.recurring_jobs(*_optional_paging(request)))
     return await _listed(
         request, "recurring", rows, lambda row: {**document(row), "when": schedule_words(row)}
     )
@@ -125,6 +126,23 @@ async def health(request: SiteRequest) -> object:
     return {"ok": not findings, "findings": [asdict(each) for each in findings]}
 
 
+async def store(request: SiteRequest) -> object:
+    sizes, found = await request.run(reads.store_sizes()), await request.run(reads.store_limits())
+    return {
+        "jobs": sizes["jobs"],
+        "state_bytes": sizes["state_bytes"],
+        "limits": {name: getattr(found, name) for name in STORE_LIMITS},
+    }
+
+
+async def set_store_limits(request: SiteRequest) -> object:
+    fields = await read_object(request, NEW_STORE_LIMITS, "the store")
+    wanted = {name: field_value(fields, name, int, "a whole number") for name in fields}
+    await request.run(changes.set_store_limits(request.actor, wanted))
+    request.sources.clear()
+    return await store(request)
+
+
 async def cluster(request: SiteRequest) -> object:
     status = await request.connection.status()
     seen = await leaders_view(request.sources.clients, status)
@@ -139,6 +157,7 @@ async def cluster(request: SiteRequest) -> object:
 
 async def change_members(action: Action, request: SiteRequest) -> object:
     node = read_node(request.path_params["member_id"])
+    await request.sources.require_majority()
     await change_member(
         request.connection, request.actor, MemberChange(action, node, request.parameter("address"))
     )

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import fields
 from typing import Any, Final, TypeAlias
 
+from quorker.admin.rows import StoreLimitsRow
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.tables.lifecycle import STATES
 
@@ -90,6 +92,8 @@ MATCHING: Final[Schema] = {
         "after": {**TEXT, "description": "`next` of the call before."},
     },
 }
+STORE_LIMITS: Final = {each.name: WHOLE for each in fields(StoreLimitsRow) if each.name != "reply"}
+NEW_STORE_LIMITS: Final = _request((), **STORE_LIMITS)
 JOB: Final = _object(
     id=TEXT,
     task=TEXT,
@@ -203,6 +207,8 @@ SCHEMAS: Final[Schema] = {
         duration_ms=_or_null(NUMBERS),
     ),
     "Audit": _page(entries=_list(_object(at_wt=WHOLE, user=TEXT, what=TEXT))),
+    "NewStoreLimits": NEW_STORE_LIMITS,
+    "Store": _object(jobs=WHOLE, state_bytes=WHOLE, limits=_object(**STORE_LIMITS)),
     "Health": _object(
         ok={**FLAG, "description": "True if there are no findings."},
         findings=_list(

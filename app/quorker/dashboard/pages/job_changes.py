@@ -140,6 +140,7 @@ def _parse(text: str | None, kind: type[Any]) -> Any:
 async def confirm_many(request: SiteRequest) -> Response:
     """Say how many jobs the button changes, or ask in which state they are meant."""
     action, text = _action(request), request.parameter("q").strip()
+    await request.sources.require_majority()
     at = await current_moment(request.connection, "linearizable")
     render = partial(
         page, request, "change_many.html", action=action, name=request.path_params["action"], at=at, q=text
@@ -167,6 +168,7 @@ async def change_many(request: SiteRequest) -> Response:
         raise InvalidInput(f"at is {form['at']!r}: open the page with the button again")
     count, changed, left_alone = (_number(form, name) for name in ("count", "changed", "left_alone"))
     search = read_search(text, at.now_wt)
+    await request.sources.require_majority()
     if ids:
         expected = dict.fromkeys(
             sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)

@@ -76,6 +76,7 @@ async def change(request: SiteRequest) -> Response:
     """Change the membership. Raises `Rejected` with the leader's reason."""
     name, form = _step_name(request), await read_form(request)
     wanted = MemberChange(STEPS[name], read_node(form["member"]), form.get("address", "").strip())
+    await request.sources.require_majority()
     await change_member(request.connection, request.actor, wanted)
     return redirect(request, "/cluster", done=name, member=wanted.node_id)
 

@@ -52,7 +52,8 @@ async def show(request: SiteRequest) -> Response:
     """Show the recurring jobs, the next run first, and details of the one that `name` selects."""
     now_wt, name = wall_ms(), request.parameter("name")
     found = sorted(
-        await request.run(reads.recurring_jobs()), key=lambda row: (row.next_wt or math.inf, row.id)
+        await request.sources.run_in_thread(reads.recurring_jobs()),
+        key=lambda row: (row.next_wt or math.inf, row.id),
     )
     rows = one_page(request, found)
     chosen = await request.run(reads.recurring_job(name)) if any(row.id == name for row in found) else None

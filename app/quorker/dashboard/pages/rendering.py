@@ -131,7 +131,7 @@ async def page(request: SiteRequest, template: str, status_code: int = 200, **co
         "counts": await request.run(reads.statistics()),
         "stored": await request.run(reads.state_counts()),
         "sizes": await request.run(reads.store_sizes()),
-        "late_queues": sum(map(is_late, await request.run(reads.queues()))),
+        "late_queues": sum(map(is_late, await request.sources.queues.get(None))),
         "up": quorum_of(status).voters_up,
         "survives": survives(status),
     }

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
@@ -29,6 +29,7 @@ NEEDLE_BYTES_MAX: Final = 1024
 SAMPLE_MAX: Final = 2_000
 CREATED: Final = "created"
 CHANGED: Final = "changed"
+MATCHED_TASKS_MAX: Final = 1_000  # with more tasks, a pattern is compared with the examined jobs only
 VALUES_MAX: Final = 500
 SHARES: Final = (("p50", 50), ("p90", 90), ("p95", 95), ("p99", 99), ("max", 100))
 
@@ -140,7 +141,7 @@ def search_jobs(
     by, timelines = _leading(tables, wanted, after[0] if after else None)
     number = after[1] if after else bounds.INT64_MAX
     rows: list[Fields] = []
-    counters = {name: Counter[str]() for name in count_by}
+    counted: list[Job] = []
     examined, is_past, job = 0, False, None
     for position, job_id in islice(_newest_first(timelines, number), examine):
         examined, number = examined + 1, position
@@ -150,12 +151,13 @@ def search_jobs(
             break
         if not wanted.holds_for(job):
             continue
-        for name, counter in counters.items():
-            counter.update(COUNTED_BY[name](job))
-        if not counters:
+        if count_by:
+            counted.append(job)
+        else:
             rows.append(summary(job))
             if len(rows) == count:
                 break
+    counters = {name: Counter(chain.from_iterable(map(COUNTED_BY[name], counted))) for name in count_by}
     is_done = is_past or (examined < examine and len(rows) < count)
     return {
         "rows": rows,
@@ -177,6 +179,8 @@ def is_like(name: str, pattern: str) -> bool:
 
     Only the last star is tried again, so the cost is bounded by the product of the lengths.
     """
+    if not _is_pattern(pattern):
+        return name == pattern
     at, position, star, resumed = 0, 0, -1, 0
     while at < len(name):
         sign = pattern[position] if position < len(pattern) else ""
@@ -193,9 +197,15 @@ def is_like(name: str, pattern: str) -> bool:
     return not pattern[position:].strip("*")
 
 
+def _is_pattern(task: str) -> bool:
+    return "*" in task or "?" in task
+
+
 def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[Timeline]]:
     """Return the index with fewer jobs, or the one that the search began with."""
-    created = _by_creation(tables, wanted)
+    if by is None and not wanted.tag and _is_pattern(wanted.task):
+        by = CHANGED if len(tables.index.tasks) > MATCHED_TASKS_MAX else None
+    created = None if by == CHANGED else _by_creation(tables, wanted)
     changed = [tables.index.states.get(name) for name in wanted.states or tuple(tables.index.states)]
     by_change = [timeline for timeline in changed if timeline is not None]
     if by is None:
@@ -210,8 +220,11 @@ def _by_creation(tables: Tables, wanted: Wanted) -> list[Timeline] | None:
     if wanted.tag:
         timeline = tables.index.tags.get(wanted.tag)
         return [] if timeline is None else [timeline]
-    if wanted.task:
+    if _is_pattern(wanted.task):
         return [timeline for name, timeline in tables.index.tasks.items() if is_like(name, wanted.task)]
+    if wanted.task:
+        timeline = tables.index.tasks.get(wanted.task)
+        return [] if timeline is None else [timeline]
     return None
 
 

@@ -64,11 +64,16 @@ class Limits:
         before = _values(now or DEFAULT_LIMITS)
         wanted = [old if value is None else value for old, value in zip(before, values, strict=False)]
         for each, value in zip(known, wanted, strict=False):
-            low, high = _BOUNDS.get(each.name, (1, INT64_MAX))
+            low, high = range_of(each.name)
             if type(value) is not int or not low <= value <= high:
                 raise ValueError(f"{each.name} must be from {low} to {high}")
         limits = cls(*wanted)
         return limits if limits.untaken_ms or now is None else replace(limits, untaken_ms=now.untaken_ms)
+
+
+def range_of(name: str) -> tuple[int, int]:
+    """Return the lowest and the highest value that a limit may have."""
+    return _BOUNDS.get(name, (1, INT64_MAX))
 
 
 _values: Callable[[Limits], tuple[int, ...]] = attrgetter(*[each.name for each in fields(Limits)])

@@ -4,7 +4,8 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
-from tests.support.store_and_model import RestartingPair
+from quorker_core.member.job_counts import JobCounts
+from tests.support.store_and_model import Pair, RestartingPair
 
 
 @pytest.fixture
@@ -41,6 +42,15 @@ def test_running_job_runs_again_with_the_attempts_that_it_had(pair):
     assert undo(pair, job_id) == ("Enqueued", ())
     assert pair.do(c.CompleteJob(job_id, revoked)) == "lease_lost"
     assert pair.do(c.FailJob(job_id, pair.token(job_id), "Error", "", "")) == "Failed"
+
+
+def test_metrics_do_not_count_a_restored_failure():
+    pair, counts = Pair(), JobCounts()
+    (job_id,) = pair.failed_jobs(1)
+    undo(pair, job_id)
+    counts.on_applied(pair.store)
+    assert pair.store.outcome.finished == [job_id]
+    assert not counts.ended
 
 
 def test_failed_job_keeps_its_error_and_is_not_counted_again(pair):

@@ -1,0 +1,71 @@
+"""The page that shows and changes the limits of the store."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from starlette.responses import Response
+
+from quorker.admin import changes, reads
+from quorker.admin.text import exact_duration_text, shortened
+from quorker.dashboard.forms import read_form, whole_number
+from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.routing import SiteRequest, route
+from quorker.values.checks import milliseconds
+from quorker_core.errors import InvalidInput
+
+MIB: Final = 2**20
+
+
+@dataclass(frozen=True, slots=True)
+class LimitField:
+    """The form field for one limit. It converts between the units of people and of the store."""
+
+    label: str
+    unit: Literal["count", "MiB", "duration"]
+
+    def text(self, value: int) -> str:
+        if self.unit == "duration":
+            return exact_duration_text(value) if value else "0 s"
+        return f"{value / MIB:g}" if self.unit == "MiB" else str(value)
+
+    def parse(self, text: str) -> int:
+        """Return the value for the store. Raises `InvalidInput`."""
+        if self.unit == "duration":
+            return milliseconds(text, repr(self.label))
+        if not (number := whole_number(text, 9)):
+            raise InvalidInput(f"{self.label!r} is {shortened(text, 40)!r}: give 1 to 999999999")
+        return number * MIB if self.unit == "MiB" else number
+
+
+FIELDS: Final = {
+    "max_jobs": LimitField("Maximum number of jobs", "count"),
+    "max_state_bytes": LimitField("Memory for jobs on each member, in MiB", "MiB"),
+    "succeeded_ttl_ms": LimitField("Retention of succeeded jobs", "duration"),
+    "deleted_ttl_ms": LimitField("Retention of deleted jobs", "duration"),
+    "failed_ttl_ms": LimitField("Retention of failed jobs", "duration"),
+    "least_retention_ms": LimitField("Minimum retention in a full store", "duration"),
+    "max_lost_deliveries": LimitField("Lost workers until quarantine", "count"),
+    "untaken_ms": LimitField("Wait for a worker that has the task", "duration"),
+}
+
+
+async def show(request: SiteRequest) -> Response:
+    """Show how full the store is, and its limits."""
+    limits = await request.run(reads.store_limits())
+    result = "The limits are changed." if request.parameter("done") else ""
+    return await page(request, "store.html", limits=limits, fields=FIELDS, result=result)
+
+
+async def change(request: SiteRequest) -> Response:
+    """Change the limits whose fields are filled in."""
+    form = await read_form(request)
+    limits = {
+        name: field.parse(text) for name, field in FIELDS.items() if (text := form.get(name, "").strip())
+    }
+    await request.run(changes.set_store_limits(request.actor, limits))
+    return redirect(request, "/store", done="set")
+
+
+ROUTES: Final = (route("/store", get=show, post=change),)

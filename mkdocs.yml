@@ -48,7 +48,7 @@ markdown_extensions:
 plugins:
   - search:
       separator: '[\s\-,:!?=\[\]()"`/@]+|\.(?!\d)'
-      fields: { title: { boost: 4.0 } }
+      fields: { title: { boost: 8.0 } }
   - mkdocstrings:
       handlers:
         python:

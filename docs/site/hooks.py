@@ -36,6 +36,10 @@ SEARCH = {
     "decisions/": {"boost": 0.1},
     "reference": {"boost": 0.3},
     "architecture": {"boost": 0.5},
+    "simulated-run": {"boost": 0.5},
+    "tutorial": {"boost": 0.6},
+    "recipes/": {"boost": 0.6},
+    "kubernetes": {"boost": 0.8},
     "storage-api": {"boost": 0.5},
 }
 """Pages with these prefixes rank below the guides in search results."""

@@ -88,7 +88,7 @@ def test_every_metric_is_shown():
     assert {metric.name for query in queries for metric, _ in metrics_in(query)} == METRICS.keys()
 
 
-def test_panels_have_their_own_ids_and_places():
+def test_panels_have_their_own_ids_and_positions():
     assert len({panel["id"] for panel in DASHBOARD["panels"]}) == len(DASHBOARD["panels"])
     taken = [
         (panel["gridPos"]["x"] + column, panel["gridPos"]["y"] + line)

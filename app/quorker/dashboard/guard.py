@@ -69,8 +69,8 @@ class Access:
 
     @property
     def cookie_name(self) -> str:
-        """The name depends on the token, because browsers share cookies between all ports of a
-        host, and a login to another dashboard would replace this one."""
+        """The name of the login cookie. It depends on the token, because browsers share cookies
+        between all ports of a host, and a login to another dashboard would replace this one."""
         return f"{COOKIE}_{self._signature('cookie name')[:8]}"
 
     def is_token(self, given: str) -> bool:

@@ -1,4 +1,4 @@
-"""What all requests of one dashboard share: the connection, cached reads and a few threads.
+"""Holds what all requests of one dashboard share: the connection, cached reads and a few threads.
 
 A member may serve the dashboard from the event loop that also sends its heartbeats. Work that grows
 with the size of a job therefore runs in a thread, and a costly read serves all viewers for a while.

@@ -23,8 +23,9 @@ REASONS: Final = {"JobTimeout": "timeout", "WorkerProcessDied": "died", "lost": 
 
 
 class JobCounts:
-    """`enqueued` by queue; `ended` by (queue, task, state); `failed`: attempts by (queue, task,
-    reason); `waits` by queue: seconds from when a job could start until a worker got it."""
+    """Counts jobs for metrics. `enqueued` is keyed by queue, `ended` by (queue, task, state), and
+    `failed` attempts by (queue, task, reason). `waits` has, by queue, the seconds from when a job
+    could start until a worker got it."""
 
     def __init__(self) -> None:
         self.enqueued: Counter[str] = Counter()

@@ -1,4 +1,4 @@
-"""The backend for Django's tasks, and the connection that it opens.
+"""Implements the backend for Django's tasks, and the connection that it opens.
 
 Django creates a backend object for each thread, and under ASGI for each request. A connection
 belongs to the whole process, so it is kept in this module and not in the backend object.

@@ -1,4 +1,4 @@
-"""The table of all operations of the HTTP API, and the app and description made from it."""
+"""Defines the table of all operations of the HTTP API, and the app and description made from it."""
 
 from __future__ import annotations
 

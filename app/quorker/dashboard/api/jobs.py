@@ -1,4 +1,4 @@
-"""The handlers that enqueue, find and change jobs."""
+"""Defines the handlers that enqueue, find and change jobs."""
 
 from __future__ import annotations
 

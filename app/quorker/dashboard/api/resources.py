@@ -1,4 +1,5 @@
-"""The handlers for queues, tasks, workers, recurring jobs, batches, locks, limits and members."""
+"""Defines the handlers for queues, tasks, workers, recurring jobs, batches, locks, limits and
+members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON schemas of the bodies of requests and responses."""
+"""Defines the JSON schemas of the bodies of requests and responses."""
 
 from __future__ import annotations
 

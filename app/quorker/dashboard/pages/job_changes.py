@@ -1,4 +1,4 @@
-"""The pages that change jobs: one job, its arguments, or many jobs.
+"""Serves the pages that change jobs: one job, its arguments, or many jobs.
 
 A change of many jobs begins with a page that counts them, and then runs in steps of about a second.
 Each form carries all that the next step needs, so the dashboard keeps no state between steps.

@@ -1,4 +1,4 @@
-"""The page of the members: how many may fail, how each one is doing, and who led when."""
+"""Serves the page of the members: how many may fail, how each one is doing, and who led when."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The page of the recurring jobs: when each one runs, in words and on an axis of 24 hours."""
+"""Serves the page of the recurring jobs: when each one runs, in words and on an axis of 24
+hours."""
 
 from __future__ import annotations
 

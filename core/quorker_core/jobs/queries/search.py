@@ -1,4 +1,4 @@
-"""Searches for jobs by several properties, and figures over the jobs of one task.
+"""Searches for jobs by several properties, and statistics over the jobs of one task.
 
 A search walks the narrowest index that holds all matches, newest first, and examines a bounded
 number of jobs per call. It may return few rows, or none, with the cursor for the next call. So its

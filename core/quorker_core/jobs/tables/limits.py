@@ -1,4 +1,4 @@
-"""The limits of the store. They are replicated state, so that every member decides alike.
+"""Defines the limits of the store. They are replicated state, so that every member decides alike.
 
 They change only through the log (`SetLimits`). Sizes are estimates in bytes that depend on the
 records alone; times are in milliseconds.

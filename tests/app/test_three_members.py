@@ -581,7 +581,7 @@ def test_command_line_refuses_a_task_that_no_member_has(
         lambda: any("double" in server["tasks"] for server in servers()), "the members say what they can run"
     )
     assert main(("job", "enqueue", "dubble", "4")) == EXIT_USAGE
-    assert "no server has task 'dubble'. Did you mean 'double'?" in capsys.readouterr().err
+    assert "no worker has task 'dubble'. Did you mean 'double'?" in capsys.readouterr().err
     assert main(("job", "enqueue", "double", "4")) == EXIT_OK
     assert "was not checked" not in capsys.readouterr().err, "the name was looked up"
 

@@ -231,6 +231,23 @@ async def test_client_leaves_a_member_that_does_not_answer(monkeypatch: pytest.M
         assert reached(members, client) is not first
 
 
+async def test_client_leaves_a_member_that_answers_only_reads(monkeypatch):
+    """A member that is cut off from the majority behaves like this."""
+    monkeypatch.setattr(client_module, "STUCK_MS", 300)
+    async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
+
+        async def keep_reading():
+            while True:
+                await client.query("queue_counts", {"queue": "default"})
+                await trio.sleep(0.01)
+
+        reached(members, client).mood = Mood.REFUSE
+        nursery.start_soon(keep_reading)
+        await client.submit(ENQUEUE)
+        nursery.cancel_scope.cancel()
+    assert jobs_in(members) == 1
+
+
 NONSENSE: dict[str, Outgoing] = {
     "no record": (48, b"\xc1"),
     "replies that are none": encode(Reply(1, b"\xc0")),

@@ -250,7 +250,7 @@ class Client:
         if isinstance(result, Failed):
             raise result.to_error()
         if isinstance(result, requests.Answer):
-            self._saw(result.applied_index)
+            self._saw(result.applied_index, is_read=True)
         else:
             raise Unknown(f"no answer within {seconds:g} s: check the members before you repeat it")
 
@@ -344,10 +344,14 @@ class Client:
     def _is_waiting(self) -> bool:
         """Return whether an answer is due soon. Waits for a job and membership changes do not
         count, because they may take long."""
-        session = self.driver.session
-        if session.unanswered or session.state is SessionState.OPENING:
+        if self._awaits_commit:
             return True
         return any(not isinstance(pending.record, Wait | ChangeMember) for pending in self._requests.values())
+
+    @property
+    def _awaits_commit(self) -> bool:
+        session = self.driver.session
+        return bool(session.unanswered) or session.state is SessionState.OPENING
 
     # ------------------------------------------------------------------ tasks
 
@@ -461,7 +465,7 @@ class Client:
                     self._on_reply(record)
                 case requests.Answer():
                     self._on_result(record)
-                    self._saw(record.applied_index)
+                    self._saw(record.applied_index, is_read=True)
                 case Failed():
                     self._on_failed(record)
                 case ProposeRefused():
@@ -477,9 +481,12 @@ class Client:
         if grants:
             self.driver.on_grants(grants)
 
-    def _saw(self, index: int) -> None:
+    def _saw(self, index: int, *, is_read: bool = False) -> None:
+        """Record an answer as of this log index. A member that is cut off still answers reads, so
+        a read is no sign of progress while commands are waiting."""
         self.seen_index = max(self.seen_index, index)
-        self._received_ms = monotonic_ms()
+        if not (is_read and self._awaits_commit):
+            self._received_ms = monotonic_ms()
 
     def _on_reply(self, reply: Reply) -> None:
         self._saw(reply.applied_index)

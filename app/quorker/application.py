@@ -116,7 +116,7 @@ R = TypeVar("R")
 
 
 class Includable(Protocol):
-    """Describes a `TaskGroup`, whose module builds on this one."""
+    """Describes a `TaskGroup`, which cannot be imported here because its module imports `App`."""
 
     def add_to(self, app: App) -> None: ...
 

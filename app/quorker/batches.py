@@ -48,10 +48,10 @@ _numbers: Final = count(1)
 
 @record
 class BatchCounts:
-    """How many members of a batch are in which state.
+    """Counts the jobs of a batch by state.
 
-    `state` is "Pending" while a member is unfinished, "Succeeded" if all have succeeded, else
-    "Failed". Requeueing a member makes the batch pending again.
+    `state` is "Pending" while a job is unfinished, "Succeeded" if all jobs have succeeded, and
+    otherwise "Failed". Requeueing a job makes the batch pending again.
     """
 
     state: str
@@ -106,7 +106,7 @@ class BatchHandle:
         return BATCH_REFERENCE + self.id
 
     def counts(self) -> BatchCounts:
-        """Return how many members there are, by outcome."""
+        """Return how many jobs the batch has, by outcome."""
         return run_sync(self._host, "batch.acounts()", read_counts(self.id))
 
     async def acounts(self) -> BatchCounts:
@@ -166,7 +166,7 @@ class BatchHandle:
         )
 
     def cancel(self) -> int:
-        """Delete the unfinished members; running ones are stopped. Returns how many."""
+        """Delete the batch's unfinished jobs, and return how many. Running jobs are stopped."""
         return run_sync(self._host, "batch.acancel()", cancel_batch(self.id))
 
     async def acancel(self) -> int:
@@ -212,7 +212,7 @@ class Batch(BatchHandle):
 
     @property
     def is_open(self) -> bool:
-        """Return whether its block is running."""
+        """Return whether the batch's `with` block is running."""
         return self._is_open
 
     def add(self, call: Callback[T]) -> JobHandle[T]:
@@ -293,7 +293,8 @@ class Batch(BatchHandle):
 
 
 class NotEnqueued:
-    """The host of a collected job. It refuses every call on the handle."""
+    """Stands in for the App in the handle of a job that its batch has not enqueued yet, so that
+    every call on the handle raises `InvalidInput`."""
 
     def __init__(self, batch: str) -> None:
         self._batch = batch
@@ -399,8 +400,8 @@ def _members_after(batch_id: str, after: int) -> Operation[dict[str, Any]]:
 
 
 def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
-    """Wait for one page of members after the other. That includes members that join or are requeued
-    in the meantime."""
+    """Wait until all jobs of the batch have finished, including jobs that are added or requeued
+    meanwhile, and return its counts. Raises `BatchPending` after `timeout` seconds."""
     deadline = time.monotonic() + timeout
     while True:
         counts = yield from read_counts(batch_id)
@@ -426,7 +427,7 @@ def _wait_for_members(batch_id: str, deadline: float) -> Operation[None]:
 
 
 def cancel_batch(batch_id: str) -> Operation[int]:
-    """Delete the members page by page. Returns their number."""
+    """Delete the batch's unfinished jobs page by page, and return how many."""
     deleted, after = 0, 0
     while after is not None:
         try:

@@ -75,7 +75,7 @@ class OpenConnection:
         self.address = address
 
     def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
-        """Show what its worker does, if it has one."""
+        """Let `monitor` serve the metrics of this connection's worker, if there is one."""
         self.monitor = monitor
         if self._worker is not None:
             monitor.watch_worker(self._worker, plan.slots)
@@ -297,8 +297,8 @@ async def attach(
     driver: SessionDriver | None = None,
     direct: DirectSender | None = None,
 ) -> AsyncGenerator[OpenConnection]:
-    """Connect the app while the block runs, and run jobs if there are slots. `enqueue_seconds`:
-    see `LoopGateway`; that of the app overrides it."""
+    """Connect the app while the block runs, and run jobs if there are slots. `enqueue_seconds` is
+    the default timeout for enqueueing, unless the app has its own."""
     enable_own_loggers()
     async with trio.open_nursery() as nursery:
         gateway = LoopGateway(
@@ -447,8 +447,8 @@ class LoopThread:
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
 
     def start(self) -> OpenConnection:
-        """Return once it is open; raises what opening raises. If interrupted, leaves nothing
-        open."""
+        """Start the thread and return the open connection, or raise the error of opening it. If
+        this call is interrupted, nothing stays open."""
         try:
             self._begin()
             return self._opened.result()
@@ -459,7 +459,8 @@ class LoopThread:
             raise
 
     async def astart(self) -> OpenConnection:
-        """Like `start`, on asyncio. Needs no thread of its event loop: all may be busy."""
+        """Start the thread like `start`, from asyncio. This does not use the loop's thread pool,
+        which may be exhausted."""
         import asyncio
 
         self._host = asyncio.get_running_loop()
@@ -571,7 +572,8 @@ Lifespan: TypeAlias = Callable[[Any], AbstractAsyncContextManager[Any]]
 def lifespan(
     app: AppHost, connection: ConnectionContext, inner: Lifespan | None, outer: Lifespan | None
 ) -> Lifespan:
-    """See `App.lifespan`. If a test has opened the app already, that connection is used."""
+    """Return an ASGI lifespan that keeps the connection open (see `App.lifespan`). If the app is
+    already connected, as in a test, that connection is used."""
     connection = connection.without_waiting()
 
     @asynccontextmanager

@@ -168,11 +168,11 @@ class CurrentJob:
         return job() if callable(job) else job
 
     def parent_result(self) -> Any:
-        """Return the result of the job that this one has waited for (`then`, `using(after=...)`).
-        Never waits.
+        """Return the result of the job that this job has waited for (`then`, `using(after=...)`).
+        The call never waits for that job.
 
-        Raises what `JobHandle.result` raises, and `InvalidInput` if this job has waited for none.
-        `JobNotFound`: the result has expired. `JobPending`: the other job was requeued.
+        Raises what `JobHandle.result` raises: `JobNotFound` means that the result has expired, and
+        `JobPending` that the parent was requeued. Raises `InvalidInput` if this job has no parent.
         """
         return self._running.parent.result()
 
@@ -221,8 +221,8 @@ class CurrentJob:
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether this attempt must stop: the job was deleted, another worker has it, or its time
-        is up.
+        """Return whether this attempt must stop: the job was deleted, another worker has it, or its
+        time is up.
 
         Its result is dropped. Threads have to check this, because nothing can stop them. Async
         tasks are cancelled, and worker processes killed.
@@ -235,7 +235,7 @@ class CurrentJob:
 
     @property
     def is_shutting_down(self) -> bool:
-        """Whether the worker is shutting down. It stops the job at the end of its
+        """Return whether the worker is shutting down. It stops the job at the end of its
         `shutdown_timeout`."""
         return self._running.stopping.is_shutting_down
 
@@ -274,7 +274,8 @@ class JobLogHandler(logging.Handler):
 Submit: TypeAlias = Callable[[WriteJournal, Resolve], None]
 
 GATE_PREFIX: Final = "batch-gate-"
-"""Begins the id of a parent that tasks do not see: see `quorker.client.large_batches`."""
+"""The jobs of a large batch wait for an internal job whose id begins with this prefix. Tasks do not
+see that job as their parent (see `quorker.client.large_batches`)."""
 PAUSE_SECONDS: Final = 1.0
 
 
@@ -288,7 +289,8 @@ class Notes(NamedTuple):
 
 
 class JobLogWriter:
-    """Collects the notes of one job from all its threads, within the limits of the store.
+    """Collects the progress and log lines of one job from all its threads, within the store's
+    limits.
 
     `wake` is called on the thread that writes the first note after `take`.
     """
@@ -336,7 +338,7 @@ class JobLogWriter:
         return self._progress is not None or bool(self._lines or self._dropped)
 
     def take(self) -> Notes | None:
-        """Return the notes since the last `take`; None for none."""
+        """Return the progress and log lines since the last call, or None if there are none."""
         with self._lock:
             if not self.has_notes:
                 return None
@@ -386,13 +388,13 @@ class JobLogs:
         self._open.pop(grant.token, None)
 
     def close(self, grant: JobGrant) -> None:
-        """Send the last notes of a job now, before its outcome."""
+        """Send a job's remaining progress and log lines now, before its outcome."""
         job_log = self._open.pop(grant.token, None)
         if job_log is not None and job_log.writer.has_notes:
             self._send(job_log)
 
     async def send_all(self) -> None:
-        """Send new notes at intervals, until the worker ends."""
+        """Send new progress and log lines at intervals, until the worker ends."""
         while True:
             await self._has_notes.wait()
             for job_log in [*self._open.values()]:

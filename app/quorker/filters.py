@@ -35,7 +35,8 @@ from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 
 class Filter:
-    """A base whose hooks do nothing. Override those you need, with `def` or `async def`.
+    """A filter runs your code when jobs are enqueued and executed. Subclass it and override the
+    hooks that you need, with `def` or `async def`.
 
     Filters run in ascending `order`; with the same order, filters of the app run before those of
     the task, in the order in which they were added. The hooks `enqueued`, `performed` and `applied`
@@ -123,7 +124,8 @@ class Enqueuing:
 
 @record
 class Enqueued:
-    """A job after it was enqueued: its id, or "" and the `error`."""
+    """Describes the outcome of enqueueing a job. If that failed, `job_id` is "" and `error` is
+    set."""
 
     task: str
     headers: Mapping[str, str]
@@ -132,8 +134,8 @@ class Enqueued:
 
 
 class Performing:
-    """An attempt that is about to run. Raise an error to fail it, or `cancel` the job. `job`: its
-    `JobContext`."""
+    """Describes an attempt that is about to run, whose `JobContext` is `job`. Raise an error to
+    fail the attempt, or call `cancel` to delete the job."""
 
     def __init__(self, job: JobContext, args: bytes) -> None:
         self.job = job
@@ -151,8 +153,8 @@ class Performing:
 
 @record
 class Performed:
-    """An attempt that has ended. `failure`: None if the task returned. `stopped`: why the worker
-    stopped it, or ""."""
+    """Describes an attempt that has ended. `failure` is None if the task returned. `stopped` says
+    why the worker stopped the attempt, or is ""."""
 
     job: JobContext
     seconds: float
@@ -162,7 +164,7 @@ class Performed:
 
     @property
     def result(self) -> Any:
-        """What the task returned; None if it failed."""
+        """Return the task's result, or None if it failed."""
         return None if self.packed is None else decode_result(self.packed)
 
 
@@ -179,8 +181,8 @@ class Succeed:
 
 @record
 class Fail:
-    """The attempt failed. `may_retry`: False fails the job for good, even if attempts are left.
-    `delay_ms`: how long the retry waits, None for as long as the `Retry` of the job says."""
+    """The attempt failed. If `may_retry` is False, the job fails permanently even if attempts are
+    left. `delay_ms` is the delay of the retry, or None to follow the job's `Retry`."""
 
     failure: Failure
     may_retry: bool = True
@@ -189,8 +191,8 @@ class Fail:
 
 @record
 class Delete:
-    """The job is deleted. `after`: the failure of the attempt, which stays in the history of the
-    job."""
+    """The job is deleted. If the attempt failed, `after` is its failure, which stays in the job's
+    history."""
 
     reason: str
     after: Failure | None = None
@@ -208,10 +210,10 @@ Outcome: TypeAlias = Succeed | Fail | Delete | GiveBack
 
 
 class Election:
-    """Decides what happens to a job after an attempt. `outcome`: the current decision.
+    """Lets filters decide what happens to a job after an attempt.
 
-    `job`: the `JobContext` of the attempt. Later filters may decide otherwise; the last call
-    counts.
+    `outcome` is the current decision, and `job` is the attempt's `JobContext`. Later filters may
+    change the decision, and the last change counts.
     """
 
     def __init__(
@@ -225,7 +227,7 @@ class Election:
 
     @property
     def failure(self) -> Failure | None:
-        """The failure of the attempt, whatever was decided."""
+        """Return the attempt's own failure or None, whatever the filters have decided."""
         return self._failure
 
     def succeed(self, result: Any = None) -> None:
@@ -259,8 +261,8 @@ class Election:
 
 @record
 class Applied:
-    """The answer of the store: the new `state` of the job, or an `error`. "lease_lost": another
-    worker has the job."""
+    """Describes the store's reply to an outcome: the job's new `state`, or an `error`. The reason
+    "lease_lost" means that another worker has the job."""
 
     job: JobContext
     outcome: Outcome
@@ -273,7 +275,8 @@ logger = logging.getLogger("quorker.filters")
 Hook: TypeAlias = Callable[[Any], Awaitable[None] | None]
 
 HOOK_ERRORS: Final = (Exception, SystemExit)
-"""Logged and ignored in hooks that run after an event. SystemExit would end the member."""
+"""These errors are logged and ignored in hooks that run after an event. `SystemExit` is included
+because it would end the member."""
 
 
 class RetryRules(Filter):
@@ -319,7 +322,7 @@ class RetryDelays(Filter):
 
 
 def delays_of(retry: Retry | None) -> tuple[Filter, ...]:
-    """Return the filter of a task whose `retry` has a function."""
+    """Return a `RetryDelays` filter if `retry` computes its delays with a function, or else ()."""
     return () if retry is None or retry.function is None else (RetryDelays(retry.function),)
 
 

@@ -26,7 +26,8 @@ _at_process_stop: Final[list[Callable[[], Any]]] = []
 
 
 class WorkerHooks(TracedApp):
-    """Decorators for functions without arguments. Those of workers may be `async def`."""
+    """Provides the decorators with which an App registers hooks. Hooks take no arguments. Hooks for
+    the start and stop of a worker may be `async def`."""
 
     def __init__(self, name: str, loops: LoopChoice) -> None:
         super().__init__(name)

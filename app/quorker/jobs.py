@@ -340,7 +340,7 @@ class Parent:
         self._read = read
 
     def result(self) -> Any:
-        """See `CurrentJob.parent_result`."""
+        """Return the parent's result to sync code. `CurrentJob.parent_result` lists the errors."""
         refuse_blocking("await current_job.aparent_result()")
         return run_operation_sync(self._reading(), self._gateway)
 

@@ -174,8 +174,8 @@ _UNFIT: Final = re.compile(r"\.__|:.*\d{4}")
 
 
 class KeyMaker:
-    """Makes the key of each call. `what`: its name in errors. Raises `InvalidInput` for a format
-    string with an unknown argument."""
+    """Builds a unique key or limit key from the arguments of each call. `what` names the key in
+    errors. Raises `InvalidInput` for a format string with an unknown argument."""
 
     def __init__(self, what: str, task: str, key: ArgumentKey, signature: inspect.Signature) -> None:
         self.what, self.task, self.key, self.signature = what, task, key, signature

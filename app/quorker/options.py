@@ -41,7 +41,7 @@ RunsIn: TypeAlias = Literal["trio", "asyncio", "thread", "process"]
 
 
 class Collector(Protocol):
-    """A batch: it collects jobs while its block runs, and has an id afterwards."""
+    """Describes a batch, which collects jobs while its block runs and has an id afterwards."""
 
     @property
     def id(self) -> str: ...
@@ -99,7 +99,7 @@ _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
     "rate": {"rate": None},
     "expires": {"expires_ms": 0, "expires_wt": 0},
 }
-"""Options for which None drops the rule of the task."""
+"""Passing None for one of these options sets these fields, which removes the task's own value."""
 
 
 def known_options(function: str, given: Mapping[str, Any], known: Any) -> dict[str, Any]:
@@ -132,7 +132,7 @@ ELSEWHERE: Final[Mapping[str, str]] = {
 
 
 def taken_options(given: dict[str, Any], kind: Any) -> dict[str, Any]:
-    """Remove the options of one `TypedDict` from those given."""
+    """Remove the options that the `TypedDict` `kind` declares from `given`, and return them."""
     return {name: given.pop(name) for name in kind.__optional_keys__ & given.keys()}
 
 
@@ -299,10 +299,11 @@ _READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
 
 T = TypeVar("T")
 WorkerSlots: TypeAlias = int | Mapping[str, int]
-"""Jobs at a time, or a number for each queue: `{"mail": 4, "default": 16}`."""
+"""Says how many jobs run at a time, in total or for each queue: `{"mail": 4, "default": 16}`."""
 Workers = WorkerSlots  # its former name
 QueueChoice: TypeAlias = Sequence[str] | Mapping[str, int]
-"""The most urgent first, or with weights: `{"mail": 3, "default": 1}`."""
+"""Lists a worker's queues with the most urgent first, or with weights: `{"mail": 3, "default":
+1}`."""
 
 SHUTDOWN_SECONDS: Final = 15.0
 _SLOTS: Final = bounds.whole("workers", 0, bounds.SESSION_SLOTS_MAX)
@@ -310,7 +311,8 @@ _SLOTS: Final = bounds.whole("workers", 0, bounds.SESSION_SLOTS_MAX)
 
 @record
 class ProcessLimits:
-    """What makes a worker process be replaced after a job: so many jobs, or more MiB of memory."""
+    """A worker process is replaced after it has run `jobs` jobs, or when it uses more than
+    `memory_mib` MiB after a job."""
 
     jobs: int | None = None
     memory_mib: int | None = None

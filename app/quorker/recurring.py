@@ -96,8 +96,8 @@ def read_timing(
 
 
 def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
-    """Return the expression and its zone. Raises `InvalidInput` with both, the wrong field, and
-    what it can contain."""
+    """Check a cron expression, and return it with the name of its time zone. Raises `InvalidInput`,
+    which names the wrong field and its valid values."""
     if not isinstance(cron, str) or not isinstance(tz, str | tzinfo | None):
         raise InvalidInput(f'cron={cron!r}, tz={tz!r}: write text, as in "0 3 * * *" and "Europe/Berlin"')
     zone = cron_rules.zone_name(UTC if tz is None else tz)
@@ -106,7 +106,8 @@ def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
 
 
 def _with_dates(timing: Timing, start: date | None, end: date | None) -> Timing:
-    """Add the dates. An end in the past is allowed, because code stays deployed after it."""
+    """Return the timing with its start and end dates. An end in the past is allowed, because code
+    stays deployed after that date."""
     zone = cron_rules.zone_of(timing.zone)
     start_wt = 0 if start is None else _date_ms("start_date", start, time.min, zone)
     end_wt = 0 if end is None else _date_ms("end_date", end, time(23, 59, 59, 999_000, fold=1), zone)
@@ -215,7 +216,7 @@ class RecurringJob:
 
 
 def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
-    """Return the record of a row of the store."""
+    """Convert a row of the store to a `RecurringJob`."""
     zone = zone_of(row)
     args, kwargs = call_values(row)
     return from_reply(

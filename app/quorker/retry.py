@@ -47,7 +47,8 @@ def require_own(function: Callable[..., Any] | None, own: Callable[..., Any] | N
 
 
 DelayFunction: TypeAlias = Callable[[int], Duration | None] | Callable[[int, Failure], Duration | None]
-"""Gets the number of the retry (from 1), and the failure if it has a second required parameter."""
+"""Returns the delay of a retry. It gets the number of the retry (from 1), and also the failure if
+it has a second required parameter."""
 ErrorKind: TypeAlias = type[BaseException] | str
 RETRY_ON: Final = "retry-on"
 RETRY_NOT_ON: Final = "retry-not-on"

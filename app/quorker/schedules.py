@@ -141,7 +141,7 @@ class Schedules:
         return bool(await run_async(self._host, self._change(_pause(recurring_id, reason, author))))
 
     def resume(self, recurring_id: str) -> bool:
-        """Fire again from the next slot on. Returns whether it was paused."""
+        """Let a recurring job fire again from its next slot on. Returns whether it was paused."""
         change = self._change(PauseRecurring(checked_id(recurring_id), False))
         return bool(run_sync(self._host, "app.schedules.aresume(...)", change))
 
@@ -262,7 +262,7 @@ def find_recurring(recurring_id: str) -> Operation[Row | None]:
 
 
 def list_recurring(consistency: Consistency = "local") -> Operation[list[Row]]:
-    """Return all rows, by id."""
+    """Return the rows of all recurring jobs, sorted by id."""
     rows: list[Row] = []
     while True:
         args = {"after": rows[-1]["id"] if rows else "", "limit": PAGE_ROWS}

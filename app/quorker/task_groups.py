@@ -134,7 +134,8 @@ class TaskGroup:
 
 
 class _StandIn(App):
-    """The App of the task objects of one group.
+    """Serves as the App of a group's tasks, and passes their calls to the App that includes the
+    group.
 
     A worker process cannot import an App that a function makes, so there the group may be included
     nowhere. The stand-in then uses the connection of the worker, as any App does.

@@ -225,7 +225,7 @@ class Task(Generic[P, R]):
         )
 
     def require_own_delays(self, retry: Retry) -> None:
-        """Raise `InvalidInput` for a rule with the function of another task."""
+        """Raise `InvalidInput` if `retry` has a delay function that this task does not declare."""
         own = [each.function for each in self.filters if isinstance(each, RetryDelays)]
         require_own(retry.function, own[0] if own else None)
 

@@ -20,8 +20,8 @@ Consistency: TypeAlias = Literal["local", "linearizable"]
 
 @dataclass(frozen=True, slots=True)
 class QueryResult:
-    """The `value` of a query as of log index `applied_index`. It includes all writes older than
-    `age_ms`, which is -1 if unknown."""
+    """Holds the `value` of a query as of log index `applied_index`. The value reflects all writes
+    older than `age_ms`, which is -1 if unknown."""
 
     value: Any
     applied_index: int
@@ -30,13 +30,16 @@ class QueryResult:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """The health of one member. Times in milliseconds; None where unknown.
+    """Describes the health of one member. Times are in milliseconds, and None where unknown.
 
-    `role`: "leader", "follower", "candidate" or "pre-candidate". `leader`: a node id, 0 for none.
-    `lag`: log entries that it has not applied, None without a leader. `faulted`: why it does not
-    work, "" if it does. `contradiction`: where the states of members have recently differed.
-    `rejoining`: what it may have forgotten, so that it has no vote. `followers`: at the leader,
-    (node id, entries it is not known to hold). `unreachable`: (node id, reason) of other members.
+    `role` is "leader", "follower", "candidate" or "pre-candidate". `leader` is a node id, or 0
+    without a leader. `lag` counts the log entries that the member has not applied, and is None
+    without a leader. `faulted` says why the member has stopped working, or is "". `contradiction`
+    says where the states of members have recently differed. `rejoining` names the data that the
+    member may have lost, which keeps it from voting.
+
+    At the leader, `followers` pairs each node id with the number of entries that the follower is
+    not known to hold. `unreachable` pairs the id of each unreachable member with the reason.
     """
 
     node_id: int
@@ -89,7 +92,8 @@ class WorkerHandle(Protocol):
     def fail_nowait(self, grant: JobGrant, error_type: str, message: str, trace: str) -> None: ...
 
     def report_nowait(self, grant: JobGrant, command: Command, resolve: Resolve) -> None:
-        """Report another outcome. `command` needs the grant's token, so a lost lease is refused."""
+        """Report the outcome of a job with any command. `command` must carry the grant's token, so
+        that the store refuses it if the lease was lost."""
         ...
 
     def release_nowait(self, grant: JobGrant) -> None:
@@ -111,7 +115,7 @@ class WorkerHandle(Protocol):
 
 
 class Connection(Protocol):
-    """Access to the job store, with a session. Tasks of one trio loop can share it."""
+    """Gives access to the job store through a session. Tasks of one trio loop can share it."""
 
     @property
     def session_id(self) -> int: ...

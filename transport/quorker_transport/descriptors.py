@@ -36,7 +36,8 @@ class SpareDescriptors:
         self.refill()
 
     def call(self, opens: Callable[[], T]) -> T:
-        """Call a function that opens a file. Afterwards, `refill` when the file is closed."""
+        """Call a function that opens a file, and free spare descriptors if it needs them. Call
+        `refill` once the file is closed."""
         while True:
             try:
                 return opens()
@@ -57,7 +58,8 @@ class SpareDescriptors:
 
 
 class PatientListener(trio.abc.Listener[Any]):
-    """Pauses while no connection can be accepted. Clients wait meanwhile."""
+    """Wraps a listener, and retries `accept` while file descriptors or memory are exhausted. New
+    clients wait meanwhile."""
 
     def __init__(self, inner: trio.abc.Listener[Any]) -> None:
         self._inner = inner

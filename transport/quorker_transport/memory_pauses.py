@@ -40,7 +40,8 @@ def freeze_store() -> None:
 
 
 def freeze_along(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Freeze the records made of a snapshot's chunks, so that loading causes no collection."""
+    """Yield a snapshot's chunks, and call `gc.freeze` at intervals if `tune_gc` was called, so that
+    loading causes no garbage collection."""
     for number, chunk in enumerate(chunks, 1):
         yield chunk
         if _State.calm and number % CHUNKS_BETWEEN_FREEZES == 0:

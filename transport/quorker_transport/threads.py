@@ -1,6 +1,7 @@
-"""Threads for the blocking calls of members and clients: disk, and name look-ups.
+"""Runs the disk calls and name look-ups of members and clients in threads.
 
-They are their own, so a program that keeps all of trio's default threads busy delays nothing here.
+The threads have a separate limit, so a program that keeps all of trio's default threads busy does
+not delay these calls.
 """
 
 from __future__ import annotations

@@ -96,8 +96,8 @@ def _fingerprint(value: object) -> str:
 
 
 class Version:
-    """The version of this process, and its position among the versions that the cluster has
-    seen."""
+    """Registers this process's version of the recurring jobs in the cluster, and finds the newer
+    versions that are running."""
 
     def __init__(self, app: AppHost, connection: Connection) -> None:
         self._connection = connection

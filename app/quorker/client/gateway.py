@@ -37,8 +37,8 @@ T = TypeVar("T")
 
 @record
 class Submit:
-    """Apply a command exactly once; returns its value. `timeout` in seconds, None for the default
-    of the connection."""
+    """Requests that a command is applied exactly once. The result is the command's value. `timeout`
+    is in seconds, or None for the connection's default."""
 
     command: Command
     timeout: float | None = None
@@ -46,15 +46,15 @@ class Submit:
 
 @record
 class SubmitEach:
-    """Apply commands that do not depend on each other, all at once. Returns the value of each; None
-    where the store refused."""
+    """Requests that independent commands are applied concurrently. The result lists the value of
+    each command, or None where the store refused it."""
 
     commands: tuple[Command, ...]
 
 
 @record
 class QueryRequest:
-    """Returns the value of a query."""
+    """Requests the value of a query."""
 
     name: str
     args: dict[str, Any]
@@ -63,10 +63,10 @@ class QueryRequest:
 
 @record
 class WaitFinished:
-    """Returns None when the job has finished; raises `JobPending` after `timeout` seconds.
+    """Requests to wait until a job has finished. It raises `JobPending` after `timeout` seconds.
 
-    `slot_of`: if a job waits, the queue that it came from. After a second its slot is lent to other
-    jobs, or jobs that wait for each other could hold all slots.
+    If the caller is itself a job, `slot_of` names its queue. After a second, the worker takes an
+    extra job from that queue. Otherwise jobs that wait for other jobs could fill all slots.
     """
 
     job_id: str
@@ -76,27 +76,28 @@ class WaitFinished:
 
 @record
 class StatusRequest:
-    """Returns the `Status` of the member that this connection talks to."""
+    """Requests the `Status` of the connected member."""
 
 
 @record
 class TakeLock:
-    """Returns `Held` when the lock is granted; raises `LockTimeout`."""
+    """Requests a lock. The result is a `Held`, or `LockTimeout` is raised."""
 
     lock: LockRequest
 
 
 @record
 class HoldLock:
-    """Takes the lock and keeps it. Returns why it was lost, or "" after its release. Only for event
-    loops of this process."""
+    """Requests a lock and holds it. The result says why the lock was lost, or is "" after its
+    release. This request cannot be sent to another process."""
 
     hold: Hold
 
 
 @record
 class RunThere:
-    """Runs async code in the event loop of the connection. Only for event loops of this process."""
+    """Requests that an async function runs in the connection's event loop. This request cannot be
+    sent to another process."""
 
     run: Callable[[], Awaitable[Any]]
 
@@ -108,7 +109,7 @@ LoopRequest: TypeAlias = Request | RunThere
 
 
 class Gateway(Protocol):
-    """Carries out requests of user code, whatever its kind."""
+    """Sends the requests of sync, asyncio or trio code to the job store."""
 
     @property
     def cluster(self) -> str:
@@ -223,7 +224,8 @@ _is_sync_code: ContextVar[bool] = ContextVar("quorker_plain_code", default=False
 
 @contextmanager
 def sync_code() -> Generator[None]:
-    """Code in the block may stop the trio loop of this thread, because nothing else uses it."""
+    """Allow blocking calls during the block, although a trio loop runs in this thread. Use this
+    only if nothing else needs that loop."""
     before = _is_sync_code.set(True)
     try:
         yield
@@ -243,7 +245,8 @@ def async_library() -> str | None:
 
 
 def refuse_blocking(instead: str) -> None:
-    """Raise `BlockingCall` inside a running event loop. `instead`: what to write there."""
+    """Raise `BlockingCall` if an event loop runs in this thread. The message suggests the code in
+    `instead`."""
     library = async_library()
     if library is not None:
         raise BlockingCall(f"this call would block the {library} event loop: use `{instead}`")
@@ -355,7 +358,8 @@ class LoopGateway:
         return self._enqueue_seconds if uses_default else request.timeout
 
     def _explained(self, command: Command, error: QuorkerError) -> QuorkerError:
-        """Return a copy of the error with its cause, or without if the connection closes."""
+        """Return a copy of the error with a hint about its cause. If the connection has closed, the
+        hint is left out."""
         if (driver := self._driver) is not None:
             with suppress(NotConnected, Unknown):
                 error = self._from_thread(RunThere(partial(driver.explain, command, error)))

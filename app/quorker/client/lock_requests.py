@@ -1,4 +1,4 @@
-"""Locks in the event loop of their connection: waiting for them, watching and releasing them.
+"""Acquires, watches and releases locks in the event loop of their connection.
 
 A lock without a time to live belongs to the session and is lost with it. This process notices the
 loss on its own clock before another process can get the lock (guarantee T3). A lock with a time to
@@ -33,8 +33,8 @@ OnLost: TypeAlias = Callable[[str], object]
 
 
 class LockRequest(NamedTuple):
-    """A request for a lock. `ttl_ms`: 0 binds the lock to the session. `timeout` in seconds: 0 does
-    not wait, None waits forever."""
+    """Describes a request for a lock. If `ttl_ms` is 0, the lock lasts as long as the session.
+    `timeout` is how many seconds to wait: 0 does not wait, and None waits forever."""
 
     resource: str
     ttl_ms: int
@@ -66,8 +66,8 @@ class Hold:
         self.is_ended = False
 
     def on_ended(self, ended: concurrent.futures.Future[str]) -> None:
-        """The event loop no longer watches the lock. Code that still waits for it gets the
-        reason."""
+        """Record that the event loop no longer watches the lock, and pass any error to a caller
+        that still waits for the lock."""
         self.is_ended = True
         if self.granted.done() or ended.cancelled():
             self.granted.cancel()
@@ -88,8 +88,8 @@ def notify_lost(on_lost: OnLost, resource: str, reason: str) -> None:
 
 
 async def hold_lock(connection: Connection, hold: Hold) -> str:
-    """Take the lock and keep it until `hold.release` is set, or until it is lost: then returns why.
-    Cancelling releases it."""
+    """Hold a lock until `hold.release` is set or the lock is lost. Return why it was lost, or "".
+    Cancelling this call releases the lock."""
     resource = hold.request.resource
     held = await take_lock(connection, hold.request)
     try:
@@ -164,8 +164,9 @@ class _Joining:
 
 
 async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> tuple[int, int]:
-    """Return the token, and an instant before which the lock cannot have been granted: that of the
-    last query that found it not granted."""
+    """Wait until the ticket is granted the lock, or raise `LockTimeout`. Return the token, and the
+    time from which to count the time to live: the start of the last query that found the lock not
+    yet granted."""
     # A local read may be outdated, and the time to live must not count from too late an instant.
     consistency: Consistency = "linearizable" if request.ttl_ms else "local"
     args = {"resource": request.resource, "ticket": ticket}
@@ -199,7 +200,8 @@ async def _query_ticket(
 
 
 async def _held(connection: Connection, request: LockRequest, token: int, since_ms: int) -> Held:
-    """Read which session holds the lock, because this client may have a new one by now."""
+    """Return the `Held` record of a granted lock. For a lock without a time to live, read its
+    session from the store, because this client may have a new session by now."""
     if request.ttl_ms:
         return Held(token, NO_SESSION, since_ms + int(request.ttl_ms * LEASE_SHARE))
     found = (await connection.query("lock", {"resource": request.resource})).value

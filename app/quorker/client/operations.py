@@ -120,8 +120,8 @@ def make_jobs(
     timeout: float | None = None,
     existed: list[bool | None] | None = None,
 ) -> Operation[list[str]]:
-    """Enqueue jobs through the filters of their tasks. Returns the ids in order. `timeout`: see
-    `Submit`. `existed`: see `submit_jobs`."""
+    """Enqueue jobs through the filters of their tasks, and return their ids in order. `timeout` is
+    in seconds. If `existed` is given, the `JobHandle.existed` of each job is appended to it."""
     return through_filters(command.jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
 
 
@@ -212,7 +212,8 @@ def all_rows(
 
 @record
 class ConnectionHost:
-    """Host and gateway in one, for async code that has a connection but no app."""
+    """Implements both `Host` and `Gateway`, so that async code can run operations with a connection
+    but no App."""
 
     connection: Connection
 

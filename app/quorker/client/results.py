@@ -18,7 +18,7 @@ from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, SUCCEEDED
 from quorker_transport.connection import Consistency
 
 JobError: TypeAlias = JobFailed | JobCancelled | JobNotFound
-"""What stands for a job without a result when `return_exceptions` is set."""
+"""With `return_exceptions`, one of these errors takes the place of a missing result."""
 Row: TypeAlias = Mapping[str, Any]
 PAGE_JOBS: Final = bounds.JOBS_PER_COMMAND_MAX
 

@@ -18,8 +18,8 @@ from quorker_core.errors import InvalidInput
 
 
 class AppIdentity(NamedTuple):
-    """The name of an App, the file whose import made it, and how many Apps of this name that import
-    had made before."""
+    """Identifies an App across processes by its name, the file whose import made it, and how many
+    Apps of this name that import had made before."""
 
     name: str
     file: str
@@ -104,7 +104,8 @@ def _top_level_frame() -> FrameType | None:
 
 
 def _is_top_level(frame: FrameType) -> bool:
-    """Code that `exec` runs has the same name as top-level code, but it cannot be imported."""
+    """Return whether the frame runs the top-level code of a module. Code that `exec` runs has the
+    same name, but does not count because it cannot be imported."""
     module = sys.modules.get(frame.f_globals.get("__name__", ""))
     return frame.f_code.co_name == "<module>" and getattr(module, "__dict__", None) is frame.f_globals
 

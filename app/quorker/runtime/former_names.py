@@ -1,4 +1,4 @@
-"""Module names of earlier releases, such as `quorker.app.handles.tasks`, import today's modules.
+"""Redirects imports of old module names, such as `quorker.app.handles.tasks`, to today's modules.
 
 Type checkers do not run this finder, so what typed programs import also has small modules, in
 `app/` and `core/`.
@@ -51,7 +51,7 @@ MODULES: Final = {
     "quorker.typed_values": "quorker.values.typed_values",
     "quorker.unsupported": "quorker.runtime.unsupported",
 }
-"""The longest of these that a module's name starts with decides."""
+"""Maps old module names to their new names. The longest matching prefix of a name is replaced."""
 
 
 def current_name(former: str) -> str | None:
@@ -100,8 +100,8 @@ class FormerNames:
 
 
 def _is_small_module(fullname: str, path: Sequence[str] | None) -> bool:
-    """Return whether a file has this name. Files in the folder of a renamed parent package do not
-    count."""
+    """Return whether the old module name still has a file of its own. Files in the folder of a
+    renamed parent package do not count."""
     parent = fullname.rpartition(".")[0]
     return sys.modules[parent].__name__ == parent and PathFinder.find_spec(fullname, path) is not None
 

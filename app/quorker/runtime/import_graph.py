@@ -134,7 +134,7 @@ class _ReadOnlyLoader(SourceFileLoader):
 
 
 def _imports_in_file(path: str | None, package: str | None) -> set[str] | None:
-    """Return None if there is no source that can be read."""
+    """Return the modules that a source file imports, or None if the source cannot be read."""
     if path is None or not path.endswith(".py"):
         return None
     try:

@@ -226,7 +226,7 @@ _BEGAN: Final = time.time()
 
 
 class Postponed(Exception):
-    """The job could not start and waits, which spends no attempt."""
+    """The job returns to its queue to be tried later, without using up an attempt."""
 
 
 class CodeChanged(Postponed):
@@ -235,10 +235,10 @@ class CodeChanged(Postponed):
 
 
 def is_unfinished_change(grant: JobGrant, script: str) -> bool:
-    """Return whether to retry the import later, because code has changed since this process
-    started. After `IMPORT_TRIES_MAX` tries the job fails with the import error.
+    """Return whether to retry a failed import later, because code has changed since this process
+    started. After `IMPORT_TRIES_MAX` tries, the job fails with the import error.
 
-    `script`: the file of the task's module if it has no name, else "".
+    `script` is the file of the task's module if that is loaded by its path, and otherwise "".
     """
     if grant.deliveries - grant.attempt >= IMPORT_TRIES_MAX:
         return False

@@ -1,4 +1,4 @@
-"""The modules that `import quorker` leaves out, because declaring tasks does not need them.
+"""Delays the import of slow modules that declaring tasks does not need.
 
 Trio alone takes longer to import than all the rest. Modules that `import quorker` loads take it
 from here, which imports it at its first use.
@@ -18,8 +18,8 @@ _REST: Final = ("trio", "decimal", "pathlib", "platform", "secrets", "uuid", "qu
 
 
 class LateModule:
-    """Imports a module at its first use. Then both share their attributes, so later uses do not
-    call `__getattr__`."""
+    """Stands in for a module, and imports it at the first use. It then shares the module's
+    attributes, so later uses do not call `__getattr__`."""
 
     __slots__ = ("__dict__", "_module_name")
 

@@ -49,9 +49,11 @@ class JobFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line. Lines of a job have its `job` and `task`, and the `trace` of the code
-    that enqueued it. The fields of `extra=` follow; one whose name is taken gets the prefix
-    `extra_`."""
+    """Formats each log record as one line of JSON.
+
+    A record from a job has its `job` and `task`, and the `trace` of the code that enqueued it. The
+    fields of `extra=` follow, with the prefix `extra_` if their name is taken.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, Any] = {
@@ -102,7 +104,7 @@ def about(grant: JobGrant) -> dict[str, Any]:
 
 
 def about_current_job() -> dict[str, Any]:
-    """Return `about` for the running job, or an empty dict outside of a job."""
+    """Return the `extra` fields that name the running job, or an empty dict outside of a job."""
     job = current_job.get()
     return {} if job is None else {ABOUT: _about(job.id, job.task, job.headers)}
 

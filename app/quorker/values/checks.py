@@ -104,7 +104,8 @@ JobState: TypeAlias = Literal[
 
 
 def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
-    """Return the names of states, in upper or lower case."""
+    """Return the given state names with their proper capitalization. Raises `InvalidInput` for an
+    unknown state."""
     names = (given,) if isinstance(given, str) else tuple(given)
     unknown = [name for name in names if str(name).capitalize() not in STATES]
     if unknown:
@@ -140,7 +141,7 @@ _AUTHOR: Final = bounds.text("author", 0, bounds.NAME_CHARS_MAX)
 
 
 def reason_and_author(reason: str, author: str | None) -> tuple[str, str]:
-    """Return why something is paused, and by whom."""
+    """Check and return the reason and the author of a pause. The author defaults to USER@HOST."""
     return checked_option("reason", reason, bounds.REASON), author_or_default(author)
 
 

@@ -22,14 +22,14 @@ _NO_ASYNCIO: Final = (
     "'NoneType' object has no attribute 'create_future'",  # of asyncio.Queue and asyncio.Event
     "trio.run received unrecognized yield message",
 )
-"""Errors of asyncio code outside of its event loop: from asyncio, and from trio."""
+"""These messages begin the errors that asyncio code gets outside of an asyncio loop."""
 _NO_TRIO: Final = "must be called from async context"
 _BLOCKS_ASYNCIO: Final = (
     "You cannot call this from an async context",  # Django's ORM
     "You cannot use AsyncToSync in the same thread as an async event loop",
     "asyncio.run() cannot be called from a running event loop",
 )
-"""Errors of sync code that refuses to block an asyncio loop."""
+"""These messages begin the errors of sync code that refuses to block an asyncio loop."""
 _RUNNERS: Final = frozenset(
     {
         "asyncio",
@@ -48,8 +48,8 @@ _CUT: Final = "\n... cut ...\n"
 
 
 class Failure(NamedTuple):
-    """An exception as text. `error_types`: its class, then the bases of that, the most specific
-    first."""
+    """Describes an exception as text. `error_types` names its class and then its base classes, the
+    most specific first."""
 
     error_types: tuple[str, ...]
     message: str
@@ -57,7 +57,7 @@ class Failure(NamedTuple):
 
     @property
     def kind(self) -> str:
-        """Return the name of its class, as long as the store allows."""
+        """Return the name of the exception's class, cut to the length that the store allows."""
         return self.error_types[0][:KIND_CHARS_MAX]
 
 
@@ -105,8 +105,8 @@ def timed_out(task: str, timeout: float | None, but: str = "") -> Failure:
 
 
 def describe(error: BaseException) -> Failure:
-    """Return the text of an exception. A group with one member counts as that member, as trio's
-    nurseries make them."""
+    """Return the `Failure` for an exception. An exception group with a single member, as trio's
+    nurseries raise, is described as that member."""
     error = sole_member(error)
     return Failure(type_names(type(error)), _message_of(error), _trace_of(error))
 

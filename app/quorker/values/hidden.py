@@ -17,7 +17,7 @@ from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
 
 class _Shown(str):
-    """Is displayed without quotes in a call: `token=<hidden>`."""
+    """This string has no quotes in its repr, so that a call shows `token=<hidden>`."""
 
     __slots__ = ()
     __repr__ = str.__str__

@@ -181,7 +181,8 @@ def _packed(pack: Callable[[object], bytes], value: object) -> bytes | None:
 
 
 def _is_decodable(packed: bytes) -> bool:
-    """msgpack can pack keys that no dict can have. Refusing them here spares the worker."""
+    """Return whether the bytes can be unpacked. msgpack packs keys that it cannot unpack, such as
+    tuples, which would otherwise fail only in the worker."""
     try:
         _codec.unpackb(packed, strict_map_key=False)
     except (ValueError, TypeError, _codec.exceptions.UnpackException):

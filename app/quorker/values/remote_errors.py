@@ -93,7 +93,8 @@ def _never_runs() -> Generator[None]:
 
 
 def _traceback(rest: TracebackType | None, module: str, file: str, function: str, line: int) -> TracebackType:
-    """Python has no constructor for frames, but a generator has a frame before it is started."""
+    """Return `rest` with a traceback entry for this location in front. Python has no constructor
+    for frames, so the frame comes from a generator that is never started."""
     code = _never_runs.__code__.replace(
         co_filename=file, co_name=function, co_qualname=function, co_firstlineno=max(line, 1)
     )

@@ -1,5 +1,5 @@
-"""Objects as arguments and results: dataclasses, attrs and pydantic models, named tuples,
-datetimes, UUIDs, enums.
+"""Converts arguments and results that are objects: dataclasses, attrs and pydantic models, named
+tuples, datetimes, UUIDs and enums.
 
 They are stored as primitive data, which every program can read. The annotations of a task tell how
 to convert them back.
@@ -41,13 +41,14 @@ _FUNCTIONS_MAX: Final = 4096
 
 
 class _Tuples(NamedTuple):
-    """An annotation with tuples but otherwise primitive data."""
+    """Wraps an annotation for which the only conversion is from lists back to tuples."""
 
     hint: Any
 
 
 class _Types(NamedTuple):
-    """The parameter and return types that are not primitive data; positional arguments by index."""
+    """Holds the types to which a function's arguments and result are converted. None means that no
+    conversion is needed."""
 
     positions: tuple[Any, ...]
     rest: Any  # of *args
@@ -182,7 +183,8 @@ def _types_of(function: Function) -> _Types:
 
 
 def _wanted(hint: Any) -> Any:
-    """Return the annotation if it names objects; None for primitive data."""
+    """Return the annotation if it names objects, a `_Tuples` if only tuples need converting, and
+    None for primitive data."""
     leaves = list(_leaves(hint))
     if any(map(is_object, leaves)):
         return hint

@@ -88,8 +88,8 @@ def load_described_app(setup: AppSetup) -> None:
 
 
 def _import_if_possible(where: ModuleLocation) -> None:
-    """Skip a module that opens a connection, or that the worker has loaded without a name on
-    `sys.path`. Tasks that are defined in other modules can run without it."""
+    """Import a module. Only warn if it opens a connection during the import or cannot be found on
+    `sys.path`, because tasks in other modules can run without it."""
     try:
         import_located(where)
     except (OpenedDuringImport, ModuleNotFoundError) as error:

@@ -20,7 +20,8 @@ from quorker.runtime.loop_choice import Loop
 from quorker.worker.loops import outcome_of
 
 _context_of_hooks: Final[ContextVar[Context | None]] = ContextVar("quorker_context_of_hooks", default=None)
-"""All hooks of one attempt share it, because a token is valid only in its own context."""
+"""Holds the context in which all hooks of one attempt run, because the token of a context variable
+is valid only in the context that made it."""
 _UNSET: Final = object()
 
 

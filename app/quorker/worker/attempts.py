@@ -42,7 +42,7 @@ _NO_RESULT: Final = Done(NO_RESULT)
 
 
 class FilteredAttempt:
-    """One attempt with the hooks around it."""
+    """Calls the hooks of filters before and after one attempt of a job."""
 
     def __init__(self, chain: FilterChain, grant: JobGrant, job: JobContext) -> None:
         self._chain = chain
@@ -122,10 +122,12 @@ class RunsAttempts(Protocol):
 
     @property
     def run_on_asyncio(self) -> RunOnAsyncio | None:
-        """What runs the asyncio hooks of filters. With None, they run on trio."""
+        """Return the function that runs the asyncio hooks of filters, or None to run them on
+        trio."""
 
     async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None, /) -> Done | Failure:
-        """Run one attempt. The executor may add held jobs to `run`, if there is one."""
+        """Run one attempt. If `run` is given, the executor may add prefetched jobs to it, which
+        then follow in the same worker process."""
         ...
 
 
@@ -165,7 +167,8 @@ class Executor:
         )
 
     async def _answer_child(self, stopping: StopState, request: Any) -> Any:
-        """Answer a request of a worker process. All but one kind are passed on to the store."""
+        """Answer a request of a worker process. The worker itself answers whether it is shutting
+        down, and passes other requests on."""
         if request == IS_SHUTTING_DOWN:
             return ["value", stopping.is_shutting_down]
         return await self._answer_request(request)

@@ -90,13 +90,13 @@ class Backlog:
 
     @property
     def startable(self) -> int:
-        """The number of jobs that have a slot now."""
+        """Return the number of jobs that have a slot now."""
         ready = len(self._ready)
         return max(ready, min(ready + len(self.held), self.slots - self.busy)) if self.held else ready
 
     @property
     def release_at(self) -> float:
-        """The time at which the next held job has waited too long."""
+        """Return the time at which the oldest prefetched job has waited too long to start."""
         return self.held[0].arrived + HOLD_SECONDS if self.held else math.inf
 
     def take(self, now: float) -> GrantedJob | None:
@@ -121,7 +121,7 @@ class Backlog:
         return taken
 
     def put_back(self, jobs: Iterable[GrantedJob]) -> None:
-        """Hold these jobs again, in the order in which they were granted."""
+        """Return prefetched jobs to the backlog, in the order in which they were granted."""
         self.held = deque(sorted([*jobs, *self.held], key=lambda job: job.grant.token))
 
 

@@ -98,7 +98,8 @@ class Pipe:
 
     @property
     def is_open(self) -> bool:
-        """Whether the worker is there, and this is not a process that a task has forked."""
+        """Return whether the worker is still connected, and this process was not forked by a
+        task."""
         return not self._is_closed and self._write_fd != _LEFT
 
     def receive(self) -> Sequence[Any] | None:
@@ -472,8 +473,8 @@ class StopSignals:
 
 
 class Forks:
-    """A process forked by a task is no worker process: it cannot reach the worker, and SIGTERM ends
-    it."""
+    """Detaches each process that a task forks, so that the fork cannot reach the worker and SIGTERM
+    ends it."""
 
     def __init__(self, pipe: Pipe, stop_signals: StopSignals) -> None:
         self._pipe = pipe

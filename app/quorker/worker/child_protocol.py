@@ -54,7 +54,8 @@ _codec: Any = msgpack
 _LENGTH: Final = struct.Struct(">I")
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 DISMISS_SECONDS: Final = 10.0
-"""The time for `on_process_stop` hooks and `atexit` handlers together."""
+"""A worker process gets this long for its `on_process_stop` hooks and `atexit` handlers
+together."""
 
 
 class ChildCall(NamedTuple):

@@ -81,7 +81,8 @@ class NoOutcome(Enum):
 
 @dataclass(slots=True)
 class Order:
-    """The deadlines of the order that a worker process is working on."""
+    """Holds the deadlines for what a worker process was last told to do: load a module or run
+    jobs."""
 
     timeout_at: float = math.inf  # on trio's clock
     run: Run | None = None
@@ -145,7 +146,7 @@ class Child:
 
     @property
     def group(self) -> int:
-        """The id of the process, which is also the id of its process group."""
+        """Return the id of the process, which is also the id of its process group."""
         return self._process.pid
 
     @property

@@ -70,7 +70,8 @@ def _writers(logger: logging.Logger) -> list[logging.Handler]:
 
 
 class _Forwarder(logging.Handler):
-    """Writes to standard error instead when the worker does not read the pipe, as between jobs."""
+    """Sends log records to the worker. While the worker does not read the pipe, as between jobs,
+    the records go to standard error."""
 
     def __init__(self, name: str, send: Callable[[str, str], bool]) -> None:
         super().__init__()

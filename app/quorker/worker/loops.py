@@ -51,7 +51,7 @@ class AsyncioLoop:
 
     @property
     def is_borrowed(self) -> bool:
-        """Whether tasks run on the borrowed loop."""
+        """Return whether tasks run on the program's own asyncio loop."""
         return self._borrowed is not None and self._borrowed.is_running()
 
     async def run(self, start: Start) -> Any:
@@ -225,11 +225,11 @@ async def open_asyncio_loop() -> AsyncGenerator[AsyncioLoop]:
 
 
 class LooseNursery:
-    """A nursery that can abandon tasks: trio waits for a task that ignores its cancellation, and so
-    would the end of the member.
+    """Holds a trio nursery whose tasks can be abandoned. Create it with `open_loose_nursery`.
 
-    `tasks`: the nursery to start them in. `patience`: seconds for their cleanup after cancellation.
-    Made by `open_loose_nursery`.
+    An ordinary nursery waits for a task that ignores its cancellation, which would block the
+    member's shutdown. Start tasks in `tasks`. Once cancelled, they get `patience` seconds to clean
+    up.
     """
 
     def __init__(self, patience: float) -> None:

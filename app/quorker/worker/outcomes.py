@@ -115,8 +115,8 @@ def _deletion(grant: JobGrant, reason: str, after: Failure | None) -> Transactio
 
 
 class ReportReply:
-    """The reply of the store to an outcome. Failures are logged here, because only the store knows
-    whether a retry follows. `arrived`: set at the end, if anybody waits for it."""
+    """Handles the store's reply to the reported outcome of a job, and then sets the optional event
+    `arrived`. Failures are logged here, because only the store knows whether a retry follows."""
 
     def __init__(
         self, gateway: WorkerGateway, grant: JobGrant, outcome: Outcome, arrived: trio.Event | None

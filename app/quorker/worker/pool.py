@@ -49,15 +49,16 @@ RUN_TIMEOUT_SECONDS_MIN: Final = 1.0
 PRELOAD_SECONDS_MAX: Final = 120.0
 IDLE_SECONDS_MAX: Final = 300.0
 INTERRUPTIONS_MAX: Final = 5
-"""How often a job may return to its queue because of a signal. The task itself may be the
-sender."""
+"""A job returns to its queue at most this often because of a stop signal. The limit is needed
+because the task itself may send the signal."""
 SPREAD: Final = 0.1
 NO_LIMITS: Final = ProcessLimits()
 
 
 @record
 class Preload:
-    """The modules of tasks that the fork server imports, and what answers their requests."""
+    """Names the task modules that the fork server imports, and the function that answers the
+    requests which they make during the import."""
 
     modules: Sequence[ModuleLocation]
     answer_request: AnswerRequest
@@ -73,8 +74,8 @@ async def open_child_pool(
 ) -> AsyncGenerator[ChildPool]:
     """Provide worker processes while the block runs, and end all of them afterwards.
 
-    `lease_seconds`: the minimum remaining time of the leases of their jobs. No function outlives
-    it. `describe_app` returns the app that each process loads before its first job.
+    `lease_seconds` returns for how long the leases of the jobs are certain to last. No task runs
+    beyond that time. `describe_app` returns the app that each process loads before its first job.
     """
     watchdog = Watchdog(lease_seconds)
     pool = ChildPool(processes_max, watchdog, limits, describe_app, preload)
@@ -226,7 +227,8 @@ class ChildPool:
         self._grow_if_needed()
 
     def _jobs_left(self, child: Child) -> float:
-        """Return how many more jobs the process may run. Limits vary, or all would end at once."""
+        """Return how many more jobs the process may run. Each process has a slightly different
+        limit, so that they are not all replaced at once."""
         jobs = self._limits.jobs
         return math.inf if jobs is None else jobs * (1 - SPREAD * child.jitter) - child.jobs
 

@@ -22,13 +22,13 @@ WAIT_FOR_CHANGES: Final = frozenset(
         ("uvicorn.supervisors.basereload", "run"),
     }
 )
-"""The functions, by module, in which the main thread of such a process waits for its child."""
+"""The main thread of a reloader waits for its child in one of these (module, function) pairs."""
 _MODULES: Final = tuple(module for module, _ in WAIT_FOR_CHANGES)
 SESSIONS_MAX: Final = 1_000
 
 
 class WorkerGateway(Gateway, Protocol):
-    """The connection that grants the jobs. They also use it for their own requests."""
+    """Gives a worker the connection that grants its jobs. The jobs' own requests use it too."""
 
     @property
     def connection(self) -> Connection: ...

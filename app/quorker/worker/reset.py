@@ -34,7 +34,8 @@ State: TypeAlias = dict[str, dict[Any, Any]]
 """The settings of the process, by kind and name."""
 _SIGNALS: Final = sorted(map(int, signal.valid_signals()))
 _raw_handler: Final[Any] = getattr(sys.modules.get("_signal"), "getsignal", signal.getsignal)
-"""The public function makes an enum of each handler, which takes longer than a short job."""
+"""Returns the handler of a signal. `signal.getsignal` converts each handler to an enum, which for
+all signals takes longer than a short job."""
 
 
 class Reset:

@@ -19,7 +19,8 @@ RETRY_SECONDS: Final = 5.0  # also for a session that is not open yet
 
 
 async def report_worker(connection: Connection) -> None:
-    """Send the report at intervals, until this call is cancelled. Members of 0.1.0 ignore it."""
+    """Send the report at intervals, until cancelled. Errors are ignored, because members of 0.1.0
+    refuse the report."""
     while True:
         about = {"session": connection.session_id, "version": version("quorker")}
         seconds = RETRY_SECONDS

@@ -37,8 +37,8 @@ class KillReason(Enum):
 
 
 class Watchdog:
-    """Watches all worker processes of one pool. `lease_seconds`: the minimum remaining time of the
-    leases of their jobs."""
+    """Controls the watchdog process for the worker processes of one pool. `lease_seconds` returns
+    for how long the leases of their jobs are certain to last."""
 
     def __init__(self, lease_seconds: Callable[[], float]) -> None:
         self._lease_seconds = lease_seconds
@@ -49,7 +49,7 @@ class Watchdog:
         self._has_work = trio.Event()
 
     def start(self) -> None:
-        """Start the process unless it runs. Raises `OSError`."""
+        """Start the watchdog process unless it is running. Raises `OSError`."""
         if self._process is not None and self._process.poll() is None:
             return
         self.close()
@@ -69,7 +69,7 @@ class Watchdog:
             self._send(group, end)
 
     def close(self) -> None:
-        """End the process. No job may be watched any more."""
+        """End the watchdog process. Call this only when no job is being watched."""
         process, self._process = self._process, None
         if process is not None:
             with process:  # closes its pipes and waits for it
@@ -96,8 +96,8 @@ class Watchdog:
         return self._verdicts.pop(group, KillReason.NONE)
 
     async def renew(self) -> None:
-        """Send the end of the leases to the process while a job runs, more often when little time
-        is left."""
+        """Keep sending the watchdog the time at which the leases end while a job runs, more often
+        when little time is left."""
         while True:
             if not self._ends:
                 self._has_work = trio.Event()

@@ -18,10 +18,11 @@ from contextlib import suppress
 from typing import Final
 
 ORDER: Final = struct.Struct("=qd")
-"""A process group and its deadline in seconds of `now`; `IDLE` removes it. `LEASE` stands for all
-groups."""
+"""The worker sends a process group and its deadline, in seconds of `now`. The deadline `IDLE` stops
+watching the group. The group `LEASE` sets a deadline for all groups."""
 VERDICT: Final = struct.Struct("=q?")
-"""A killed process group, and why: True for its lease, False for its timeout."""
+"""The watchdog reports a killed process group, with True if the lease ended and False if the job
+timed out."""
 LEASE: Final = 0
 IDLE: Final = 0.0
 STEP_SECONDS: Final = 0.05

@@ -65,7 +65,8 @@ TEAR_DOWN_SECONDS: Final = 1.0
 TURN_SECONDS: Final = 0.002
 """Jobs that never wait run for this long in a row. Then the other tasks of the event loop run."""
 LINGER_SECONDS: Final = 0.01
-"""A log entry costs the members as much as dozens of jobs, so successes wait for each other."""
+"""The report of a success may wait this long to share a log entry with other reports, because an
+entry costs the members as much as dozens of jobs."""
 POSTPONE_MS: Final = 1_000
 POSTPONE_MS_MAX: Final = 30_000
 POSTPONEMENTS_MAX: Final = 24 * 3600 * 1000 // POSTPONE_MS_MAX
@@ -200,7 +201,7 @@ class Worker:
 
     @property
     def running(self) -> list[JobGrant]:
-        """The jobs that occupy a slot now."""
+        """Return the jobs that occupy a slot now."""
         jobs = self._jobs.values()
         return [job.grant for job in jobs if job.began is not None or not job.grant.is_prefetched]
 
@@ -278,7 +279,8 @@ class Worker:
         self._on_backlog_grown()
 
     async def _leave_jobs(self, grant: JobGrant) -> bool:
-        """Take no more jobs once another process takes them. Return whether one does."""
+        """Stop taking jobs if another worker can run this job, and return whether this worker has
+        stopped. This is for the parent process of a reloader, whose code gets out of date."""
         if not self._is_replaced and await is_served_elsewhere(grant, self._gateway):
             self._is_replaced = True
             logger.info("this process only restarts the app when its code changes: it takes no more jobs")
@@ -310,7 +312,8 @@ class Worker:
             self._release_held()
 
     def _release_held(self) -> None:
-        """Return all held jobs to their queues, the newest first, so that they keep their order."""
+        """Return the prefetched jobs that have not started to their queues. The newest goes first,
+        so that they keep their order."""
         while self._backlog.held:
             grant = self._backlog.held.pop().grant
             self._forget(grant)

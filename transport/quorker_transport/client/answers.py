@@ -21,7 +21,8 @@ def grant_in(payload: Any) -> JobGrant:
 
 
 def error_of_read(failed: Failed | None, seconds: float) -> OperationError:
-    """Reads have no effect, so each failure is a `NotApplied`, unless the member rejected it."""
+    """Return the error for a read that failed or timed out. Reads have no effect, so the error is a
+    `NotApplied`, unless the member rejected the read."""
     if failed is None:
         return NotApplied(f"no member answered within {seconds} s")
     error = failed.to_error()

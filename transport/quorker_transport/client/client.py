@@ -101,10 +101,10 @@ class _OpenRequest:
 
 
 class Client:
-    """Implements `Connection` over the network. `open_client` makes it.
+    """Implements `Connection` over the network. Create a client with `open_client`.
 
-    With `follows_leader` it moves to the leader, which saves each command two messages. It does not
-    move while it listens, because it could miss a broadcast.
+    If `follows_leader` is set, the client reconnects to the leader, which saves two messages per
+    command. It stays with its member while it listens for broadcasts, because it could miss one.
     """
 
     follows_leader = False
@@ -270,8 +270,11 @@ class Client:
     # ------------------------------------------------------------------ broadcasts
 
     async def broadcast(self, topic: str, data: bytes) -> None:
-        """Send `data` to the clients that listen to `topic` now. It is not stored: a client that
-        changes its member meanwhile may miss it, and if this one does, it may arrive twice."""
+        """Send `data` to the clients that currently listen to `topic`.
+
+        The message is not stored. A listener that reconnects meanwhile may miss it, and it may
+        arrive twice if the sender reconnects.
+        """
         if len(data) > BROADCAST_BYTES_MAX or len(topic) > requests.TEXT_MAX:
             raise InvalidInput(
                 f"a broadcast has {len(data)} bytes and a topic of {len(topic)} characters, at most "
@@ -281,8 +284,8 @@ class Client:
         await self._read(lambda number: Broadcast(number, topic, data, share_ms), self.default_timeout)
 
     async def listen(self, listener: OnBroadcast, prefixes: Sequence[str]) -> None:
-        """From now on `listener` gets the broadcasts whose topic starts with one of `prefixes`, and
-        no others. Waits for the member only if there are new ones."""
+        """Pass `listener` the broadcasts whose topic starts with one of `prefixes`, which replace
+        its earlier prefixes. The call waits for the member only if a prefix is new."""
         before = self._listening.pop(listener, ())
         if prefixes:
             self._listening[listener] = tuple(prefixes)
@@ -402,7 +405,8 @@ class Client:
                 self._flush()
 
     def send_deferrable(self) -> None:
-        """Send the commands so far. The leader may keep them for a tick: see `SubmitLater`."""
+        """Send the queued commands, and allow the leader to delay them for a tick (see
+        `SubmitLater`)."""
         self._flush(SubmitLater)
 
     def _flush(self, kind: type[Submit] = Submit) -> None:
@@ -540,7 +544,8 @@ class Client:
             self._rearmed.set()
 
     def _on_notice(self, notice: Notice) -> list[JobGrant]:
-        """Return the granted job, so that the worker gets all grants of one wake together."""
+        """Handle a notice from the store. A granted job is returned instead, so that the caller can
+        pass all grants that arrived together to the worker at once."""
         if notice.session != self.session_id:
             return []
         payload: Any = unpack(notice.payload, finite=False)

@@ -171,8 +171,8 @@ class Enqueues:
 
 
 class Completions:
-    """Joins the reports of jobs that have succeeded. `on_answered` gets how many of them the store
-    has answered."""
+    """Joins the reports of succeeded jobs into one command. After each reply of the store,
+    `on_answered` is called with the number of reports that were answered."""
 
     def __init__(self, sender: Sender, on_answered: Callable[[int], None]) -> None:
         self._sender = sender

@@ -19,8 +19,8 @@ ReadStatus = Callable[[], Awaitable[Status | None]]
 
 
 async def follow_members(route: Route, read_status: ReadStatus, wants_leader: Callable[[], bool]) -> None:
-    """Learn the members' addresses until cancelled. Members may move one after the other, until
-    none is at an address that was given."""
+    """Keep the members' addresses up to date until cancelled, and reconnect to the leader if that
+    is wanted. Members may move one by one, until none has an address that the client was given."""
     checked_connection, since = 0, 0.0
     while True:
         await trio.sleep(POLL_SECONDS)

@@ -125,7 +125,8 @@ class Route:
             self._stream.close()
 
     async def move_to(self, member: str) -> None:
-        """Connect to this address instead, if it was given and answers. A unix socket is kept."""
+        """Reconnect to the address `member`, if it is one of the configured addresses and it
+        answers. A connection over a unix socket is never given up for this."""
         address = parse_endpoint(member)
         if len(self._given) < 2 or address not in self._given or isinstance(self._address, Path):
             return
@@ -180,9 +181,10 @@ class Route:
         )
 
     def learn(self, members: Iterable[str]) -> None:
-        """Try these addresses too. The given ones stay, as learned ones may be out of reach.
+        """Add the members' addresses to the list to dial. The configured addresses stay, because
+        the learned ones may be unreachable from here.
 
-        What only the member's own machine can reach counts only if it is this one.
+        A loopback address is added only if a configured address is on this machine too.
         """
         near = any(isinstance(each, Path) or each.is_loopback for each in self._given)
         found = [parse_endpoint(address) for address in members if address]
@@ -258,8 +260,8 @@ class Route:
             log.info("%s: %s", text, self._errors[text])
 
     def _hint(self, address: Endpoint | Path) -> str:
-        """Return the likely cause if a member closes the first connection at once. Later it has
-        probably stopped."""
+        """Return a hint about TLS for a connection that ended during the handshake, or "". There is
+        no hint once a connection has succeeded, because then the member has probably stopped."""
         if isinstance(address, Path) or self.connections:
             return ""
         return f": {WANTS_TLS if self._credentials.tls is None else WANTS_NO_TLS}"

@@ -1,4 +1,4 @@
-"""A session on trio: callers wait for the reply to their command, a worker receives its jobs.
+"""Runs a session on trio, so that callers can await replies and a worker receives its jobs.
 
 A member (`node.py`) feeds it replies of the local replica, a client (`client.py`) those of a
 socket.
@@ -66,8 +66,9 @@ def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
 def _wake_task(
     task: trio.lowlevel.Task, early: list[Outcome[Any]], value: Any, error: Exception | None
 ) -> None:
-    """Give a task its answer. It waits for this answer as long as `early` is its sleep data;
-    otherwise it does not wait yet or was cancelled, and the answer is put into `early`."""
+    """Wake a trio task with the answer to its command. If the task is not waiting yet or was
+    cancelled, append the answer to `early` instead. A waiting task has `early` as its sleep data.
+    """
     answer = Value(value) if error is None else Error(error)
     if task.custom_sleep_data is early:
         trio.lowlevel.reschedule(task, answer)
@@ -81,11 +82,12 @@ def _stop_waiting(_: object) -> trio.lowlevel.Abort:
 
 
 class SessionDriver:
-    """One session with at most one worker.
+    """Submits the commands of one session, and passes its jobs to at most one worker.
 
-    `wake` is called when `session` has commands to send. `out_of_reach` names the members that
-    cannot be reached, for the error of a command that found no leader. `level`: one that the
-    cluster has reached. Call `flush_coalesced` before taking a group of `session`.
+    `wake` is called when `session` has commands to send. `out_of_reach` names the unreachable
+    members, for the error of a command that found no leader. `level` returns a level that the
+    cluster is known to have reached. Call `flush_coalesced` before taking a group of commands from
+    `session`.
     """
 
     def __init__(
@@ -140,7 +142,8 @@ class SessionDriver:
     def start(
         self, command: Command, timeout: float | None, on_answer: OnAnswer, *, may_pump: bool = False
     ) -> None:
-        """Submit a caller's command without a task that waits. Pass its error through `explain`.
+        """Submit a command without waiting. `on_answer` gets the outcome, and should pass an error
+        through `explain`.
 
         With `may_pump`, an idle member handles the command before this returns. Raises
         `InvalidInput` for a command that is too large.
@@ -180,7 +183,8 @@ class SessionDriver:
         return answered.pop().unwrap()  # no frame may hold an error, which holds the frames
 
     async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
-        """Return the error of a command, with what only this side knows of its cause."""
+        """Return the error of a command with a hint added: which members are unreachable, or that
+        the cluster's level is too low for the command."""
         if type(error) is NotApplied:  # subclasses name their reason
             return explained(error, await self._out_of_reach())
         if isinstance(error, Rejected) and needs_higher_level(command, error):
@@ -198,7 +202,8 @@ class SessionDriver:
         return self.session.submit(command, now, now + timeout_ms, resolve)
 
     def before_next(self, send: Callable[[], None]) -> None:
-        """See `coalescing.Sender`."""
+        """Call `send` before the next command is submitted, at the latest in the loop's next
+        turn."""
         self.wake()
         self.coalescing.append(send)
 
@@ -208,12 +213,13 @@ class SessionDriver:
             send()
 
     def knows(self, kind: type[Command]) -> bool:
-        """See `coalescing.Sender`."""
+        """Return whether the cluster is known to be at a level that has this kind of command."""
         return self._level() >= kind.LEVEL
 
     @property
     def lease_seconds(self) -> float:
-        """See `Connection`."""
+        """Return for how many more seconds the session is certain to live, by this process's
+        clock."""
         return (self.session.lease_deadline_ms - monotonic_ms()) / 1000
 
     # ------------------------------------------------------------------ fed by the owner
@@ -278,7 +284,7 @@ class SessionDriver:
 
 @contextmanager
 def lend_slot(worker: JobReceiver | None, queue: str) -> Generator[None]:
-    """See `Connection`."""
+    """Let the worker, if there is one, take one more job from `queue` during the block."""
     is_lent = worker is not None and worker.lend(queue)
     try:
         yield
@@ -294,7 +300,8 @@ class WorkerSession(Sender, Protocol):
 
 
 class JobReceiver:
-    """A `WorkerHandle`: runs `quorker_core.worker.Worker` on trio."""
+    """Receives a worker's jobs and reports their outcomes. It implements `WorkerHandle` by running
+    `quorker_core.worker.Worker` on trio."""
 
     def __init__(
         self,
@@ -343,12 +350,13 @@ class JobReceiver:
         self._driver.submit_nowait(command, self._on_subscribed)
 
     def change(self, queues: tuple[str, ...], slots: int, division: SlotAllocation = STRICT_ORDER) -> None:
-        """Take jobs from these queues instead. Jobs that it has are kept."""
+        """Replace the worker's queues and slots. The worker keeps the jobs that it already has."""
         self._queues, self._slots, self._division = queues, slots, division
         self._request_slots()
 
     def lend(self, queue: str) -> bool:
-        """Take one more job from this queue. False if too many slots are lent."""
+        """Request an extra slot for `queue`, because a running job waits for another job. Return
+        False if the worker has stopped or already has `LENT_MAX` extra slots."""
         if self._worker.stopped or self._lent.total() >= LENT_MAX:
             return False
         log.info("a job waits for another one: this worker takes one more job from queue %s", queue)

@@ -1,1 +1,1 @@
-"""A member's data directory on a real disk: files, lock, snapshot transfers, recordings."""
+"""Manages a member's data directory: its files, lock, snapshot transfers and recordings."""

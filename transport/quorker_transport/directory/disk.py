@@ -1,6 +1,6 @@
-"""Real files for `quorker_core.disk.storage`, in a directory locked by one process.
+"""Provides real files for `quorker_core.disk.storage`, in a directory locked by one process.
 
-Twin: `quorker_sim.disks.crash_states`.
+The simulator's counterpart is `quorker_sim.disks.crash_states`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ _open_here: weakref.WeakSet[RealFileSystem] = weakref.WeakSet()
 
 
 class DirectoryInUse(ConfigurationError):
-    """Another process, `holder`, holds the directory. `terms`: see `lock_directory`."""
+    """Another process, `holder`, has locked the directory. `terms` is the line of settings that the
+    holder wrote to the lock file."""
 
     def __init__(self, root: str, holder: str, terms: str) -> None:
         super().__init__(f"data directory {root} is in use by {holder}")
@@ -110,7 +111,7 @@ class Disk(LogStorage):
         return disk
 
     def bootstrap(self, meta: SnapshotMeta, chunks: Iterable[bytes] = ()) -> None:
-        """See `LogStorage`."""
+        """Write the first snapshot of a new directory. Errors name the directory's full path."""
         with errors_naming(self._files.root):
             super().bootstrap(meta, chunks)
 
@@ -120,7 +121,7 @@ class Disk(LogStorage):
         return bool(self._files.removed)
 
     def close(self) -> None:
-        """Seal, close all files and release the lock. After a failure, do not seal."""
+        """Seal the log unless the disk has failed, then close all files and release the lock."""
         try:
             super().close()
         finally:
@@ -128,7 +129,7 @@ class Disk(LogStorage):
 
 
 class RealFileSystem:
-    """The `FileSystem` of a real directory, locked while this is open."""
+    """Implements `FileSystem` on a real directory, which stays locked until `shutdown`."""
 
     def __init__(self, root: str, lock: int, former: bytes = b"") -> None:
         """Use a locked directory. `former` has the previous contents of the lock file."""
@@ -199,8 +200,12 @@ class RealFileSystem:
             raise _translated(error) from error
 
     def allocate(self, handle: int, size: int) -> None:
-        """Reserve first, so that a full disk raises before anything is written. Then write and sync
-        zeros in chunks, because an fsync of the log waits for the chunk that is under way."""
+        """Fill a file with `size` zero bytes.
+
+        The space is reserved first, so that a full disk raises before anything is written. The
+        zeros are synced in chunks, because an fsync of the log waits for the chunk that is being
+        written.
+        """
         self._preallocate(handle, size)
         self._write_zeros(handle, size)
 
@@ -308,7 +313,8 @@ class RealFileSystem:
 def lock_directory(root: str, terms: str = "") -> RealFileSystem:
     """Create the directory if needed, and lock it against other processes.
 
-    `terms`: one line that they can read. Raises DirectoryInUse, ConfigurationError, StorageFailed.
+    `terms` is one line of text for the lock file, where other processes can read it. Raises
+    `DirectoryInUse`, `ConfigurationError` or `StorageFailed`.
     """
     try:
         root = str(Path(root).absolute())  # not `resolve`: ".." may follow a link
@@ -358,7 +364,8 @@ def _read_lock(lock: int) -> tuple[str, str]:
 
 
 def _make_directory(root: str) -> None:
-    """Create it and missing parents, with names that survive a power cut."""
+    """Create the directory and its missing parents, and sync them so that they survive a power
+    cut."""
     if not os.path.isdir(root):
         _make_durably(root, DIRECTORY_MODE)
     try:  # always: an earlier start may have been killed before the sync
@@ -382,7 +389,11 @@ def _make_durably(path: str, mode: int) -> None:
 
 
 def _require_private(root: str) -> str:
-    """Raise ConfigurationError if others can write to it; return a note if they can read."""
+    """Check the directory's permissions, and return a warning for the log or "".
+
+    Raises `ConfigurationError` if another user owns the directory or can write to it. Group access
+    of the kind that Kubernetes sets up is removed instead.
+    """
     found = os.stat(root)
     mode = stat.S_IMODE(found.st_mode)
     if found.st_uid != os.geteuid():

@@ -60,8 +60,8 @@ def advising(root: str) -> Generator[None]:
 
 
 def explained(root: str, error: StorageError | OSError, needed_bytes: int = 0) -> QuorkerError:
-    """Return configurationError if the operator can correct it, StorageFailed if the device
-    fails."""
+    """Return a `ConfigurationError` if the operator can fix the cause, or `StorageFailed` if the
+    device has failed."""
     cause = _cause(error)
     if cause is None or cause.errno is None or cause.errno in _DEVICE_FAILED:
         return StorageFailed(f"data directory {root}: {error}")
@@ -74,7 +74,7 @@ def explained(root: str, error: StorageError | OSError, needed_bytes: int = 0) -
 
 
 def _cause(error: BaseException | None) -> OSError | None:
-    """Return the error of the system below those of the disk layer."""
+    """Return the first `OSError` in the chain of causes, or None."""
     while error is not None and not isinstance(error, OSError):
         error = error.__cause__
     return error

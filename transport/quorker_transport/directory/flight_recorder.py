@@ -43,7 +43,8 @@ def store_bytes(store: JobStore) -> bytes:
 
 
 class Recorder:
-    """One file of at most `bytes_max`. Its size, a write error or `close` end the recording."""
+    """Writes a recording to one file. The recording ends at `bytes_max`, at a write error or with
+    `close`."""
 
     def __init__(self, path: Path, bytes_max: int) -> None:
         """Create a new file, numbered if others exist. Raises `ConfigurationError`."""
@@ -146,7 +147,8 @@ class RecordedReplica(Replica):
         self.remember(InputKind.SNAPSHOT_LOADED, to_primitive(meta), *loaded)
 
     def drain(self) -> list[ReplicaEffect]:
-        """Flushes the file if there are effects, because the driver acts on them next."""
+        """Return and record the replica's effects. If there are any, flush the recording, because
+        the driver performs them next."""
         self.draining = True
         effects = super().drain()
         self.draining = False

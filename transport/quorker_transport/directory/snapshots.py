@@ -38,7 +38,8 @@ def _write_and_clear(chunks: list[bytes], writer: SnapshotWriter) -> None:
 
 
 class SnapshotMover:
-    """All snapshots of one node. `start` runs a coroutine function in the node's nursery."""
+    """Saves, loads, sends and receives the snapshots of one member. `start` runs a coroutine
+    function in the node's nursery."""
 
     def __init__(
         self,
@@ -52,8 +53,8 @@ class SnapshotMover:
         *,
         follows_size: bool = False,
     ) -> None:
-        """`on_saved` is called with each snapshot, its bytes and the milliseconds that it took. For
-        `follows_size`, see `space_out`."""
+        """Set up the sender and the receiver. `on_saved` is called with each saved snapshot, its
+        size in bytes and the milliseconds that it took. `follows_size` enables `space_out`."""
         self.save_seconds = Histogram(SLOW)
         self.disk_thread = DiskThread()
         self.receiver = SnapshotReceiver(replica, disk, self.disk_thread, channel, start, wake)
@@ -69,8 +70,8 @@ class SnapshotMover:
         self.space_out()
 
     def space_out(self) -> None:
-        """Let as much log pass as the last snapshot has bytes, so that snapshots at most double
-        what is written. Allow less log if the disk is short of space."""
+        """Delay the next snapshot until the log has grown by the size of the last snapshot, so that
+        snapshots at most double the bytes written. The delay is shorter if disk space is low."""
         if self._follows_size and self._disk.snapshots:
             size, self._spaced_ms = self._disk.snapshots[-1].size, monotonic_ms()
             self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))

@@ -58,7 +58,7 @@ MAINTENANCE_COUNTS: Final = ("jobs", "orphans", "leases", "locks", "collections"
 
 @runtime_checkable
 class WakesOnApply(Protocol):
-    """Such a connection reports changes of its replica. Other connections are polled."""
+    """A connection with this method can wait for changes of the store. Others are polled."""
 
     async def wait_applied(self, index: int) -> None:
         """Wait until everything up to `index` is applied."""
@@ -97,7 +97,7 @@ class StorageConnection:
         await self._submit(SetJobParameter(job_id, name, value))
 
     async def get_job_parameter(self, job_id: str, name: str) -> str | None:
-        """Return a parameter's value, or none if the job, the name or the value is missing."""
+        """Return a parameter's value, or None if the job, the name or the value is missing."""
         value: str | None = await self._read("job_parameter", job_id=job_id, name=name)
         return value
 
@@ -249,11 +249,11 @@ class StorageConnection:
     # ------------------------------------------------------------------ hashes
 
     async def set_range_in_hash(self, key: str, fields: Mapping[str, str | None]) -> None:
-        """Merge fields, outside of transactions. Keeps the expiry."""
+        """Set these fields of a hash at once, without a transaction. The hash keeps its expiry."""
         await self._submit(SetRangeInHash(key, pairs("fields", fields)))
 
     async def get_all_entries_from_hash(self, key: str) -> dict[str, str | None] | None:
-        """Return all fields of a hash, or none if the key is missing."""
+        """Return all fields of a hash, or None if the key is missing."""
         entries = await self._read("hash_entries", key=key)
         return None if entries is None else dict(entries)
 

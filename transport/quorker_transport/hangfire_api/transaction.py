@@ -75,11 +75,12 @@ class FetchedJob:
         return bool(await self._connection.submit(RenewFetched(self.token)))
 
     def settled(self) -> None:
-        """A transaction has acknowledged the job: do not requeue it."""
+        """Record that a transaction has acknowledged the job, so that it is not requeued."""
         self._settled = True
 
     async def dispose(self) -> None:
-        """Requeue the job unless it is settled. Ignores errors: the lease expires."""
+        """Requeue the job unless it was already acknowledged or requeued. Errors are ignored,
+        because the lease expires anyway."""
         with trio.CancelScope(shield=True):
             try:
                 await self.requeue()

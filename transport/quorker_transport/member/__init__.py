@@ -1,1 +1,1 @@
-"""One running member: configuration, start and stop, drive loop, requests of its clients."""
+"""Runs one member: configures, starts and stops it, does its I/O and serves its clients."""

@@ -46,7 +46,8 @@ Write: TypeAlias = Callable[[bytes], object]
 
 @contextmanager
 def new_file(path: Path) -> Generator[Write]:
-    """Write a file that gets its name when it is durable, at the end. An error leaves none.
+    """Yield a function that writes to a temporary file. At the end of the block, the file is synced
+    and renamed to `path`. After an error, it is deleted.
 
     If `path` is a symbolic link, the link stays and its target is replaced.
     """

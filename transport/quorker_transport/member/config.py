@@ -42,7 +42,8 @@ TIMINGS: Final[Mapping[Profile, Timing]] = MappingProxyType(
 
 
 ELECTION_MS_MIN: Final = 400
-"""A shorter pause is usual for a member that saves a snapshot or runs on a busy machine."""
+"""The election timeout cannot be lower, because a member often pauses for nearly this long when it
+saves a snapshot or runs on a busy machine."""
 ELECTIONS_PER_SESSION: Final = 5
 """A session must outlast this many election timeouts, so that a new leader renews the sessions of
 workers before they have to stop their jobs."""

@@ -107,7 +107,8 @@ class Links(Protocol):
     def send_now(self, to: NodeId, record: PeerMessage) -> bool: ...
 
     def flush(self) -> None:
-        """Send all messages since the last flush, except for answers that say nothing new."""
+        """Send all messages since the last flush, except append responses that repeat the last
+        one."""
         ...
 
     def flush_late(self) -> None:
@@ -155,7 +156,8 @@ class Client(Protocol):
 
 
 class Owner(Protocol):
-    """The node: submits for callers in this process, and informs operators."""
+    """Describes what the driver needs from its `Node`, which submits the commands of this process
+    and logs events for operators."""
 
     def flush(self) -> None:
         """Pass the callers' commands to the member."""
@@ -255,7 +257,7 @@ class Driver:
         return [node for node in self.replica.raft.configuration.members() if self.links.is_up(node)]
 
     async def wait(self, wait: Wait) -> None:
-        """Return when `wait` is over."""
+        """Wait until the condition that `wait` describes is met, such as an applied log index."""
         event = trio.Event()
         wait.done = event.set
         if not self.member.waits.begin(wait):
@@ -344,10 +346,10 @@ class Driver:
             trio.lowlevel.reschedule(task)
 
     def pump_now(self, *, has_entries: bool = False) -> None:
-        """Pump in the task that has received a member's message, which saves a round of the event
-        loop.
+        """Perform pending effects in the calling task, which saves a round of the event loop.
 
-        `has_entries`: it was an append. If nobody here waits for what is committed, see `pump`.
+        `has_entries` says that the task has just received log entries. Applying them may then be
+        deferred, if no local caller waits for a commit (see `pump`).
         """
         if self._is_reading:
             return
@@ -470,9 +472,11 @@ class Driver:
     def pump(self, *, may_defer: bool = False) -> bool:
         """Perform effects until there are none, or until other tasks should run.
 
-        True if callers in this process were answered: their next commands may carry the commit
-        index. `may_defer`: nobody here waits for what is committed, so stop after a write. A few
-        entries are applied together in half the time, at the next tick at the latest.
+        Return True if callers in this process were answered, because their next commands may carry
+        the commit index to the followers.
+
+        Pass `may_defer` if no local caller waits for a commit. The pump then stops after a write,
+        and the entries are applied by the next tick. Applying several together takes half the time.
         """
         if not may_defer:  # else the leader has just sent a message
             self.replica.tick(monotonic_ms(), wall_ms())

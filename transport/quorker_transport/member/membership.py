@@ -49,8 +49,11 @@ def check_change(asked: MemberChange) -> None:
 
 
 class Membership:
-    """The members of a node's cluster. `bound`: its listening address, None if that is a unix
-    socket. `leave`: call if removed."""
+    """Tracks and changes the members of a node's cluster.
+
+    `bound` is the address on which the node listens, or None for a unix socket. `leave` is called
+    with the reason if the node is removed from the cluster.
+    """
 
     def __init__(
         self,
@@ -89,7 +92,8 @@ class Membership:
         return self._raft.configuration.members()
 
     def _change_after(self) -> int:
-        """See `Roster.as_of`. A single voter ignores members of other clusters with its name."""
+        """Return the log index of the current configuration, for `Roster.as_of`. A single voter
+        returns the maximum, so that it ignores members of another cluster with the same name."""
         alone = self._raft.configuration.voters.incoming == (self._own,)
         return INT_MAX if alone else self._raft.config_index
 
@@ -99,7 +103,7 @@ class Membership:
         return self.address_of(self._own), self._raft.config_index if self._own in self.members else 0
 
     def address_of(self, node: NodeId) -> str:
-        """Return the "host:port" of this node, "" if unknown."""
+        """Return the "host:port" of the member `node`, or "" if it is unknown."""
         if node != self._own:
             return self._book.where(node, self._raft.config_index)
         bound = self.bound
@@ -107,7 +111,8 @@ class Membership:
         return self._book.declared_address(node) or (str(bound) if is_known else "")
 
     def refresh(self) -> None:
-        """Follow the current configuration and table of addresses."""
+        """Update the connections to match the current members and their addresses. Stop this node
+        if it was removed."""
         table = table_in(self._driver.replica.store)
         self._book.settle(table)
         former, self._removed = self._removed, table.removed.difference(self.members)
@@ -220,7 +225,7 @@ class Membership:
             raise NotApplied(f"node {node} did not take over in time: nothing was changed, try again")
 
     async def _wait_leader(self, node: NodeId = NOBODY) -> None:
-        """Wait until this member leads; by default, until any does."""
+        """Wait until `node` is the leader, or by default until there is any leader."""
         while self._raft.leader == NOBODY or node not in (NOBODY, self._raft.leader):
             await self._driver.changed.wait()
 

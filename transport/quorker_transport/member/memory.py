@@ -47,7 +47,7 @@ _codec: Any = msgpack
 
 
 class MemoryStore:
-    """One job store and its clock, shared by any number of connections. All times in ms."""
+    """Holds a job store and its manual clock for any number of connections. Times are in ms."""
 
     def __init__(self, limits: Limits | None = None, wt: int = FIRST_WT) -> None:
         self.store = JobStore(limits, level=NEWEST)
@@ -117,7 +117,8 @@ class MemoryStore:
             self.maintain()
 
     def skip(self, ms: int) -> None:
-        """Let time pass in which only sessions are due. Each is renewed once."""
+        """Advance the clock in one step, and renew each connected session once. Use this only if no
+        other work becomes due within `ms`."""
         self.lt += ms
         self.wt += ms
         for session_id, connection in self._connections.items():
@@ -180,16 +181,18 @@ class MemoryConnection:
         return self._session_id
 
     async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
-        """See `Connection`. Replies come at once, so the timeout is ignored."""
+        """Apply a command and return its value. `timeout` is ignored, because replies come at
+        once."""
         await self.wait_healed()
         return self.submit_now(command)
 
     def submit_now(self, command: Command) -> Any:
-        """Like `submit`, for code without a trio loop."""
+        """Apply a command and return its value, without needing a trio loop."""
         return _value(self._apply(command))
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
-        """Apply now, or after a cut, and pass the outcome to `resolve`."""
+        """Apply a command and pass the outcome to `resolve`. After `cut`, that happens at
+        `heal`."""
         if self._healed is not None:
             self._held_back.append((command, resolve))
             return
@@ -208,13 +211,13 @@ class MemoryConnection:
 
     @property
     def lease_seconds(self) -> float:
-        """See `Connection`; by the store's clock."""
+        """Return for how many more seconds the session is certain to live, by the store's clock."""
         return (self._renewed_lt + self._ttl_ms * LEASE_SHARE - self._memory.lt) / 1000
 
     async def query(
         self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
     ) -> QueryResult:
-        """See `Connection`. Values pass through msgpack, as on a cluster."""
+        """Run a query. Its value passes through msgpack, as it does on a cluster."""
         await self.wait_healed()
         return QueryResult(self.query_now(name, args), self._memory.store.applied_index, 0)
 
@@ -238,7 +241,8 @@ class MemoryConnection:
         await self._memory.wait_applied(index)
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:
-        """See `Connection`. `timeout` is in seconds of trio's clock, not of the store's."""
+        """Wait until the job is finished or unknown. Raises `trio.TooSlowError` after `timeout`
+        seconds of trio's clock, not of the store's clock."""
         with trio.fail_after(timeout):
             while not self._memory.has_ended(job_id):
                 await self.wait_applied(self._memory.store.applied_index + 1)
@@ -255,7 +259,8 @@ class MemoryConnection:
         division: SlotAllocation = STRICT_ORDER,
         tasks: Sequence[str] = (),
     ) -> AsyncGenerator[JobReceiver]:
-        """See `Connection`. After the block, the session still holds unfinished jobs."""
+        """Subscribe to queues during the block. Afterwards, the session still holds unfinished
+        jobs."""
         if self._receiver is not None:
             raise ConfigurationError("this connection already works on queues: connect another one")
         self._receiver = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks))
@@ -319,7 +324,8 @@ class MemoryConnection:
 
     @property
     def renewal_lt(self) -> int:
-        """Return when to renew the session; during a cut never."""
+        """Return the log time of the session's next renewal. While the connection is cut, that time
+        always lies in the future."""
         since = self._renewed_lt if self._healed is None else self._memory.lt
         return since + self._ttl_ms // 3
 
@@ -350,7 +356,7 @@ class MemoryConnection:
         return self._memory.apply(self._session_id, seq, seq, command)
 
     def next_seq(self) -> int:
-        """Return the number of a command, which also renews the session."""
+        """Return the sequence number for the next command, and count the session as renewed."""
         self._seq += 1
         self._renewed_lt = self._memory.lt
         return self._seq

@@ -241,7 +241,8 @@ class Node:
         return merge_findings(found)
 
     def _store_findings(self) -> list[Finding]:
-        """Check the store. A bug in a check must not end this leader, and then each successor."""
+        """Return the problems found in the job store. An exception is only logged, because a bug in
+        a check would otherwise stop this leader and then each successor."""
         try:
             return list(store_findings(self.replica.store, wall_ms()))
         except Exception:
@@ -334,7 +335,7 @@ class Node:
             self._status_log.on_findings(self.findings(of_jobs=self.is_leader), now_ms)
 
     def deliver(self, message: ClientMessage) -> None:
-        """See `Client`."""
+        """Pass a reply, notice, refusal or change of leader to the session of this process."""
         session = self.own.session
         match message:
             case Replies():

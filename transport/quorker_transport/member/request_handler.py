@@ -150,7 +150,8 @@ class RequestHandler:
 
 
 class ConnectedClient:
-    """The client of one connection."""
+    """Serves the requests of one client connection, and sends the client its replies and
+    notices."""
 
     def __init__(self, node: Node, link: ClientLink, start: Start, broadcasts: Broadcasts) -> None:
         self._node = node
@@ -307,7 +308,7 @@ class ConnectedClient:
     # ------------------------------------------------------------------ answers
 
     def deliver(self, message: ClientMessage) -> None:
-        """See `Client`."""
+        """Send a reply, notice, refusal or change of leader to the client."""
         match message:
             case Replies():
                 index = self._node.replica.store_index

@@ -37,7 +37,8 @@ OnMember = Callable[[str], None]
 
 
 class SharedMember:
-    """This process's share in a member. `connection` stays the same while it is open."""
+    """Gives this process access to a member that runs here or in another process on the same data
+    directory. `connection` stays valid when another process takes the member over."""
 
     def __init__(self, connection: Connection, address: str) -> None:
         self.connection = connection
@@ -108,7 +109,8 @@ async def _wait_for_member(client: Client) -> None:
 async def _client_of(
     config: NodeConfig, standby: StandbyMember, taken: DirectoryInUse
 ) -> AsyncGenerator[Client]:
-    """Enters once a member accepts us, possibly one in this process."""
+    """Yield a client of the directory's member, once it is connected. The member may by then run in
+    this process."""
     opening = open_client(
         [f"{UNIX_PREFIX}{config.data_dir.absolute()}"],
         cluster=config.cluster,
@@ -129,7 +131,8 @@ async def _client_of(
 
 
 def _require_same_terms(config: NodeConfig, standby: StandbyMember, taken: DirectoryInUse) -> None:
-    """Call it once the owner answers: until then, the lock file may describe the previous one."""
+    """Raise `ConfigurationError` unless the directory's owner shares it and has the same settings.
+    Call this once the owner answers: until then, the lock file may describe the previous owner."""
     if standby.address:
         return
     holder, terms = read_lock(taken.root)
@@ -138,7 +141,8 @@ def _require_same_terms(config: NodeConfig, standby: StandbyMember, taken: Direc
 
 
 class StandbyMember:
-    """Becomes the member when the current one stops. `failure`: why it could not."""
+    """Takes over the member when the process that runs it stops. If that fails, `failure` holds the
+    error."""
 
     def __init__(self, config: NodeConfig) -> None:
         self.address = ""

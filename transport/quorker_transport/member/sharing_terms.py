@@ -1,6 +1,7 @@
-"""The settings that processes on one data directory must share, as a line in its lock file.
+"""Encodes and compares the settings of the processes that share a data directory.
 
-They must be equal, because any of the processes may become the member later.
+The settings are a line in the lock file. They must be equal, because any of the processes may
+become the member later.
 """
 
 from __future__ import annotations

@@ -77,7 +77,8 @@ INFLIGHT_BYTES: Final = 2 << 20  # for a follower that catches up, so much is en
 SHUTDOWN_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
 Found: TypeAlias = list[tuple[DurableState, JobStore]]
-"""One item, which is taken out: no variable may keep the log and the store of the start alive."""
+"""Holds the recovered log and store as its only item. The reader pops the item, so that no variable
+keeps them in memory after the start."""
 
 
 @asynccontextmanager
@@ -120,7 +121,8 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
 async def _observed_disk(
     config: NodeConfig, book: AddressBook
 ) -> AsyncGenerator[tuple[Disk, Found, Callable[[Node], object]]]:
-    """Yield the disk and what was found there. `config.observe` is open while its lock is held."""
+    """Lock and read the data directory. Yield the disk, the recovered log and store, and the
+    callback of `config.observe`, which stays open while the lock is held."""
     files = lock_directory(os.fspath(config.data_dir), write_terms(config))
     disk: Disk | None = None
     try:
@@ -257,7 +259,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
 
 
 class _Prepared:
-    """The parts of a node before it runs, and what stops it."""
+    """Builds and connects the components of a node, and stops them when one fails."""
 
     def __init__(
         self,
@@ -338,7 +340,7 @@ class _Prepared:
         self.nursery.start_soon(work)
 
     def fail(self, error: BaseException) -> None:
-        """Stop the parts, then the block of `open_node`. Only the first error counts."""
+        """Stop the node, and make `open_node` raise `error`. Only the first error is kept."""
         if self.failure is None:
             if self.has_started:  # else `open_node` raises it at once
                 log.error("node %s must stop: %s", self.config.node_id, error)
@@ -380,13 +382,15 @@ class _Prepared:
         self._set_party(replace(self.party, rejoins=False))
 
     def on_level_needed(self, level: int) -> None:
-        """Disconnect members that do not support it: they could not read the log."""
+        """Advertise that the log needs `level`, and disconnect members that cannot read such a
+        log."""
         self._set_party(replace(self.party, state_machine=level))
         self.links.disconnect_unsupported()
         self.listener.disconnect_unsupported()
 
     def on_state_replaced(self) -> None:
-        """A member that began without data adopts the epoch and restore mark of its cluster."""
+        """Handle a loaded snapshot. The member adopts the snapshot's epoch and restore mark, which
+        it lacks if it began without data."""
         self._set_party(_with_restore_of(self.node.replica.store, self.party))
         self.links.disconnect_unsupported()
         self.listener.disconnect_unsupported()
@@ -400,7 +404,7 @@ class _Prepared:
 
 @asynccontextmanager
 async def _running(prepared: _Prepared) -> AsyncGenerator[Node]:
-    """Run the parts. An error of the node replaces an error of the block."""
+    """Run the node during the block. If both fail, the node's error is raised."""
     node, failed = prepared.node, None
     async with trio.open_nursery() as block:
         try:
@@ -439,8 +443,8 @@ async def _run_parts(
 
 
 def _sole(error: BaseException) -> BaseException:
-    """Return the error inside trio's groups, if there is only one. All users of a failed disk
-    fail."""
+    """Unwrap an exception group that has only one error, or that begins with `StorageFailed`. A
+    failed disk raises that error in every task that uses the disk."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown

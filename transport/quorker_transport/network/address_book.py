@@ -1,4 +1,4 @@
-"""Keeps the addresses of the other members, kept in the file PEERS for the next start.
+"""Tracks the addresses of the members, and saves them in the file PEERS for the next start.
 
 Addresses in the replicated state win. Before the first change of the members there are none: then
 the configured ones count, of this start or an earlier one. A member whose log is ahead of this

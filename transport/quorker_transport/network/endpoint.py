@@ -58,7 +58,8 @@ class Endpoint:
 
 
 def parse_endpoint(text: str, *, what: str = "address", listening: bool = False) -> Endpoint:
-    """Parse without resolving. `what` names the value in the `InvalidInput`."""
+    """Parse "host:port" without resolving the name. Raises `InvalidInput`, in which `what` names
+    the value."""
     host, colon, port = text.rpartition(":")
     if not colon:
         raise InvalidInput(f"{what} {text!r} has no port: {_FORM}")
@@ -82,8 +83,7 @@ def parse_address(text: str, *, what: str = "address", listening: bool = False) 
 
 
 def unix_beside(text: str, directory: Path) -> str:
-    """Return an address as a file in `directory` names it: the path of a unix socket is relative to
-    it."""
+    """Return the address with a relative unix socket path resolved against `directory`."""
     if not text.startswith(UNIX_PREFIX):
         return text
     return f"{UNIX_PREFIX}{directory.absolute() / text[len(UNIX_PREFIX) :]}"

@@ -45,7 +45,7 @@ from quorker_transport.network.tls import (
 )
 
 INSTANCE: Final = token_bytes(INSTANCE_BYTES)
-"""Tells this process from one that runs on a copy of its directory."""
+"""This random id distinguishes this process from one that runs on a copy of its data directory."""
 _NO_TLS: Final = Refusal(Reason.TLS_REQUIRED, f"this cluster uses TLS: name {TLS_OPTIONS}")
 
 
@@ -67,9 +67,9 @@ class Distrusted(CutShort):
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """What this process shows and requires on each connection.
+    """Holds the secrets, TLS settings and limits that this process uses on each connection.
 
-    `cluster`: its name, for the error of a client of another cluster.
+    `cluster` is the cluster's name, which appears in the error for a client of another cluster.
     """
 
     secrets: Secrets = ()

@@ -77,7 +77,7 @@ class ConnectionHandler(Protocol):
 
 
 class ClientLink:
-    """The connection of one client, for the handler."""
+    """Lets the connection handler send records to one connected client."""
 
     def __init__(self, stream: FrameStream, address: str, limits: WireLimits) -> None:
         self.role = stream.established.role
@@ -90,7 +90,7 @@ class ClientLink:
         self._last_request = 0
 
     def check_number(self, record: ClientRequest) -> None:
-        """Request numbers must grow. Raises `ProtocolError`."""
+        """Raise `ProtocolError` unless the request's number is higher than the previous one."""
         if not isinstance(record, NUMBERED):
             return
         if record.request <= self._last_request:
@@ -142,7 +142,8 @@ class ConnectionCounts:
     peers: int = 0
     clients: int = 0
     turns: dict[str, trio.lowlevel.ParkingLot] = field(default_factory=dict[str, trio.lowlevel.ParkingLot])
-    """Connections that wait for others from their address. One address may be a whole fleet."""
+    """Holds the connections that wait for other handshakes from their address to finish. Many
+    machines may share one address."""
 
     async def enter(self, address: str) -> bool:
         """Count a new connection once its handshake may start. Return False if there are too
@@ -271,7 +272,8 @@ class Listener:
         private: bool = False,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Accept until cancelled. `private`: a unix socket, for clients only, without a secret."""
+        """Accept connections until cancelled. Set `private` for a unix socket, which admits only
+        clients and requires no secret."""
         async with trio.open_nursery() as nursery:
             patient = [PatientListener(each) for each in listeners]
             await nursery.start(trio.serve_listeners, partial(self._handle, private), patient)
@@ -296,7 +298,8 @@ class Listener:
             await trio.aclose_forcefully(stream)
 
     def _log_once(self, address: str, why: str) -> None:
-        """Log each reason once for an address: what is refused dials again and again."""
+        """Log why a connection ended. Repeats are logged at debug level, because a refused client
+        keeps reconnecting."""
         level = logging.DEBUG if (address, why) in self._logged else logging.INFO
         log.log(level, "connection from %s ended: %s", address, why)
         self._logged[address, why] = None

@@ -73,7 +73,7 @@ class PeerEvents(Protocol):
 
 
 class Backoff:
-    """Pauses between attempts: doubling, with jitter."""
+    """Computes the pauses between connection attempts, which double and have random jitter."""
 
     def __init__(self, random: Random, longest: float = PAUSE_MAX) -> None:
         self._random = random
@@ -90,7 +90,7 @@ class Backoff:
 
 
 class _Link:
-    """One member: its address, its connection, if any, and the messages for the next flush."""
+    """Holds another member's address, the connection to it, and the messages for the next flush."""
 
     def __init__(self, peer: NodeId, endpoint: Endpoint, backoff: Backoff) -> None:
         self.peer = peer
@@ -137,7 +137,8 @@ class _Link:
 
 
 class PeerLinks:
-    """The outgoing connections of a node. `run` it in a task; the other methods do not wait."""
+    """Keeps a node's connections to the other members. Call `run` in a task. Of the other methods,
+    only `wait_capacity` waits."""
 
     def __init__(
         self,
@@ -295,8 +296,9 @@ class PeerLinks:
         return await link.stream.wait_capacity()
 
     def flush_late(self) -> None:
-        """Like `flush`, with the answers that repeat the last one. The next answer usually replaces
-        them, and each would wake the leader (decision 13)."""
+        """Flush all messages, including append responses that repeat the previous response. `flush`
+        holds them back, because a newer response usually replaces them and each would wake the
+        leader (decision 13)."""
         for link in self._links.values():
             if link.late is not None:
                 link.messages.append(self._encoder.encode(link.late))
@@ -381,4 +383,5 @@ class PeerLinks:
 
 
 def _ignore(_: list[Frame]) -> None:
-    """Members answer on the connection that they dialled."""
+    """Discard frames that arrive on an outgoing connection. Members answer on their own
+    connection."""

@@ -48,7 +48,8 @@ def out_of_reach(status: Status) -> str:
 
 @contextmanager
 def naming_this_side(who: str) -> Generator[None]:
-    """Add the own cluster's name to an IdentityMismatch: the other side knows only its id."""
+    """Add `who`, the name of this side, to an `IdentityMismatch` from the block. The other side
+    knows only this cluster's id."""
     try:
         yield
     except IdentityMismatch as error:

@@ -101,8 +101,8 @@ def unix_socket_path(data_dir: Path) -> Generator[Path]:
 
 @contextmanager
 def own_socket_path(path: Path) -> Generator[Path]:
-    """Yield a path that the user chose, removed afterwards. Raises `ConfigurationError` for a taken
-    one."""
+    """Yield a socket path that the user chose, and remove the socket afterwards. Raises
+    `ConfigurationError` if the path is in use."""
     if path.is_socket():
         with socket.socket(socket.AF_UNIX) as probe, suppress(OSError):
             probe.connect(str(path))

@@ -114,7 +114,7 @@ class SocketPipe:
 
 
 class StreamPipe:
-    """Any other stream: the writer task sends all data."""
+    """Implements `Pipe` over a trio stream that is not a socket. The writer task sends all data."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream

@@ -37,10 +37,12 @@ class TlsPaths:
 
 
 class Tls:
-    """The ssl contexts for both sides, made anew when the files have changed."""
+    """Holds the ssl contexts for accepting and dialling, and rebuilds them when the files
+    change."""
 
     def __init__(self, paths: TlsPaths) -> None:
-        """Raise `ConfigurationError` naming the file that cannot be used."""
+        """Load the files. Raises `ConfigurationError` with the name of a file that cannot be
+        used."""
         paths = TlsPaths(paths.certificate.absolute(), paths.key.absolute(), paths.authority.absolute())
         files = (paths.certificate, paths.key, paths.authority)
         self._contexts = FromFiles("TLS certificate", files, partial(_make_contexts, paths))

@@ -125,7 +125,7 @@ class GuardedFileSystem:
             raise StorageFailed(f"the storage failed before ({self.broken}): this process must end")
 
     def fail(self, what: str, error: Exception) -> NoReturn:
-        """Refuse all later calls."""
+        """Raise StorageFailed because the operation `what` failed, and refuse all later calls."""
         self.broken = self.broken or f"{what}: {error}"
         raise StorageFailed(f"{what} failed: {error}") from error
 

@@ -46,7 +46,7 @@ class Identity:
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """Return the IDENT file. The incarnation is not in it."""
+    """Return the bytes of the IDENT file, which does not store the incarnation."""
     body = _BODY.pack(
         _MAGIC,
         FORMAT,

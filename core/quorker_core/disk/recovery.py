@@ -45,9 +45,10 @@ class BrokenLog(StorageError):
 
 
 class LogShape:
-    """Bounds, terms and snapshots of the log on disk, without its entries.
+    """Tracks the index range, terms and snapshots of the log on disk, without the entries.
 
-    Writing and recovery both use it, so they agree where the log ends. Oldest snapshot first.
+    Writing and recovery both use this class, so they agree where the log ends. `snapshots` has the
+    oldest snapshot first.
     """
 
     __slots__ = ("_run_starts", "_run_terms", "first_index", "last_index", "snapshots")
@@ -107,7 +108,8 @@ class LogShape:
             self._run_terms.pop()
 
     def note_snapshot(self, record: SnapshotRecord) -> None:
-        """Add a snapshot. An installed one replaces a log without its last entry."""
+        """Add a snapshot. A snapshot from the leader replaces the log, unless the log contains the
+        snapshot's last entry."""
         index = record.meta.index
         known = [old for old in self.snapshots if old.meta.index != index]
         self.snapshots = tuple(sorted([*known, record], key=_index_of))
@@ -134,7 +136,8 @@ LOG_BEGIN: Final = Position(0, 0)
 
 @dataclass(frozen=True, slots=True)
 class Torn:
-    """A torn tail: the bytes cut from segment `path` at `offset`, and why they are invalid."""
+    """Describes a write that a crash interrupted: the bytes that recovery cut from segment `path`
+    at `offset`, and why they are invalid."""
 
     path: str
     offset: int
@@ -144,11 +147,12 @@ class Torn:
 
 @dataclass(slots=True)
 class RecoveredLog:
-    """The trusted part of the log.
+    """Holds the part of the log that recovery trusts.
 
-    `end`: up to here the newest segment is proven durable; `last_batch` ends there. `tail`, if any,
-    is part of `shape`, `entries` and `hard_state`, but not of `shape_before_tail`. `dirty`: there
-    are bytes after `end`, so writing must continue in a new segment.
+    The newest segment is proven durable up to `end`, where batch `last_batch` ends. `tail` is a
+    valid batch after `end`, if there is one. The tail is included in `shape`, `entries` and
+    `hard_state`, but not in `shape_before_tail`. `dirty` is true if there are bytes after `end`, so
+    that writing must continue in a new segment.
     """
 
     shape: LogShape
@@ -285,7 +289,8 @@ def _replay_newest(
 
 
 def judge_end(data: bytes, seed: int, segment: int, scan: Scan, slot: Slot, path: str) -> Torn | None:
-    """Apply rules 1 to 3 to the newest segment: None if it ends cleanly. Raises CorruptionError."""
+    """Return the torn write at the end of the newest segment, or None if the segment ends cleanly.
+    Raises CorruptionError for damage. The module's docstring has the three rules."""
     last, bad = scan.last_batch, scan.bad_offset
     if last is None:
         raise CorruptionError(
@@ -325,7 +330,8 @@ def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> Position:
 
 
 def _check_hard_state(log: RecoveredLog, slot: Slot) -> None:
-    """Check term and vote against their copy in a slot; take the rest from there."""
+    """Raise CorruptionError if the log has lost a term or vote that the state slot records.
+    Otherwise merge the slot's commit index and data loss mark into the log's hard state."""
     found, copy = log.hard_state, slot.hard_state
     forgot_vote = found.term == copy.term and copy.voted_for not in (NOBODY, found.voted_for)
     if found.term < copy.term or forgot_vote:

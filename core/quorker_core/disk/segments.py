@@ -30,7 +30,8 @@ class Prepared:
 
 
 class SegmentWriter:
-    """Appends batches to the newest segment, after `end`, where `last_batch` ends."""
+    """Appends batches to the newest segment of the log. Writing starts at position `end`, where the
+    batch with number `last_batch` ends."""
 
     def __init__(
         self,
@@ -66,7 +67,7 @@ class SegmentWriter:
 
     @property
     def log_bytes(self) -> int:
-        """Return the used part of all segments."""
+        """Return the size of the log in bytes, without the unused end of the newest segment."""
         return sum(header.size for header in self.headers[:-1]) + self.offset
 
     @property
@@ -97,7 +98,8 @@ class SegmentWriter:
         hard_state: HardState,
         cut: bool = False,
     ) -> None:
-        """Begin a new segment with this batch; `next_index` is the next index before it.
+        """Begin a new segment whose first batch holds `records`. `next_index` is the index that
+        follows the last entry of the earlier segments.
 
         Raises DiskFull, without effect.
         """
@@ -198,7 +200,8 @@ RESERVE: Final = "RESERVE"
 
 
 class Reserve:
-    """Space that is freed when the disk is full, for a snapshot that trims the log."""
+    """Manages a file that reserves disk space. The file is deleted when the disk is full, to make
+    space for a snapshot that allows the log to be trimmed."""
 
     def __init__(self, fs: GuardedFileSystem, size: int) -> None:
         self._fs = fs
@@ -206,7 +209,7 @@ class Reserve:
         self.is_held = False
 
     def adopt(self) -> None:
-        """Keep an existing file of the right size, or make a new one if there is space."""
+        """Keep an existing reserve file of the right size, or create the file if there is space."""
         if RESERVE in self._fs.listdir(""):
             handle = self._fs.open(RESERVE)
             self.is_held = self._size > 0 and self._fs.size(handle) == self._size
@@ -216,7 +219,7 @@ class Reserve:
         self.refill()
 
     def release(self) -> bool:
-        """Free the space. False if it is free already."""
+        """Delete the reserve file to free its space. Return False if no space was reserved."""
         if not self.is_held:
             return False
         self.is_held = False
@@ -225,7 +228,7 @@ class Reserve:
         return True
 
     def refill(self) -> None:
-        """Reserve the space again once four times as much is free."""
+        """Create the reserve file if it is missing and the disk has four times its size free."""
         if self.is_held or not self._size or self._fs.free_bytes() < 4 * self._size:
             return
         handle = self._fs.create(RESERVE)

@@ -1,7 +1,7 @@
 """Renames a damaged log and its snapshots, so that the member can rejoin with an empty log.
 
-It has no vote until it has caught up (`quorker_core.raft.rejoin`). No file is removed. The state
-slots say that data may be lost before the first file is renamed.
+The member has no vote until it has caught up (`quorker_core.raft.rejoin`). No file is removed.
+Before the first file is renamed, the state slots record that data may be lost.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def mark_hard_state_uncertain(fs: GuardedFileSystem, owner: Identity) -> None:
 
 
 def _write_twice(slots: StateSlots, slot: Slot) -> None:
-    """Write both slots: the mark must survive the loss of one."""
+    """Write `slot` to both slot files, so that its data loss mark survives the loss of one file."""
     for _ in SLOT_NAMES:
         slots.write(replace(slot, seq=slots.newest.seq + 1))
 
@@ -154,7 +154,8 @@ def rename_files(fs: GuardedFileSystem, number: int) -> None:
 
 
 def rename_all_files(fs: GuardedFileSystem) -> None:
-    """Rename identity and slots too: the owner of the directory is uncertain."""
+    """Rename the log, the snapshots, the IDENT file and the state slots of a directory that is so
+    damaged that its owner is uncertain."""
     names = fs.listdir("")
     number = 1
     while f"{IDENT}{ASIDE}-{number}" in names or any(

@@ -27,9 +27,9 @@ _FIXED: Final = struct.Struct("<QQQ32sHHHHI")  # index, term, size, digest, four
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRecord:
-    """A durable snapshot. `size` and `sha256` are those of its joined chunks.
+    """Describes a durable snapshot. `size` and `sha256` are computed over all its chunks.
 
-    `installed`: it came from the leader and replaced the log.
+    `installed` is true if the snapshot came from the leader and replaced the log.
     """
 
     meta: SnapshotMeta
@@ -88,7 +88,8 @@ def snapshot_name(meta: SnapshotMeta) -> str:
 
 
 class BlockEncoder:
-    """Makes numbered blocks with chained checksums; `seed`: the checksum of what is before them."""
+    """Encodes numbered blocks with chained checksums. `seed` is the checksum of the bytes before
+    the first block."""
 
     def __init__(self, seed: int) -> None:
         self._crc = seed
@@ -125,7 +126,8 @@ def read_blocks(read: ReadAt, path: str, offset: int, crc: int) -> Iterator[tupl
 
 
 class SnapshotEncoder:
-    """Makes the bytes of one file, in this order: `header`, any number of `chunk`, `footer`."""
+    """Encodes a snapshot file. Write `header` first, then the result of each `chunk` call, and
+    finally the result of `footer`."""
 
     def __init__(self, meta: SnapshotMeta, cluster_id: bytes) -> None:
         self._meta = meta
@@ -222,7 +224,8 @@ class SnapshotWriter:
             self._synced = self._offset
 
     def finish(self, sha256: bytes | None = None) -> bool:
-        """Make it durable and name it in the log. False if there is a newer snapshot.
+        """Make the snapshot durable and register it with the storage. Return False, and discard the
+        file, if the storage already has a snapshot that is at least as new.
 
         Raises ProtocolError, and removes the file, if `sha256` is not the digest of all chunks.
         """
@@ -272,7 +275,7 @@ class SnapshotWriter:
 
 
 class SnapshotStore:
-    """The snapshot files of one directory."""
+    """Creates, reads and removes the snapshot files of one data directory."""
 
     def __init__(
         self, fs: GuardedFileSystem, cluster_id: bytes, release_reserve: Callable[[], bool] = lambda: False
@@ -308,7 +311,8 @@ class SnapshotStore:
         self._fs.fsync_dir(SNAPSHOT_DIRECTORY)
 
     def damage(self, record: SnapshotRecord) -> CorruptionError | None:
-        """Read a whole snapshot; returns what is damaged."""
+        """Verify a whole snapshot. Return the error that describes its damage, or None if it is
+        intact."""
         try:
             for _ in self.chunks(record):
                 pass
@@ -317,7 +321,8 @@ class SnapshotStore:
         return None
 
     def drop_older(self, kept: Sequence[SnapshotRecord]) -> None:
-        """Remove the snapshots before those in `kept`, if these are enough."""
+        """Remove the snapshot files that are older than every snapshot in `kept`. Nothing is
+        removed if `kept` has fewer than `KEPT` snapshots."""
         if len(kept) < KEPT:
             return
         oldest = min(snapshot_name(record.meta) for record in kept)

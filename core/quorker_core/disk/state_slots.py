@@ -29,11 +29,12 @@ _CRC: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """The contents of a state slot. The `sealed_*` fields locate the last batch that was durable
-    when the slot was written.
+    """Holds the contents of a state slot. The `sealed_*` fields locate the last batch that was
+    durable when the slot was written.
 
-    `state_machine`: the level that log and snapshots here need, 0 for none. `version`: the first
-    version of quorker that supports it. 0.1.0 neither writes nor reads it.
+    `state_machine` is the level that the directory's log and snapshots need, or 0 for none.
+    `version` is the first version of quorker that supports that level. 0.1.0 neither writes nor
+    reads `version`.
     """
 
     seq: int
@@ -109,7 +110,8 @@ class StateSlots:
         self._handles: tuple[int, ...] = ()
 
     def open(self) -> None:
-        """Open for writing. Replaces a damaged file by an empty one."""
+        """Open both slot files for writing, after replacing a damaged file with one full of
+        zeros."""
         for name in self.damaged:
             replace_file(self._fs, name, bytes(SLOT_BYTES))
         if self.damaged:
@@ -132,8 +134,8 @@ class StateSlots:
 
 
 def read_slot(fs: GuardedFileSystem, name: str) -> bytes:
-    """Return the bytes of a slot file, one more than a slot if it is too long, none if it is
-    missing."""
+    """Return the contents of a slot file, or empty bytes if the file is missing. One extra byte is
+    read, so that callers can detect a file that is too long."""
     return read_file(fs, name, SLOT_BYTES + 1) if name in fs.listdir("") else b""
 
 

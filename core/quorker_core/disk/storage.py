@@ -32,11 +32,12 @@ SEGMENT_BYTES_MIN: Final = 1 << 10
 
 @dataclass(frozen=True, slots=True)
 class StorageSettings:
-    """The sizes and levels of a directory. `reserve_bytes` is the space kept for a full disk.
+    """Holds the size and level settings of a data directory.
 
-    `low_bytes`: with less free space, the disk is nearly full. `level`: what a new directory needs.
-    `supports`: the highest level that the running version can apply; a directory that needs a
-    higher one is refused.
+    `reserve_bytes` is the space that is set aside for when the disk is full. The disk counts as
+    nearly full with less than `low_bytes` free. `level` is the level that a new directory needs.
+    `supports` is the highest level that the running version can apply, and a directory that needs a
+    higher level is refused.
     """
 
     segment_bytes: int = 16 << 20
@@ -57,13 +58,15 @@ class StorageSettings:
 
 
 class LogStorage:
-    """Opens or creates a directory. Whatever `write` has returned from survives any crash.
+    """Stores a member's log, hard state and snapshots in a data directory, which it opens or
+    creates. Once `write` has returned, the written data survives any crash.
 
-    `identity`: the expected owner; a new directory takes its dir_uuid and restore_epoch. `fresh`:
-    see `Found.is_fresh`. `notes`: what the operator should know about the recovery. `torn_path`:
-    the file with the bytes of a torn tail.
+    `identity` is the expected owner, and supplies the dir_uuid and restore_epoch of a new
+    directory. `fresh` is true if no entry, snapshot, term or vote was ever written. `notes` tells
+    the operator about the recovery. `torn_path` names the file with the bytes of a torn write, if
+    there was one.
 
-    Raises IdentityMismatch, ConfigurationError, CorruptionError, DiskFull, StorageFailed.
+    Raises IdentityMismatch, ConfigurationError, CorruptionError, DiskFull or StorageFailed.
     """
 
     def __init__(
@@ -122,7 +125,8 @@ class LogStorage:
         self._write_slots()  # the incarnation must survive the loss of one
 
     def _rewrite_tail(self, found: storage_open.Found) -> None:
-        """Begin a new segment with the unproven batch, if any."""
+        """Begin a new segment after an unclean stop. If the last batch is not proven durable, write
+        it again in the new segment."""
         log, before = found.log, found.log.shape_before_tail
         tail: tuple[Record, ...] = ()
         if log.tail is None:
@@ -154,7 +158,8 @@ class LogStorage:
 
     @property
     def first_index(self) -> int:
-        """Return the oldest entry on disk, last_index + 1 if there is none."""
+        """Return the index of the oldest entry on disk, or `last_index` + 1 if there is no
+        entry."""
         return self._shape.first_index
 
     @property
@@ -168,7 +173,7 @@ class LogStorage:
 
     @property
     def log_bytes(self) -> int:
-        """Return the used part of the log's files."""
+        """Return the size of the log in bytes, without the unused end of its newest file."""
         return self._segments.log_bytes
 
     @property
@@ -187,19 +192,20 @@ class LogStorage:
 
     @property
     def is_low(self) -> bool:
-        """Return whether the free space is needed for snapshots and for commands that finish
-        jobs."""
+        """Return whether the disk is nearly full, so that the remaining space is needed for
+        snapshots and for commands that finish jobs."""
         return self.free_bytes < self._low_bytes
 
     @property
     def failure(self) -> str:
-        """Return the first failure, "" if there was none."""
+        """Return a description of the first disk failure, or "" if there was no failure."""
         return self._fs.broken
 
     # The log
 
     def write(self, batch: Sequence[Persist]) -> None:
-        """Make these durable in order, with one write and one fdatasync if anything changed.
+        """Make the `Persist` effects durable in order, with one write and one fdatasync if anything
+        changed.
 
         Raises StorageFailed, or DiskFull, without effect, if there is no space for a new segment.
         """
@@ -282,7 +288,8 @@ class LogStorage:
         return self._level
 
     def need_level(self, level: int) -> None:
-        """Call it before the first record that needs this level. Never lowers it."""
+        """Record on disk that the directory needs `level`, unless it already needs a higher level.
+        Call this method before writing the first record that needs the level."""
         if level > self._claimed:
             self._level = self._claimed = level
             self._write_slots()
@@ -343,7 +350,8 @@ class LogStorage:
         self._durable = DurableState(self._hard_state, meta)
 
     def save_snapshot(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> bool:
-        """Save a snapshot of the state machine. False if a newer one was installed meanwhile."""
+        """Save a snapshot of the state machine. Return False if the storage already has a snapshot
+        that is at least as new."""
         writer = self.snapshot_writer(meta)
         for chunk in chunks:
             writer.add(chunk)
@@ -354,7 +362,8 @@ class LogStorage:
         return self._store.writer(meta, self._adopt_own)
 
     def receive_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """Receive the leader's snapshot. It counts once a written Persist names it."""
+        """Return a writer for a snapshot from the leader. The snapshot takes effect once a
+        `Persist` that names it has been written."""
         return self._store.writer(meta, self._adopt_received)
 
     def open_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:

@@ -73,10 +73,11 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """How to treat a damaged or replaced directory.
+    """Says how to treat a damaged or replaced data directory.
 
-    `others_help`: the other members are a majority, so after damage this one rejoins instead of
-    stopping. `rejoin`: the operator says that the directory was wiped or restored.
+    `others_help` is true if the other members are a majority, so that this member can rejoin after
+    damage instead of stopping. `rejoin` is true if the operator has said that the directory was
+    wiped or restored.
     """
 
     others_help: bool = False
@@ -109,7 +110,7 @@ def open_directory(
 
 
 def require_known_level(fs: GuardedFileSystem, supported: int) -> None:
-    """Raise ConfigurationError if what is here needs a newer version."""
+    """Raise ConfigurationError if the directory's data needs a level above `supported`."""
     slots = [decode_slot(read_slot(fs, name), None) for name in SLOT_NAMES]
     needed = max((slot for slot in slots if slot), key=lambda slot: slot.state_machine, default=None)
     if needed is not None and needed.state_machine > supported:
@@ -153,7 +154,7 @@ def is_unused(fs: GuardedFileSystem) -> bool:
 def make_directory(
     fs: GuardedFileSystem, identity: Identity, segment_bytes: int, promised: HardState = NO_PROMISES
 ) -> None:
-    """Fill an unused directory, IDENT last. Raises DiskFull."""
+    """Create the files of a new data directory, and write IDENT last. Raises DiskFull."""
     names = fs.listdir("")
     for directory in _DIRECTORIES:
         if directory not in names:
@@ -258,7 +259,8 @@ def remove_leftovers(fs: GuardedFileSystem) -> None:
 
 
 def keep_torn_bytes(fs: GuardedFileSystem, torn: Torn) -> str | None:
-    """Save the bytes of a torn tail in a file next to the segment, unless the disk is full."""
+    """Save the bytes of a torn write in a file next to the segment. Return the file's path, or None
+    if the disk is full."""
     path = f"{torn.path.removesuffix('.wal')}-{torn.offset:08d}{TORN_SUFFIX}"
     older = [name for name in fs.listdir(WAL_DIRECTORY) if name.endswith(TORN_SUFFIX)]
     for name in older:

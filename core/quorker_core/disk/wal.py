@@ -74,11 +74,12 @@ Record: TypeAlias = Entry | Truncate | SnapshotRecord
 
 @dataclass(frozen=True, slots=True)
 class SegmentHeader:
-    """A segment, and where the one before it ends.
+    """Describes a segment of the log, and where the previous segment ends.
 
-    `next_index`: the index after the last entry before this segment. `previous_*`: number, end and
-    chain value of the last batch before this segment; 0 for the first one. `cut`: ignore the bytes
-    after `previous_end`, which an unclean stop left behind.
+    `next_index` follows the index of the last entry before this segment. The `previous_*` fields
+    hold the number, end offset and chained checksum of the last batch before this segment, and are
+    0 in the first segment. If `cut` is true, recovery ignores the bytes after `previous_end`, which
+    an unclean stop left behind.
     """
 
     segment: int
@@ -91,7 +92,7 @@ class SegmentHeader:
 
 
 class RecordHeader(NamedTuple):
-    """A header with a valid checksum, which is `chain`.
+    """Holds the verified header of a log record. `chain` is the header's checksum.
 
     `position` is the log index, or for a COMMIT the offset at which its batch begins.
     """
@@ -111,7 +112,7 @@ def segment_name(segment: int, next_index: int) -> str:
 
 
 def parse_segment_name(name: str) -> tuple[int, int] | None:
-    """Return (segment, next_index), or None for other names."""
+    """Return (segment, next_index) from a segment's file name, or None for any other file name."""
     match = _NAME.fullmatch(name)
     return (int(match[2], 16), int(match[1])) if match else None
 
@@ -248,7 +249,7 @@ _ZEROS: Final = bytes(1 << 16)
 
 @frozen.record
 class Position:
-    """An offset between two records, and the chain value there."""
+    """Holds an offset between two records, and the chained checksum of the record before it."""
 
     offset: int
     chain: int
@@ -256,7 +257,8 @@ class Position:
 
 @frozen.record
 class WalBatch:
-    """A complete batch. `records` leaves out its COMMIT, `end` a SEAL after it."""
+    """Holds a complete batch of log records. `records` does not include the COMMIT record, and
+    `end` does not include a SEAL that follows the batch."""
 
     number: int
     records: tuple[Record, ...]

@@ -173,7 +173,8 @@ def _instants(cron: str, zone: tzinfo, after_wt: int) -> Iterator[datetime]:
 
 
 def _every_showing(expression: str, zone: tzinfo, start: datetime) -> Iterator[datetime]:
-    """Follow the clock at one offset until the offset changes, then continue at the new one.
+    """Yield each instant after `start` at which the zone's local time matches the expression. Each
+    period with one UTC offset is evaluated separately.
 
     (cronsim can follow a clock itself, but misses some times where one changes by half an hour.)
     """
@@ -267,8 +268,8 @@ def _has_star(expression: str, *fields: str) -> bool:
 
 
 def _first_showing(shown: datetime, zone: tzinfo) -> datetime:
-    """Return the first instant at which the clock shows that time or, when it skips it, the
-    next."""
+    """Return the first instant at which the zone's local time is `shown`. If a clock change skips
+    that time, return the first instant after the gap."""
     instant = _as_shown(shown, zone)
     if _shown_by(zone, instant) == shown:
         return instant

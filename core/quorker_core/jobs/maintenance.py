@@ -134,8 +134,8 @@ def _limits_to_set(tables: Tables, wanted: Limits | None) -> Limits | None:
 def next_due(
     tables: Tables, wanted: Limits | None, *, has_space: bool = True
 ) -> tuple[int | None, int | None]:
-    """Return (log time, wall time) at which something is due at the earliest; None where nothing
-    waits."""
+    """Return the earliest (log time, wall time) at which maintenance is due. A time is None if
+    nothing waits for that clock."""
     due_wt = _earliest(next_start(tables), next_slot_due(tables) if has_space else None)
     if tables.unresolved or tables.queues.to_dispatch or _limits_to_set(tables, wanted) is not None:
         return tables.lt, due_wt
@@ -154,7 +154,7 @@ def _earliest(*instants: int | None) -> int | None:
 
 
 def _next_lease(tables: Tables) -> int | None:
-    """Return when a lease that must be renewed or reported is overdue."""
+    """Return the log time at which the first lease misses its renewal or its timeout, or None."""
     instants: list[int] = []
     if tables.leases.fetched:
         instants.append(
@@ -167,7 +167,7 @@ def _next_lease(tables: Tables) -> int | None:
 
 
 def next_retention(tables: Tables) -> int | None:
-    """Return the earliest log time at which something ends, or None."""
+    """Return the earliest log time at which a record of any table expires, or None."""
     return _earliest(*[table.next_expiry() for table in tables.all_tables])
 
 
@@ -214,8 +214,8 @@ def evict_batches(tables: Tables, limit: int) -> int:
 
 
 def next_start(tables: Tables) -> int | None:
-    """Return the earliest wall time (ms) at which a scheduled job is due or a waiting one late, or
-    None."""
+    """Return the earliest wall time (ms) at which a scheduled job is due or a waiting job misses
+    its start deadline, or None."""
     firsts = (tables.index.schedule.head, tables.start_by.timers.head)
     return min(map(_INSTANT, filter(None, firsts)), default=None)
 

@@ -17,11 +17,11 @@ RowT = TypeVar("RowT", bound=tuple[Any, ...])
 
 
 class OrderedRows(Generic[RowT]):
-    """Distinct tuples in ascending order, in buckets, so that no change moves more than one of
-    them.
+    """Keeps distinct tuples in ascending order. The rows are split into buckets, so that a change
+    moves only the rows of one bucket.
 
-    `add`, `remove` and a seek cost a bisection and a short move; a page by rank skips whole
-    buckets. `head`: the first row; read it, do not set it.
+    `add`, `remove` and a seek cost a bisection and a short move, and `page` skips whole buckets.
+    The read-only attribute `head` is the first row, or None.
     """
 
     __slots__ = ("_buckets", "_last", "head", "size")
@@ -49,7 +49,7 @@ class OrderedRows(Generic[RowT]):
         return other
 
     def add(self, row: RowT) -> None:
-        """Insert a row that is not present (the caller knows)."""
+        """Insert a row. The caller must ensure that the row is not present."""
         self.size += 1
         if self.head is None or row < self.head:
             self.head = row
@@ -64,7 +64,7 @@ class OrderedRows(Generic[RowT]):
             self._split(at)
 
     def remove(self, row: RowT) -> None:
-        """Delete a row that is present (the caller knows)."""
+        """Delete a row. The caller must ensure that the row is present."""
         at = bisect_left(self._last, row)
         bucket = self._buckets[at]
         offset = bisect_left(bucket, row)
@@ -114,7 +114,7 @@ class OrderedRows(Generic[RowT]):
 
 
 class Timers(OrderedRows[tuple[int, str]]):
-    """Keys in the order of the instants at which they are due, as (instant, key)."""
+    """Keeps keys in the order of the instants at which they are due, as (instant, key)."""
 
     __slots__ = ()
 
@@ -134,7 +134,7 @@ class Timers(OrderedRows[tuple[int, str]]):
 
 
 class ExpiryIndex:
-    """When each (kind, key) expires, in ms of log time; ordered by instant, kind and key."""
+    """Records when each (kind, key) expires, in ms of log time, sorted by instant, kind and key."""
 
     __slots__ = ("_rows", "instants")
 
@@ -164,12 +164,12 @@ class ExpiryIndex:
         return first[0] if first else None
 
     def due(self, lt: int, limit: int) -> list[tuple[int, str]]:
-        """Return up to `limit` (kind, key) with an instant <= `lt`, earliest first. Costs what it
-        returns."""
+        """Return up to `limit` (kind, key) pairs that have expired at log time `lt`, earliest
+        first. The cost depends on `limit`, not on the number of keys."""
         return [(kind, key) for at, kind, key in self._rows.page(0, limit) if at <= lt]
 
     def freeze(self) -> dict[tuple[int, str], int]:
-        """Return an instant copy."""
+        """Return a copy of the expiry times by (kind, key), for a snapshot."""
         return self.instants.copy()
 
 
@@ -178,11 +178,12 @@ RESEAL_EVERY: Final = 32
 
 
 class Numbered(Generic[ItemT]):
-    """(number, item) in ascending order of distinct numbers. Read `size`, do not set it.
+    """Maps distinct numbers to items, in ascending order. The attribute `size` is read-only.
 
-    Each job is in several, so an item has only 16 bytes: a chunk is an array and a list. A full or
-    copied chunk has a tuple instead, and is copied before it changes. So a copy shares all chunks,
-    and Python's collector need not visit them.
+    Each job is in several of these collections, so an item takes only 16 bytes: a chunk is an array
+    of numbers and a list of items. A full or copied chunk has a tuple instead of the list, and is
+    copied before it changes. A copy of the collection therefore shares all chunks, and Python's
+    garbage collector need not visit them.
     """
 
     __slots__ = ("_items", "_numbers", "_starts", "size")
@@ -336,7 +337,7 @@ class Numbered(Generic[ItemT]):
 
 
 class Timeline(Numbered[str]):
-    """Job ids by a running number."""
+    """Keeps job ids in the order of a running number, such as the number of each job's creation."""
 
     __slots__ = ()
 
@@ -345,7 +346,7 @@ JOINED_BYTES_MAX: Final = 1 << 20
 
 
 class Joined(Sequence[bytes]):
-    """Many `bytes` as one, which saves 45 bytes on each."""
+    """Stores a sequence of byte strings in one `bytes` object, which saves 45 bytes per string."""
 
     __slots__ = ("_data", "_ends")
 
@@ -371,7 +372,8 @@ class Joined(Sequence[bytes]):
 
 
 class PackedRows(Numbered[bytes]):
-    """A full chunk of small rows is one object."""
+    """Stores byte strings by number. To save memory, a full chunk of small rows becomes one
+    object."""
 
     __slots__ = ()
 

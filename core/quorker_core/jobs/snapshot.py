@@ -41,7 +41,7 @@ class BadSnapshot(CorruptionError):
 
 
 class SnapshotView(NamedTuple):
-    """An instant copy of the store, which later changes do not affect."""
+    """Holds a point-in-time copy of the store, which later changes do not affect."""
 
     applied_index: int
     head: Row
@@ -86,7 +86,7 @@ def take(tables: Tables) -> SnapshotView:
 
 
 def load(tables: Tables, chunks: Iterable[bytes]) -> None:
-    """Fill empty tables. Raises `BadSnapshot`; the tables are of no use then."""
+    """Fill empty tables from the chunks of a snapshot. After `BadSnapshot`, discard the tables."""
     readers = {kind: read for table in tables.all_tables for kind, read in table.readers().items()}
     rows, has_ended = 0, False
     try:
@@ -121,7 +121,7 @@ def _restore_head(tables: Tables, row: Row) -> None:
 
 
 def level_of(begin: bytes) -> int:
-    """Return the level of a snapshot, from its first bytes; 0 if they are not those of one."""
+    """Return the level of a snapshot from its first bytes, or 0 if the bytes are not recognized."""
     unpacker = _codec.Unpacker(use_list=False)
     unpacker.feed(begin)
     try:

@@ -61,7 +61,7 @@ def transaction(tables: Tables, command: Transaction) -> Reply:
 
 
 def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Reply | None:
-    """Evict what the calls need, or return a refusal if they cannot fit."""
+    """Evict records until the calls fit into the store, or return a refusal if they cannot fit."""
     created = sum(type(op) is calls.CreateJob for op in ops)
     if created and (refusal := check_capacity(tables, created, named)):
         return refusal
@@ -171,7 +171,7 @@ def _record_of(tables: Tables, call: calls.SetJobState | calls.AddJobState) -> S
 
 
 def _last_wins(data: Pairs) -> Pairs:
-    """Keys that differ by case alone are one key; the last value counts."""
+    """Return the pairs without duplicate keys, ignoring case. The last value of a key is kept."""
     return tuple({name.lower(): (name, value) for name, value in data}.values())
 
 

@@ -85,8 +85,11 @@ WINDOW: Final = 4096  # from the oldest unacknowledged one; their replies are ke
 
 
 class JobStore(Tables):
-    """One replica of the job store. `limits`: what this member enforces while it leads; None: those
-    in the log. `level`: every cluster begins at the first one."""
+    """Holds one member's copy of the job store, and applies log entries to it.
+
+    `limits` are the limits that this member sets while it is the leader. With None, the limits in
+    the log stay in effect. `level` defaults to the first level, at which every cluster begins.
+    """
 
     def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         assert 0 <= epoch <= EPOCH_MAX
@@ -131,7 +134,8 @@ class JobStore(Tables):
         return outcome
 
     def raise_level(self, index: int, level: int) -> None:
-        """From the entry at `index` on, the rules of `level` hold. A lower level has no effect."""
+        """Apply the entry at `index`, which switches to the rules of `level`. The level never
+        falls."""
         assert self.applied_index < index <= INDEX_MAX
         self.begin(index, ApplyResult())
         self.applied_index = index
@@ -255,7 +259,7 @@ class JobStore(Tables):
     def due(self, lt_now: int, wt_now: int, *, has_space: bool = True) -> list[Wire]:
         """Return the maintenance commands that the leader should propose now, in wire form.
 
-        `has_space`: False on a disk that is nearly full; then no new jobs are made.
+        If `has_space` is false because the disk is nearly full, the commands create no new jobs.
         """
         wt = self.rules.wall_time(self.wt, wt_now)
         key, (due_lt, due_wt) = self._next_due
@@ -266,8 +270,8 @@ class JobStore(Tables):
         return maintenance.due_commands(self, self.wanted, lt_now, wt, has_space=has_space)
 
     def next_due(self, *, has_space: bool = True) -> tuple[int | None, int | None]:
-        """Return (log time, wall time) at which `due` may have something at the earliest; None
-        where nothing waits."""
+        """Return the earliest (log time, wall time) at which `due` may return a command. A time is
+        None if nothing waits for that clock."""
         key = self.applied_index, has_space, self.wanted
         if self._next_due[0] != key:
             self._next_due = key, maintenance.next_due(self, self.wanted, has_space=has_space)
@@ -301,11 +305,11 @@ class JobStore(Tables):
         limits: Limits | None = None,
         epoch: int | None = None,
     ) -> JobStore:
-        """Return the store that a snapshot was taken from. Raises `BadSnapshot` with nothing
-        half-built.
+        """Build a store from the chunks of a snapshot, or raise `BadSnapshot` without a partial
+        result.
 
-        `epoch`: after a restore from a backup, one above the snapshot's own, so that tokens
-        increase.
+        When a backup is restored, `epoch` must be above the snapshot's own epoch, so that tokens
+        keep increasing.
         """
         store = cls(limits)
         load(store, chunks)

@@ -65,7 +65,7 @@ def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
 
 
 def decode_entry(data: bytes) -> CommandBatch:
-    """Return the batch in the data of one entry."""
+    """Decode a log entry into its two times and its still encoded groups, or raise `BadEntry`."""
     lt, wt, groups = _numbers_and_array(data, "[lt, wt, groups]")
     if not (0 <= lt <= INSTANT_MAX and 0 <= wt <= INSTANT_MAX):
         raise BadEntry("times out of bounds")

@@ -106,11 +106,11 @@ class SuspendSessions(Command):
 
 @declare(68, urgency=Urgency.CLEANUP)
 class Subscribe(Command):
-    """Declare what this session takes: up to `slots` jobs at a time from these queues, the first
-    most urgent.
+    """Request up to `slots` jobs at a time for this session. Earlier queues are served first.
 
-    `weights`: share the slots among the queues by weight instead. `slots_by_queue`: the most jobs
-    at a time from each queue. `tasks`: names of the tasks that it can run; empty if unknown.
+    With `weights`, the slots are shared among the queues by weight instead. `slots_by_queue` limits
+    how many jobs of each queue run at a time. `tasks` names the tasks that the worker can run, and
+    is empty if they are unknown.
     """
 
     queues: QueueNames
@@ -132,7 +132,7 @@ class SlotAllocation(NamedTuple):
 
 
 STRICT_ORDER: Final = SlotAllocation()
-"""Serves the first queue that has a job."""
+"""With this allocation, a free slot goes to the worker's first queue that has a job."""
 
 
 @declare(107, level=5, urgency=Urgency.REPORT)  # It travels with completions, and must not delay them.
@@ -195,10 +195,10 @@ class CompleteJobs(Command):
 
 @declare(72, urgency=Urgency.REPORT)
 class FailJob(Command):
-    """Report a failure; the job's policy decides what follows. Return the name of the new state.
+    """Report a failed attempt, and return the name of the state that the retry policy leads to.
 
-    `final`: the error must not be retried. `delay_ms`: when to retry, instead of what the policy
-    says.
+    If `final` is true, the job is not retried. `delay_ms` replaces the policy's delay before the
+    retry.
     """
 
     job_id: JobId
@@ -280,8 +280,8 @@ class EditJob(Command):
 class AcquireLock(Command):
     """Take a lock, or wait for it. Return ("granted", token) or ("waiting", ticket).
 
-    `ttl_ms`: the longest time it is held; 0 binds it to the session. A waiter gets a "lock" notice
-    (resource, token, ticket) when it is granted. A lock is never re-entrant.
+    The lock is held for at most `ttl_ms`, or until the session ends if `ttl_ms` is 0. A waiter gets
+    a "lock" notice (resource, token, ticket) when the lock is granted. A lock is never re-entrant.
     """
 
     resource: Key
@@ -300,8 +300,8 @@ class ReleaseLock(Command):
 
 @declare(79)
 class ReleaseDue(Command):
-    """Enqueue scheduled jobs that are due, delete late ones, resolve continuations. Return how
-    many."""
+    """Enqueue scheduled jobs that are due, delete jobs that missed their start deadline, and
+    resolve continuations. Return the number of jobs that changed."""
 
 
 @declare(80)
@@ -334,9 +334,10 @@ class SetQueuePaused(Command):
 
 @declare(83, urgency=Urgency.CLEANUP)
 class SetLimits(Command):
-    """Replace the limits of the store, in the order of `limits.Limits`.
+    """Replace the limits of the store. `values` is in the order of the fields of `limits.Limits`.
 
-    None leaves one as it is, so that concurrent changes of different limits do not undo each other.
+    None leaves a limit unchanged, so that concurrent changes of different limits do not undo each
+    other.
     """
 
     values: Annotated[tuple[int | None, ...], bounds.many("limits", bounds.maybe(bounds.TOKEN), 1, 64)]
@@ -374,10 +375,11 @@ class CancelBatch(Command):
 
 @declare(96, urgency=Urgency.SESSION)
 class ReplaceSessions(Command):
-    """End the older sessions of this session's name: their process is gone and has lost its jobs.
-    Return how many ended.
+    """End the older sessions that have this session's name, and return how many ended. Their
+    process is gone and has lost its jobs.
 
-    It belongs to the new session, so that a late copy ends with it and cannot end a newer session.
+    The command is sent in the new session. A delayed copy is therefore refused once that session
+    has ended, and cannot end a newer session.
     """
 
 

@@ -41,16 +41,19 @@ PLACEHOLDER_TASK: Final = "quorker.result"
 """A job of this task only wakes the callers that wait for a result. Statistics leave it out."""
 BATCH_REFERENCE: Final = "batch#"
 HIDDEN_HEADER: Final = "quorker-hidden"
-"""Names the arguments that people do not see."""
+"""This header names the arguments of a job that are hidden when the job is displayed."""
 
 
 class RetryPolicy(NamedTuple):
-    """Says when a failed job runs again: `attempts` times after the first run, then `on_exceed`.
+    """Says when a failed job runs again. After `attempts` retries, `on_exceed` decides whether the
+    job fails or is deleted.
 
-    `delays_ms` (the last one repeats) wins over `base_ms` (doubled each time, at most `cap_ms`).
-    With neither, retry n waits Hangfire's round((n-1)**4 + 15 + r*n) seconds, r in 0..29 drawn from
-    the job id and n. `jitter` spreads the first two: from half of the wait to all of it. The delay
-    of a `FailJob` wins over all.
+    `delays_ms` lists the delays, and its last delay repeats. Without `delays_ms`, the delay starts
+    at `base_ms` and doubles up to `cap_ms`. In both cases, `jitter` shortens each delay by up to
+    half.
+
+    With neither setting, retry n waits Hangfire's round((n-1)**4 + 15 + r*n) seconds, where r in
+    0..29 is derived from the job id and n. A delay in `FailJob` overrides the policy's delay.
     """
 
     attempts: Annotated[int, bounds.whole("attempts", 0, bounds.RETRIES_MAX)] = 10
@@ -70,12 +73,14 @@ class RetentionByEnd(NamedTuple):
 
 
 class StartRules(NamedTuple):
-    """Says when a job may start. Of jobs with the same `key`, at most `limit` run at a time (0: any
-    number), and at most `rate` start in `rate_ms` of log time, evenly, with `burst` at once after a
-    pause (rate 0: any).
+    """Holds the concurrency limit, rate limit and start deadline of a job. 0 means no limit.
 
-    A job is deleted unless it starts within `within_ms` after it could have at the earliest, and
-    before the instant `by_wt` (0: no limit).
+    At most `limit` jobs with the same `key` run at a time. At most `rate` such jobs start in
+    `rate_ms` of log time. Their starts are evenly spaced, but `burst` jobs may start at once after
+    a pause.
+
+    The job is deleted if it has not started `within_ms` after its earliest possible start, or by
+    the wall time `by_wt`.
     """
 
     key: Annotated[str, bounds.text("limit key", 0, bounds.KEY_CHARS_MAX)] = ""
@@ -98,8 +103,8 @@ def retry_policy_from_wire(value: Any) -> RetryPolicy:
 
 
 def retention_from_wire(value: Any) -> int | RetentionByEnd:
-    """Decode a retention: one number for success and deletion, or an array with one for each
-    end."""
+    """Decode a retention, which is either one duration for succeeded and deleted jobs, or an array
+    with a duration for each final state."""
     if type(value) is int:
         return bounds.DURATION(value)
     return from_wire(RetentionByEnd, bounds.array("retention", value))
@@ -116,15 +121,20 @@ def start_rules_from_wire(value: Any) -> StartRules:
 
 
 class NewJob(NamedTuple):
-    """Describes one job to enqueue. The store keeps it unchanged.
+    """Describes one job to enqueue. The store keeps this record with the job.
 
-    `at_wt` (not before this instant) wins over `delay_ms`. `unique_key`: while another job holds
-    the key, no job is made and the holder's id is returned. The key is held for `unique_ms` of log
-    time; with 0 until the job ends, with `bounds.UNTIL_START` until it starts or ends. `parent_id`:
-    wait for that job to end as `on` says; `#k` is the k-th job (from 0) of the same command,
-    `batch#ID` a batch. `retention_ms`: how long to keep the job after it succeeded or was deleted,
-    or a time for each end; 0 means the store's default. `batch_id`: the batch that it is a member
-    of.
+    The job does not start before the instant `at_wt`, which overrides `delay_ms`.
+
+    While another job holds `unique_key`, no job is created and the holder's id is returned. The key
+    is held for `unique_ms` of log time. With 0 it is held until the job ends, and with
+    `bounds.UNTIL_START` until the job starts or ends.
+
+    With `parent_id`, the job waits for that parent to end in the way that `on` names. `#k` means
+    the k-th job (from 0) of the same command, and `batch#ID` means a batch. `batch_id` names the
+    batch that the job itself belongs to.
+
+    `retention_ms` says how long the job is kept after it succeeded or was deleted, or has a
+    duration for each final state. 0 means the store's default.
     """
 
     task: TaskName
@@ -200,7 +210,8 @@ def new_jobs_to_wire(jobs: Iterable[NewJob]) -> list[Wire]:
 
 
 def grant_to_wire(grant: JobGrant) -> tuple[Any, ...]:
-    """Return the fields of a grant, in order, without an empty parent and batch."""
+    """Return the fields of a grant in order. `batch_id`, `parent_id` and `is_prefetched` are left
+    off the end if they have their defaults."""
     left_out = 0 if grant.is_prefetched else 1 if grant.parent_id else 2 if grant.batch_id else 3
     return tuple(grant[: len(grant) - left_out])
 

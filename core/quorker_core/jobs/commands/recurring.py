@@ -59,8 +59,9 @@ def _template(value: Any) -> NewJob:
 class Step(NamedTuple):
     """Advances one schedule: `slots` are due and become jobs, and `next_wt` is the next slot.
 
-    Valid only for the `revision` that the leader saw, planned for `from_wt` (0: not planned yet).
-    `error`: why the schedule has no next instant; then `next_wt` is 0 and no more slots fire.
+    The step applies only if the schedule still has this `revision` and its planned slot is still
+    `from_wt`, which is 0 if no slot is planned. If the schedule has no next slot, `error` says why,
+    `next_wt` is 0, and no more slots fire.
     """
 
     recurring_id: RecurringId
@@ -84,10 +85,12 @@ class RecurringCommand(Command):
 class SetRecurring(RecurringCommand):
     """Declare a recurring job with either `cron` or `every_ms`, and return whether it changed.
 
-    The same declaration changes nothing, except after an error: then the schedule is tried again. A
-    change starts a new revision, planned from now on; history and pause stay. `misfire`: for slots
-    that passed while no leader fired them, make one job, one for each, or none for those older than
-    `grace_ms`.
+    Repeating a declaration changes nothing, except that a schedule with an error is tried again. A
+    changed declaration starts a new revision, which is planned from now on and keeps the history
+    and any pause.
+
+    `misfire` handles slots that passed while no leader fired them. "once" creates one job, "all"
+    creates a job for each slot, and "skip" leaves out the slots that are older than `grace_ms`.
     """
 
     recurring_id: RecurringId

@@ -31,7 +31,7 @@ def needs_no_space(op: int) -> bool:
 
 
 def is_urgent(group: bytes) -> bool:
-    """Return whether every command of the group outranks new work."""
+    """Return whether an overloaded leader accepts every command of the group."""
     return _has_only(_URGENT_OPS, group)
 
 

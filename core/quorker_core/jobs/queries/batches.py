@@ -1,4 +1,4 @@
-"""Answers reads of batches of jobs: one of them, pages of them, and pages of their members."""
+"""Answers queries for a single batch, for pages of batches, and for the jobs of a batch."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def batches(tables: Tables, page: Page) -> Fields:
 
 
 def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: Page) -> Fields:
-    """Return a page of the members that are still stored, in order of creation."""
+    """Return a page of the batch's jobs that are still stored, in order of creation."""
     return page_by_creation(tables, tables.index.batches.get(batch_id), page)
 
 

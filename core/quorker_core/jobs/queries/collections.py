@@ -25,17 +25,18 @@ Keys: TypeAlias = Annotated[
 
 
 def set_items(tables: Tables, key: Key) -> list[str]:
-    """Return every value, in order of score."""
+    """Return all values of a set, in order of score."""
     return set_range(tables, key, 0, bounds.INT64_MAX)
 
 
 def set_range(tables: Tables, key: Key, first: Rank, last: Rank) -> list[str]:
-    """Return values by rank, in order of score, then value."""
+    """Return the values of a set from rank `first` to `last` inclusive, sorted by score and
+    value."""
     return [value for _, value in tables.collections.sets.page(key, max(first, 0), last + 1)]
 
 
 def set_scores(tables: Tables, key: Key, first: Rank, last: Rank) -> list[tuple[str, float]]:
-    """Return (value, score) by rank."""
+    """Return the (value, score) pairs of a set from rank `first` to `last` inclusive."""
     page = tables.collections.sets.page(key, max(first, 0), last + 1)
     return [(value, score) for score, value in page]
 
@@ -54,7 +55,7 @@ def set_count(tables: Tables, key: Key) -> int:
 def set_count_limited(
     tables: Tables, keys: Keys, limit: Annotated[int, bounds.whole("limit", 0, bounds.INT64_MAX)]
 ) -> int:
-    """Return the sum of the sizes, at most `limit`."""
+    """Return the total number of values in these sets, but at most `limit`."""
     return tables.collections.sets.count(keys, limit)
 
 
@@ -88,7 +89,7 @@ def list_ttl(tables: Tables, key: Key) -> int:
 
 
 def hash_entries(tables: Tables, key: Key) -> dict[str, str | None] | None:
-    """Return values by field; None when there is no such key."""
+    """Return the fields of a hash with their values, or None if the hash does not exist."""
     return tables.collections.hashes.entries(key)
 
 

@@ -63,15 +63,16 @@ REQUIRED: Final = Parameter.empty
 
 
 class Argument(NamedTuple):
-    """One named argument; `default` is used when it is left out, unless it is REQUIRED."""
+    """Describes one argument of a query. `default` is REQUIRED if callers must give the
+    argument."""
 
     check: Check[Any]
     default: Any
 
 
 class Query(NamedTuple):
-    """A function that answers a query, with its arguments. With `has_page`, four of them become its
-    last one, a `Page`."""
+    """Holds the function that answers a query, and the query's arguments. If `has_page` is true,
+    the last four arguments are passed to the function as one `Page`."""
 
     answer: Callable[..., Any]
     arguments: Mapping[str, Argument]
@@ -79,7 +80,7 @@ class Query(NamedTuple):
 
 
 def query(answer: Callable[..., Any]) -> Query:
-    """Reads the arguments out of the function's signature."""
+    """Return a `Query` whose arguments, checks and defaults come from the signature of `answer`."""
     hints = get_type_hints(answer, include_extras=True)
     _, *parameters = signature(answer).parameters.values()
     has_page = bool(parameters) and hints[parameters[-1].name] is Page
@@ -106,7 +107,8 @@ def run(tables: Tables, declared: Query, given: object) -> Any:
 
 
 def checked_arguments(declared: Query, given: Any) -> list[Any]:
-    """Return the arguments in order, out of a dict of any content. Raises `QueryError`."""
+    """Check the untrusted arguments in `given`, and return their values in the declared order.
+    Raises `QueryError`."""
     if not _is_dict(given):
         raise QueryError("arguments: must be a mapping of names to values")
     unknown = [name for name in given if name not in declared.arguments]

@@ -39,15 +39,15 @@ RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024
 SCHEDULE_SET: Final = "schedule"
 
 Entry: TypeAlias = tuple[str, Fields | None]
-"""(job id, summary), or (id, None) when the job is gone."""
+"""An entry of a job list is (job id, summary), or (job id, None) if the job no longer exists."""
 
 
 # One job
 
 
 def job(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """Return a job as Hangfire's storage API reads it, and its result. `state`: None before the
-    first."""
+    """Return the fields of a job that Hangfire's storage API reads, and its result, or None if the
+    job is missing. The field `state` is None until the job has a state."""
     found = tables.jobs.get(job_id)
     if found is None:
         return None
@@ -109,12 +109,12 @@ def job_parameters(tables: Tables, job_id: AnyJobId) -> dict[str, str | None] | 
 
 
 def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """Return everything about a job, history newest first. `expires_in_ms`: None for never;
-    `expires_wt`: 0.
+    """Return everything about a job, with its history newest first, or None if the job is missing.
 
-    `leases`: how many there are; `lease`: that of the worker which runs it, or None.
-    `waits_for_limit`: does its limit key prevent its start. `start_by_wt`: when it is deleted
-    unless it has started, 0 for never.
+    If the job never expires, `expires_in_ms` is None and `expires_wt` is 0. `leases` counts its
+    leases, and `lease` describes the lease of the worker that runs it, or is None.
+    `waits_for_limit` says whether its limit key keeps it from starting. `start_by_wt` is when the
+    job is deleted unless it has started, or 0 for never.
     """
     found = tables.jobs.get(job_id)
     if found is None:
@@ -159,8 +159,8 @@ def job_journal(
 ) -> Fields | None:
     """Return the log of a job as {progress, lines, dropped, state}, or None if the job is missing.
 
-    Lines are numbered from 1; returns those above `after`. `dropped`: how many of them are no
-    longer kept.
+    Lines are numbered from 1, and only lines above `after` are returned. `dropped` counts the lines
+    above `after` that are no longer stored.
     """
     found = tables.jobs.get(job_id)
     if found is None:
@@ -177,7 +177,7 @@ def job_journal(
 
 
 def _waits_for_limit(tables: Tables, of: Job) -> bool:
-    """Return whether all its entries are in limit queues that may not start a job."""
+    """Return whether the job is queued, but a concurrency or rate limit blocks all its entries."""
     entries = tables.queues.entries_of(of)
     return bool(entries) and all(_is_held_up(tables, entry) for entry in entries)
 
@@ -291,8 +291,8 @@ def state_count(tables: Tables, state: StateName) -> int:
 
 
 def scheduled_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """Return scheduled jobs, soonest first, and members `id` or `queue:id` of the set
-    `schedule`."""
+    """Return a page of scheduled jobs, soonest first. It includes the jobs that storage API clients
+    have added to the set `schedule`, as `id` or `queue:id`."""
     stop = page_end(start, count)
     if not tables.collections.sets.size(SCHEDULE_SET):
         page = tables.index.schedule.page(start, stop)
@@ -310,7 +310,8 @@ def _scheduled_natively(tables: Tables) -> Iterator[tuple[int, str]]:
 
 
 def _scheduled_in_set(tables: Tables) -> Iterator[tuple[int, str]]:
-    """Yield (due in ms, job id). Scores are seconds, the resolution that the set's users know."""
+    """Yield (due time in ms, job id) for the set `schedule`, whose scores storage API clients give
+    in seconds."""
     for score, member in tables.collections.sets.each(SCHEDULE_SET):
         due_ms = min(max(score * 1000.0, 0.0), float(bounds.INSTANT_MAX))
         yield int(due_ms), member.rpartition(":")[2]
@@ -322,7 +323,8 @@ def _due_entry(tables: Tables, due_wt: int, job_id: str) -> Entry:
 
 
 def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """Return the entries of a queue from its head. `in_state`: is the job still Enqueued."""
+    """Return a page of a queue's entries, counted from its head. The field `in_state` says whether
+    the job is still Enqueued."""
     found = tables.queues.get(queue)
     if found is None:
         return []
@@ -371,7 +373,7 @@ def _entries(_: Tables, queue: Queue, start: int, stop: int) -> list[str]:
 
 
 def fetched_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """Return what was taken from a queue and is still held. A row is a job's summary with its
+    """Return a page of a queue's leased jobs as (job id, summary). A summary includes the
     `lease`."""
     found = tables.queues.get(queue)
     if found is None:

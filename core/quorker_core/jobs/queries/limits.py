@@ -17,9 +17,11 @@ from quorker_core.jobs.tables.tables import Tables
 
 
 def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return {key, limit, rate, rate_ms} of limit keys by name, as `limits` lists them: those of
-    the next job that waits, else of one that runs. 0 for no limit, also if only a rate keeps the
-    key."""
+    """Return {key, limit, rate, rate_ms} for a page of limit keys, sorted as `limits` lists them.
+
+    The numbers come from the key's next waiting job, or else from a running job. 0 means no limit.
+    The numbers are also 0 if the key has no jobs and is only kept to enforce its rate.
+    """
     page = tables.queues.limiters.page(start, page_end(start, count))
     running = {lease.limit_key: lease.job_id for lease in tables.leases.values()}
     return [
@@ -34,15 +36,15 @@ def _rules(tables: Tables, of: Limiter, running: str | None) -> StartRules:
 
 
 def _waiting(of: Limiter) -> Iterator[str]:
-    """Yield job ids, the most urgent first."""
+    """Yield the ids of the jobs that wait under a limit key, the most urgent first."""
     return (job_id for _, _, job_id in merge(*map(in_limit_queue, of.queues.values())))
 
 
 def limit_jobs(
     tables: Tables, key: Key, count: Annotated[int, bounds.whole("count", 1, 1000)] = 100
 ) -> Fields:
-    """Return {running, waiting}: at most `count` jobs each, the first ones first. Running ones have
-    their `lease`."""
+    """Return {running, waiting} with the first `count` running and waiting jobs of a limit key.
+    Each running job includes its `lease`."""
     leases = (lease for lease in tables.leases.values() if lease.limit_key == key)
     running = [fetched_entry(tables, lease)[1] for lease in islice(leases, count)]
     of = tables.queues.limiters.by_key.get(key)

@@ -40,11 +40,12 @@ LAST_INSTANT_MS: Final = 253_402_300_799_999  # the end of the year 9999, where 
 
 
 def statistics(tables: Tables) -> Fields:
-    """Return the store's counts. `succeeded` and `deleted` are all-time totals; the others count
-    what is stored.
+    """Return the store's counts. `succeeded` and `deleted` are all-time totals, and the other
+    fields count what is stored.
 
-    `servers`: sessions that take jobs, and announced ones. `limits`: limit keys in use; `limited`:
-    jobs enqueued under one.
+    `servers` counts the sessions that take jobs and the workers announced through the storage API.
+    `limits` counts the limit keys in use, and `limited` the jobs that are enqueued under a limit
+    key.
     """
     count = tables.index.count
     sets, counters = tables.collections.sets, tables.collections.counters
@@ -70,7 +71,7 @@ def statistics(tables: Tables) -> Fields:
 
 
 def state_counts(tables: Tables) -> dict[str, int]:
-    """Return jobs by state, in order of name, without empty states."""
+    """Return the number of jobs in each state that has jobs, sorted by the state's name."""
     counts = ((name, tables.index.count(name)) for name in sorted(tables.index.states))
     return {name: count for name, count in counts if count}
 
@@ -106,8 +107,8 @@ def queues(
     count: Count = 20,
     first: Annotated[int, bounds.whole("first", 0, 100)] = 5,
 ) -> list[Fields]:
-    """Return queues by name, each with its first `first` entries. `waiting_since_wt`: since when
-    the job that has waited longest could have started; 0 if none can start now."""
+    """Return a page of queues sorted by name, each with up to `first` entries from its head.
+    `waiting_since_wt` is when the longest-waiting job became ready, or 0 if no job can start."""
     names = sorted(tables.queues)[start : page_end(start, count)]
     return [
         _queue_fields(tables, tables.queues[name]) | {"first": enqueued_jobs(tables, name, 0, first)}
@@ -125,8 +126,8 @@ def _queue_fields(tables: Tables, queue: Queue) -> Fields:
 
 
 def waiting_since_wt(tables: Tables, queue: Queue) -> int:
-    """Return since when the job that has waited longest could have started; 0 if none can start
-    now."""
+    """Return the wall time at which the queue's longest-waiting job became ready to start, or 0 if
+    no job can start now."""
     found: list[str] = []
     for level in queue.levels.values():
         if level.front:
@@ -203,8 +204,8 @@ def _pause_fields(tables: Tables, name: str) -> Fields | None:
 
 
 def locks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return held locks. `expires_in_ms`: None when it ends with its session, `expires_wt` is 0
-    then."""
+    """Return a page of the held locks. For a lock that ends with its session, `expires_in_ms` is
+    None and `expires_wt` is 0."""
     page = islice(tables.locks.values(), start, page_end(start, count))
     return [_lock_fields(tables, lock) for lock in page]
 
@@ -241,8 +242,12 @@ def _lock_fields(tables: Tables, of: Lock) -> Fields:
 
 
 def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return limit keys by name. `holders`: running jobs; `waiting`: enqueued ones; `next_lt`: the
-    log time of the next start that the rate allows, 0 for now; `next_wt`: the same as wall time."""
+    """Return a page of limit keys, sorted by name.
+
+    `holders` counts a key's running jobs, and `waiting` its enqueued jobs. `next_lt` and `next_wt`
+    are the log time and wall time of the next start that the rate allows, or 0 if it allows a start
+    now.
+    """
     page = tables.queues.limiters.page(start, page_end(start, count))
     return [_limit_fields(tables, each) for each in page]
 
@@ -270,8 +275,8 @@ def clock(tables: Tables) -> Fields:
 
 
 def store_limits(tables: Tables) -> Fields:
-    """Return the limits that hold now, by the names of `Limits`, and the least retention if there
-    is one; without those that a later level adds."""
+    """Return the current limits by their names in `Limits`, and the minimum retention if one is
+    set. Limits that only a later level has are left out."""
     least_ms = least_retention_ms(tables)
     known = dict(zip(asdict(tables.limits), tables.limits.values(), strict=False))
     return known | ({LEAST_RETENTION: least_ms} if least_ms else {})

@@ -57,16 +57,17 @@ COUNTED_BY: Final[Mapping[str, Callable[[Job], Iterable[str]]]] = {
     "tag": lambda job: job.spec.tags,
     "error": lambda job: (last_error(job) or ())[:1],
 }
-"""What matches can be counted by, and the values that a job has for it. Errors count by type."""
+"""Maps each property by which search results can be counted to a function that returns a job's
+values for that property. Errors are counted by type."""
 
 
 class Wanted(NamedTuple):
-    """The conditions of a search. Empty texts, empty tuples and None match anything.
+    """Holds the conditions of a search. Empty texts, empty tuples and None match anything.
 
-    `task`: a name, or a pattern as in `is_like`. `error`: part of the type or message of the last
-    failure, in any case. `args_hold`: byte strings that must all occur in the arguments. Wall times
-    in ms, the first of a pair inclusive, the second exclusive: of the job's creation, and of its
-    change into the present state.
+    `task` is a name, or a pattern for `is_like`. `error` must occur in the type or message of the
+    last failure, ignoring case. All byte strings in `args_hold` must occur in the arguments. The
+    `created_*` and `changed_*` fields are wall times in ms, which bound when the job was created
+    and when it entered its current state. Each range includes its start but not its end.
     """
 
     states: tuple[str, ...]
@@ -128,12 +129,14 @@ def search_jobs(
         tuple[str, ...], bounds.many("count_by", bounds.word("count_by", CountedBy), 0, len(COUNTED_BY))
     ] = (),
 ) -> Fields:
-    """Return jobs that match, newest first: {rows, next, examined, by, reached_wt, counts}.
+    """Return matching jobs, newest first, as {rows, next, examined, by, reached_wt, counts}.
 
-    `by`: the order, "created" or "changed" (into the present state). `next`: the `after` of the
-    next call, None at the end. `reached_wt`: when the last examined job was created or changed. A
-    row is a job's summary. With `count_by` there are `counts` instead of rows: for each name the
-    most frequent values of the matches among the examined jobs, with their numbers.
+    Each row is a job's summary. `by` says whether jobs are sorted by when they were "created" or
+    last "changed" their state, and `reached_wt` is that time for the last examined job. To
+    continue, pass `next` as `after`. `next` is None at the end.
+
+    With `count_by`, there are no rows. Instead, `counts` has the most frequent values of each named
+    property among the matches that this call found, with the number of jobs for each value.
     """
     wanted = Wanted(
         states, task, queue, tag, created_from, created_until, changed_from, changed_until, error, args_hold
@@ -170,7 +173,8 @@ def search_jobs(
 
 
 def _changed_wt(job: Job, by: str) -> int:
-    """Return the wall time by which a job is in this order."""
+    """Return when the job was created or last changed its state, depending on the sort order
+    `by`."""
     return job.current.at_wt if by == CHANGED and job.current else job.created_wt
 
 
@@ -202,7 +206,8 @@ def _is_pattern(task: str) -> bool:
 
 
 def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[Timeline]]:
-    """Return the index with fewer jobs, or the one that the search began with."""
+    """Return the sort order and the lists of jobs that a search must scan. A new search uses the
+    index with fewer jobs, and a continued search keeps its order `by`."""
     if by is None and not wanted.tag and _is_pattern(wanted.task):
         by = CHANGED if len(tables.index.tasks) > MATCHED_TASKS_MAX else None
     created = None if by == CHANGED else _by_creation(tables, wanted)
@@ -215,8 +220,8 @@ def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[
 
 
 def _by_creation(tables: Tables, wanted: Wanted) -> list[Timeline] | None:
-    """Return the lists by creation that hold all possible matches, or None if there are no such
-    lists."""
+    """Return the lists of the tag or task index that hold all possible matches, or None if the
+    search names neither a tag nor a task."""
     if wanted.tag:
         timeline = tables.index.tags.get(wanted.tag)
         return [] if timeline is None else [timeline]
@@ -242,8 +247,7 @@ def _newest_first(timelines: list[Timeline], below: int) -> Iterator[tuple[int, 
 
 
 def tasks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return the tasks of the jobs that are stored, by name, each with how many of them there
-    are."""
+    """Return a page of task names in sorted order, each with its number of stored jobs."""
     names = sorted(tables.index.tasks)[start : page_end(start, count)]
     return [{"task": name, "jobs": tables.index.tasks[name].size} for name in names]
 

@@ -36,7 +36,8 @@ SURPLUS_MAX: Final = 1000  # jobs that one entry evicts on top of those that it 
 FAILED_EVICTED: Final = "stats:failed-evicted"
 """This counter has the number of failed jobs that were evicted before their retention ended."""
 FAILED_EVICTED_RECENTLY: Final = "stats:failed-evicted:recently"
-"""This counter grows likewise, but is removed after `RECENTLY_MS` without such an eviction."""
+"""This counter also counts failed jobs that were evicted early, but it is removed after
+`RECENTLY_MS` without such an eviction."""
 RECENTLY_MS: Final = 3600 * 1000
 OLD_RESULT_MS: Final = 600 * 1000  # results of this age are evicted before succeeded jobs
 
@@ -82,10 +83,11 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
 
 
 def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Result]:
-    """Return ended jobs whose eviction frees enough capacity, or none if there are too few.
+    """Return the ended jobs and stored results to evict so that `jobs` new jobs fit, or an empty
+    list if too few can be evicted.
 
-    If the limits were lowered, one entry cannot evict the whole surplus. Then new jobs are taken
-    meanwhile, as the store shrinks with each entry.
+    If the limits were lowered, one log entry cannot evict the whole surplus. New jobs are accepted
+    anyway, because the store shrinks with each entry.
     """
     if not tables.makes_room:
         return []
@@ -110,7 +112,8 @@ def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Res
 def _candidates(
     tables: Tables, most: int, needed: Collection[str], wants_bytes: Callable[[], bool]
 ) -> Iterator[Job | _Result]:
-    """Yield what may be evicted, in the order of eviction. Results free only bytes."""
+    """Yield the jobs and stored results that may be evicted, in the order of eviction. Evicting a
+    result frees bytes, but does not lower the number of jobs."""
     yield from _results(tables, wants_bytes, old=True)
     index, examined = tables.index, most + PASSED_OVER_MAX
     rows = index.retention if tables.evicts_failed_last else index.expiring()
@@ -174,7 +177,7 @@ def _surplus_of_failed(tables: Tables, examined: int, needed: Collection[str]) -
 
 
 def _is_old(tables: Tables, state: str, order: int) -> bool:
-    """Return whether the least retention of a job is over."""
+    """Return whether the minimum retention of a job is over. A deleted job has no such minimum."""
     return not tables.ages or order <= tables.ages[0][1] or state == DELETED
 
 

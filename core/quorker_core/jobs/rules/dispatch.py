@@ -70,7 +70,8 @@ def _take_turn(tables: Tables, session: Session) -> None:
 
 
 def settle(tables: Tables) -> None:
-    """Grant until no marked queue has both a job and a ready session."""
+    """Grant jobs until no queue in `to_dispatch` has both a job and a ready session, or until the
+    log entry runs out of tokens."""
     marked, queues = tables.queues.to_dispatch, tables.queues
     tables.running_a_suspect = set()
     while marked:
@@ -331,6 +332,6 @@ def expire_late(tables: Tables, limit: int) -> int:
 
 
 def open_due(tables: Tables) -> None:
-    """Open a bounded number of the keys whose rate allows another start."""
+    """Unblock a bounded number of the limit keys whose rate allows another start."""
     tables.queues.limiters.open_due(tables.lt, tables.limits.piece)
     tables.queues.dispatch_opened()

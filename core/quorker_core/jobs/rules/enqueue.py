@@ -212,10 +212,10 @@ def _holder(tables: Tables, spec: NewJob) -> str | None:
 
 
 def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
-    """Create a job and return its id, or return the holder of its unique key. The caller checks
-    capacity.
+    """Create a job and return its id, or the id of the job that already holds its unique key.
 
-    `made`: the earlier jobs of the same command, which it may wait for.
+    The caller checks the capacity. `made` has the ids of the earlier jobs of the same command,
+    which the new job may wait for.
     """
     holder = _holder(tables, spec) if spec.unique_key else None
     return holder or _create(tables, [spec], made)[0]

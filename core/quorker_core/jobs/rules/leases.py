@@ -239,8 +239,8 @@ def fail(
     final: bool,
     delay_ms: int | None = None,
 ) -> Job:
-    """Spend one attempt, after the lease has ended: retry, or end as the policy says. `delay_ms`:
-    the delay that the worker asked for."""
+    """Record a failed attempt whose lease has ended, retry or end the job as its policy says, and
+    return the changed job. `delay_ms` is the retry delay that the worker requested, if any."""
     failures = job.failures + 1
     failure = (*failure, ("attempt", failures))
     policy = job.spec.retry or DEFAULT_POLICY
@@ -293,8 +293,8 @@ def retry_delay_ms(policy: RetryPolicy | None, job_id: str, failures: int) -> in
 
 
 def hangfire_delay_s(job_id: str, failures: int) -> int:
-    """Return round((n-1)**4 + 15 + r*n) seconds, r from 0 to 29: 15 to 44 s first, 2 hours the
-    tenth time."""
+    """Return Hangfire's retry delay after n failures: round((n-1)**4 + 15 + r*n) seconds, with r
+    from 0 to 29. The first delay is 15 to 44 seconds, and the tenth is about 2 hours."""
     return (failures - 1) ** 4 + 15 + _drawn(job_id, failures) % JITTER_STEPS * failures
 
 

@@ -152,7 +152,7 @@ def unlock(tables: Tables, command: Unlock) -> bool:
 
 
 def expire_locks(tables: Tables, limit: int) -> int:
-    """Pass on or drop up to `limit` locks past their time. Returns how many."""
+    """Release up to `limit` expired locks, each to its next waiter if any, and return how many."""
     due = tables.locks.expiry.due(tables.lt, limit)
     for resource in due:
         pass_on(tables, tables.locks[resource])

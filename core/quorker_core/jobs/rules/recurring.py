@@ -35,7 +35,7 @@ from quorker_core.jobs.tables.tables import Tables
 DECLARED: Final = ("job", "cron", "zone", "every_ms", "misfire", "grace_ms")
 
 Fired: TypeAlias = tuple[str, int, str]
-"""Recurring id, slot, job id."""
+"""A fired slot is reported as (recurring id, slot, job id)."""
 
 
 @handles(SetRecurring, SetDatedRecurring)

@@ -130,8 +130,8 @@ def resume(tables: Tables, session: Session) -> None:
 
 @handles(Subscribe)
 def subscribe(tables: Tables, command: Subscribe) -> Reply:
-    """Replaces the last subscription. Without slots no more jobs are granted; running ones
-    continue."""
+    """Replace the session's subscription. With 0 slots, the session gets no more jobs, but its
+    running jobs continue."""
     session = tables.session
     if session is None:
         return NEEDS_SESSION
@@ -227,9 +227,13 @@ def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
 
 
 def missed_by(tables: Tables, session_id: int) -> ApplyResult:
-    """Return what a client may have missed: replies that it has not confirmed and its jobs, or that
-    its session has ended. Empty for a session that is opened further on in the log: treating it as
-    ended would let the client open a new one, which takes everything from the one that lives."""
+    """Return what a client may have missed: its unacknowledged replies and granted jobs, or the
+    notice that its session has ended.
+
+    The result is empty if this member has not yet applied the entry that opened the session.
+    Reporting that session as ended would make the client open a new session, which would take all
+    jobs and locks from the live one.
+    """
     session = tables.sessions.get(session_id)
     if session is not None:
         replies = [(session_id, seq, reply) for seq, reply in session.replies.items()]

@@ -1,7 +1,7 @@
 """Changes the state of a job, with all consequences inside the store.
 
-They keep expiry, statistics, unique keys, batches and continuations consistent. The caller decides
-whether a change is wanted, and handles the lease and the queues.
+These functions keep expiry, statistics, unique keys, batches and continuations consistent. The
+caller decides whether a change is wanted, and handles the lease and the queues.
 """
 
 from __future__ import annotations
@@ -54,9 +54,11 @@ def create(
     *,
     is_named: bool = False,
 ) -> list[Job]:
-    """Create jobs in their first state, or in none. Enqueued jobs also get their queue entries.
+    """Create jobs in the state `name`, or without a state, and return them. Enqueued jobs also get
+    their queue entries.
 
-    The jobs have the same queue, priority and start rules. `is_named`: a caller chose their ids.
+    The jobs must have the same queue, priority and start rules. `is_named` says that a caller chose
+    their ids.
     """
     wt, weights = tables.wt, tables.jobs.weights
     record = StateRecord(name, "", wt, data, tables.applied_index) if name else None

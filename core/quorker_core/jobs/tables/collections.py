@@ -36,7 +36,7 @@ EXPIRY_BYTES: Final = 300
 
 
 class Collections(Table):
-    """The sets, lists, hashes, counters and announced servers of the storage API."""
+    """Holds the sets, lists, hashes, counters and announced servers of the storage API."""
 
     def __init__(self) -> None:
         self._expiry = ExpiryIndex()
@@ -62,14 +62,15 @@ class Collections(Table):
         return self._expiry.due(lt, limit)
 
     def expire_due(self, lt: int, limit: int) -> int:
-        """Delete what `due` names; returns how many keys went."""
+        """Delete up to `limit` keys that have expired at log time `lt`, and return how many."""
         gone = self._expiry.due(lt, limit)
         for kind, key in gone:
             self._by_kind[kind].drop(key)
         return len(gone)
 
     def view(self) -> CollectionsView:
-        """Return an instant copy for a snapshot: costs the number of keys, not what they hold."""
+        """Return a copy for a snapshot. The cost depends on the number of keys, not their
+        contents."""
         return CollectionsView(
             self.sets.freeze(),
             self.lists.freeze(),
@@ -132,20 +133,21 @@ class Servers:
         return len(self._rows)
 
     def __iter__(self) -> Iterator[ServerRow]:
-        """Yield every server in order of id."""
+        """Yield the announced workers in order of id."""
         return iter(sorted(self._rows.values()))
 
     def get(self, server_id: str) -> ServerRow | None:
         return self._rows.get(server_id)
 
     def announce(self, row: ServerRow) -> None:
-        """Put a server in, replacing all that was known of it."""
+        """Register a worker, replacing any earlier registration with its id."""
         self.remove(row.server_id)
         self._rows[row.server_id] = row
         self._usage.bytes += _weight(row)
 
     def heartbeat(self, server_id: str, lt: int, wt: int) -> bool:
-        """Touch a server; never moves its times backwards. False when it is unknown."""
+        """Record a worker's heartbeat, and return whether the worker is registered. The stored
+        times never move backwards."""
         row = self._rows.get(server_id)
         if row is None:
             return False
@@ -162,14 +164,14 @@ class Servers:
         return True
 
     def remove_timed_out(self, cutoff_lt: int) -> int:
-        """Remove servers whose last heartbeat was strictly before `cutoff_lt`; returns how many."""
+        """Remove the workers whose last heartbeat was before `cutoff_lt`, and return how many."""
         gone = [row.server_id for row in self._rows.values() if row.heartbeat_lt < cutoff_lt]
         for server_id in gone:
             self.remove(server_id)
         return len(gone)
 
     def freeze(self) -> dict[str, ServerRow]:
-        """Return an instant copy."""
+        """Return a copy of the announced workers by id, for a snapshot."""
         return self._rows.copy()
 
 
@@ -180,11 +182,12 @@ def _weight(row: ServerRow) -> int:
 SEGMENT_CHARS: Final = 32 * 1024
 
 Row: TypeAlias = tuple[int, str, int | None, Any]
-"""(kind, key, expiry in ms of log time or None, items of this segment, a counter or a server)."""
+"""A snapshot row is (kind, key, expiry, content). The expiry is in ms of log time, or None. The
+content is a segment of the key's items, a counter's value, or a worker's fields."""
 
 
 class CollectionsView(NamedTuple):
-    """An instant copy of all collections, which later changes do not affect."""
+    """Holds a point-in-time copy of all collections, which later changes do not affect."""
 
     sets: dict[str, SetRow]
     lists: dict[str, ListRow]
@@ -230,7 +233,7 @@ def _pair_chars(pair: tuple[str, object]) -> int:
 
 
 class LoadedKey(NamedTuple):
-    """One key put together from its segments."""
+    """Holds one key of a collection, reassembled from its rows in a snapshot."""
 
     kind: int
     key: str

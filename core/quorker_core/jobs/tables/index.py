@@ -21,7 +21,7 @@ from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.retention import Expiry, Retention
 
 Listed: TypeAlias = dict[int, str]
-"""Job ids by running number. Pairs would keep Python's collector busy."""
+"""Maps running numbers to job ids. A list of pairs would burden Python's garbage collector."""
 
 
 class JobIndex:
@@ -287,7 +287,8 @@ class JobIndex:
 
 
 def _is_deleted_with_parent(job: Job) -> bool:
-    """Return whether the deletion of its parent deleted the job. Every level words this alike."""
+    """Return whether the job was deleted because its parent was. This relies on the text of the
+    reason, which is the same at every level."""
     parent_id, record = job.spec.parent_id, job.current
     if not parent_id or record is None or record.name != DELETED:
         return False

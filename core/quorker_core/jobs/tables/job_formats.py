@@ -96,7 +96,8 @@ _LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
     (AWAITING, ("parent_id", "on")),
     (DELETED, ()),
 )
-"""The usual states with the keys of their data. A packed record has the index instead."""
+"""Lists the usual states with the keys of their data. A packed state record stores an index into
+this list instead of the names."""
 _LAYOUT_NUMBERS: Final[dict[Row, int]] = {layout: number for number, layout in enumerate(_LAYOUTS)}
 
 

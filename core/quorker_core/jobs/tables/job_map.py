@@ -54,7 +54,7 @@ def as_packed(stored: Job | PackedJob) -> PackedJob:
 
 
 class JobMap(MutableMapping[str, Job]):
-    """Jobs by id, in order of creation.
+    """Maps ids to jobs, in order of creation.
 
     A job in `recent` hides its packed version. An id that the store generated encodes a number that
     grows with each job, so `_numbered` needs no hash table. `_named` has the ids that callers
@@ -114,7 +114,7 @@ class JobMap(MutableMapping[str, Job]):
         return None if job is None else job.state
 
     def unused(self, generated_ids: Iterable[str]) -> Iterator[str]:
-        """Yield those of some newly generated ids that no caller has chosen for a job."""
+        """Yield the newly generated ids that do not collide with an id that a caller has chosen."""
         return filterfalse(self._named.__contains__, generated_ids)
 
     def with_header(self, name: str) -> Iterator[Job]:
@@ -155,7 +155,8 @@ class JobMap(MutableMapping[str, Job]):
             self._named.update(dict.fromkeys(jobs, b""))
 
     def _pack(self, known_bodies: Mapping[str, bytes]) -> None:
-        """Pack the recent jobs that do not run. `known_bodies` has either none of them or all."""
+        """Encode the recent jobs that are not running. `known_bodies` is either empty or has the
+        encoded body of each of these jobs."""
         jobs = sorted(filterfalse(_TOKEN, self.recent.values()), key=_CREATED)
         bodies = [known_bodies[job.id] for job in jobs] if known_bodies else pack_bodies(jobs)
         pack = _codec.Packer().pack

@@ -31,7 +31,8 @@ _SIZE: Final = attrgetter("size")
 
 
 class Jobs(JobMap, Table):
-    """Jobs by id, with their `index`. `row_names` are the optional rows that the level has."""
+    """Holds the jobs by id, and their `index`. `row_names` names the optional kinds of snapshot
+    rows that the store's level supports."""
 
     def __init__(self, queues: Queues) -> None:
         super().__init__()
@@ -155,7 +156,7 @@ def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
 
 
 class UniqueKeys(dict[str, UniqueKey], Table):
-    """The unique keys that jobs hold."""
+    """Maps each unique key that is in use to the job that holds it."""
 
     def __init__(self) -> None:
         self.expiry = Timers()
@@ -191,7 +192,7 @@ class UniqueKeys(dict[str, UniqueKey], Table):
 
 
 class JobLogs(dict[str, Journal], Table):
-    """The progress and the log lines that tasks have reported, by job id."""
+    """Holds the progress and the log lines that tasks have reported, by job id."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -227,7 +228,7 @@ class JobLogs(dict[str, Journal], Table):
 
 
 class StartDeadlines(dict[str, int], Table):
-    """The wall time at which a job is deleted unless it has started, by job id."""
+    """Holds the wall time at which a job is deleted unless it has started, by job id."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs

@@ -35,7 +35,7 @@ KIND_SERVER: Final = 4
 
 
 class Usage:
-    """Bytes in use, an estimate that depends on the content alone."""
+    """Counts the estimated bytes that all collections use, which depend only on their contents."""
 
     __slots__ = ("bytes",)
 
@@ -45,7 +45,7 @@ class Usage:
 
 @dataclass(slots=True, eq=False)
 class SetRow:
-    """Scores by value, and (score, value) in order."""
+    """Holds one sorted set, both as scores by value and as sorted (score, value) pairs."""
 
     version: int
     size: int = 0
@@ -67,7 +67,8 @@ class SetRow:
 
 @dataclass(slots=True, eq=False)
 class ListRow:
-    """Items with the *oldest* first, so that a prepend of the newest-first view is an append."""
+    """Holds one list. Callers see the newest item first, but `items` has the oldest first, so that
+    prepending is a cheap append."""
 
     version: int
     size: int = 0
@@ -86,7 +87,7 @@ class ListRow:
 
 @dataclass(slots=True, eq=False)
 class HashRow:
-    """Values by field; a value may be None."""
+    """Holds the values of one hash by field. A value may be None."""
 
     version: int
     size: int = 0
@@ -108,7 +109,8 @@ RowT = TypeVar("RowT", SetRow, ListRow, HashRow)
 
 
 class KeyedTable(Generic[RowT]):
-    """Rows by key; a frozen copy shares them until they change."""
+    """Stores sets, lists or hashes by key. A copy from `freeze` shares each row until it
+    changes."""
 
     kind: int
     row_type: type[RowT]
@@ -131,12 +133,13 @@ class KeyedTable(Generic[RowT]):
         return len(row) if row else 0
 
     def freeze(self) -> dict[str, RowT]:
-        """Return an instant copy; its rows never change. Iterate it by sorted key."""
+        """Return a copy of the rows by key, which later changes do not affect. Iterate over the
+        copy in sorted order of keys."""
         self._version += 1
         return self._rows.copy()
 
     def drop(self, key: str) -> bool:
-        """Delete a key with its expiry; False when there was none."""
+        """Delete a key with its expiry, and return whether the key existed."""
         self._expiry.clear(self.kind, key)
         row = self._rows.pop(key, None)
         if row is None:
@@ -146,7 +149,7 @@ class KeyedTable(Generic[RowT]):
         return True
 
     def expire(self, key: str, at_lt: int) -> bool:
-        """Let a key end at `at_lt` (ms); False, and no effect, when there is no such key."""
+        """Let a key expire at log time `at_lt`. Return False, without effect, if it is missing."""
         if key not in self._rows:
             return False
         self._expiry.set(self.kind, key, at_lt)
@@ -154,7 +157,7 @@ class KeyedTable(Generic[RowT]):
         return True
 
     def persist(self, key: str) -> bool:
-        """Remove a key's expiry; False when there is no such key."""
+        """Remove a key's expiry, and return whether the key exists."""
         self._expiry.clear(self.kind, key)
         self._on_changed(key)
         return key in self._rows
@@ -194,14 +197,14 @@ class KeyedTable(Generic[RowT]):
 
 
 class Sets(KeyedTable[SetRow]):
-    """Values with a double score, ordered by score, then by code points of the value."""
+    """Stores sorted sets by key. Values are sorted by their float score, then by code points."""
 
     kind = KIND_SET
     row_type = SetRow
     __slots__ = ()
 
     def add(self, key: str, value: str, score: float) -> bool:
-        """Insert, or move to a new score; True when the value is new."""
+        """Add a value to a set or change its score, and return whether the value is new."""
         row = self._open(key)
         old = row.scores.get(value)
         if old is not None:
@@ -220,7 +223,8 @@ class Sets(KeyedTable[SetRow]):
         return sum(self.add(key, value, 0.0) for value in values)
 
     def remove(self, key: str, value: str) -> bool:
-        """Take a value out; the last one takes its key and expiry along."""
+        """Remove a value from a set, and return whether it was present. A set that becomes empty is
+        deleted with its expiry."""
         found = self._rows.get(key)
         if found is None or value not in found.scores:
             return False
@@ -240,7 +244,7 @@ class Sets(KeyedTable[SetRow]):
         return row.scores.get(value) if row else None
 
     def count(self, keys: Iterable[str], limit: int) -> int:
-        """Return sum of the sizes, never above `limit`."""
+        """Return the total number of values in these sets, but at most `limit`."""
         total = 0
         for key in keys:
             total += self.size(key)
@@ -254,13 +258,13 @@ class Sets(KeyedTable[SetRow]):
         return row.order.page(start, stop) if row else []
 
     def each(self, key: str) -> Iterator[tuple[float, str]]:
-        """Yield (score, value), in order."""
+        """Yield the (score, value) pairs of a set in ascending order."""
         row = self._rows.get(key)
         return iter(row.order) if row else iter(())
 
     def lowest(self, key: str, low: float, high: float, limit: int) -> list[str]:
-        """Return up to `limit` values with a score in [low, high], in order. Costs what it
-        returns."""
+        """Return up to `limit` values with a score in [low, high], lowest first, without scanning
+        the rest of the set."""
         row = self._rows.get(key)
         if row is None:
             return []
@@ -273,27 +277,27 @@ class Sets(KeyedTable[SetRow]):
 
 
 class Lists(KeyedTable[ListRow]):
-    """Values with the newest first; duplicates are kept."""
+    """Stores lists by key. A list has its newest value first, and may contain duplicates."""
 
     kind = KIND_LIST
     row_type = ListRow
     __slots__ = ()
 
     def prepend(self, key: str, value: str) -> int:
-        """Insert as the newest, in constant time; returns the new length."""
+        """Insert a value at the front of a list in constant time, and return the new length."""
         row = self._open(key)
         row.items.append(value)
         self._grow(row, ITEM_BYTES + len(value))
         return len(row.items)
 
     def remove(self, key: str, value: str) -> int:
-        """Take out all occurrences; returns how many."""
+        """Remove all occurrences of a value from a list, and return how many there were."""
         found = self._rows.get(key)
         return 0 if found is None else self._keep(key, [item for item in found.items if item != value])
 
     def trim(self, key: str, start: int, end: int) -> int:
-        """Keep ranks `start` to `end` (inclusive) of the newest-first view; returns how many were
-        removed."""
+        """Keep the items from index `start` to `end` inclusive, counted from the newest. Return how
+        many items were removed."""
         found = self._rows.get(key)
         if found is None:
             return 0
@@ -301,7 +305,7 @@ class Lists(KeyedTable[ListRow]):
         return self._keep(key, found.items[low:high])
 
     def page(self, key: str, start: int, stop: int) -> list[str]:
-        """Return ranks `start` (inclusive, >= 0) to `stop` (exclusive), newest first."""
+        """Return the items from index `start` (>= 0) to `stop` (exclusive), newest first."""
         row = self._rows.get(key)
         if row is None:
             return []
@@ -321,7 +325,7 @@ class Lists(KeyedTable[ListRow]):
 
 
 class Hashes(KeyedTable[HashRow]):
-    """Fields with a nullable value."""
+    """Stores hashes by key. A hash maps field names to text or None."""
 
     kind = KIND_HASH
     row_type = HashRow
@@ -345,7 +349,7 @@ class Hashes(KeyedTable[HashRow]):
         return self._rows[key].size + KEY_BYTES + len(key)
 
     def merge(self, key: str, pairs: Mapping[str, str | None]) -> int:
-        """Upsert fields; no pairs make no key. Returns how many fields are new."""
+        """Set fields of a hash, and return how many are new. Empty `pairs` do not create a hash."""
         if not pairs:
             return 0
         row = self._open(key)
@@ -369,7 +373,7 @@ class Hashes(KeyedTable[HashRow]):
 
 
 class Counters:
-    """64-bit sums that stop at their bounds instead of wrapping."""
+    """Stores 64-bit counters by key. A counter stops at its bounds instead of wrapping around."""
 
     kind: Final = KIND_COUNTER
     __slots__ = ("_expiry", "_usage", "_values")
@@ -383,7 +387,8 @@ class Counters:
         return len(self._values)
 
     def add(self, key: str, delta: int, expires_lt: int | None = None) -> int:
-        """Add within COUNTER_MIN..COUNTER_MAX; the expiry only moves later. Returns the new value.
+        """Add `delta` to a counter and return the new value, clamped to COUNTER_MIN..COUNTER_MAX.
+        `expires_lt` can only move an existing expiry later.
 
         A counter without expiry is removed at 0. A key that once got an expiry keeps one.
         """
@@ -417,7 +422,7 @@ class Counters:
             self._expiry.set(KIND_COUNTER, key, expires_lt)
 
     def freeze(self) -> dict[str, int]:
-        """Return an instant copy."""
+        """Return a copy of the counters by key, for a snapshot."""
         return self._values.copy()
 
     def _put(self, key: str, value: int) -> None:
@@ -427,7 +432,7 @@ class Counters:
 
 
 def _oldest_first(size: int, start: int, stop: int) -> tuple[int, int]:
-    """Return a half-open range of the newest-first view as one of the oldest-first list, clamped to
-    it."""
+    """Convert a half-open range that counts from a list's newest item into slice bounds that count
+    from its oldest item, clamped to `size`."""
     start, stop = min(start, size), min(max(stop, 0), size)
     return size - stop, max(size - start, size - stop)

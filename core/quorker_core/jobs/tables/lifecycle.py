@@ -34,7 +34,7 @@ UNFINISHED: Final = tuple(state for state in STATES if state not in ENDED)
 """A job in one of these states continues without a command."""
 
 WAITING: Final = (ENQUEUED, SCHEDULED, AWAITING)
-"""No worker has such a job, unless a storage API call fetched it."""
+"""No worker holds a job in one of these states, unless a storage API call fetched the job."""
 
 NO_WORKER: Final = "no server has its task"
 """The reason of a job that is Scheduled because no worker has its task."""
@@ -43,7 +43,7 @@ POSTPONED: Final = "put off by its worker"
 """The reason of a job that its worker released with a delay."""
 
 TAKEABLE: Final = frozenset({ENQUEUED, SCHEDULED, PROCESSING})
-"""Dispatch drops the queue entry of a job in any other state."""
+"""A job in one of these states can be granted. Dispatch drops the queue entry of any other job."""
 
 TRANSITIONS: Final[dict[tuple[str, str], str]] = {
     (NO_STATE, ENQUEUED): "enqueued",
@@ -97,7 +97,7 @@ CONDITIONS: Final[dict[str, frozenset[str]]] = {
     "deleted": frozenset({DELETED}),
     "any": ENDED,
 }
-"""Which states of its parent release a continuation."""
+"""Maps each condition of a continuation to the states of the parent that meet the condition."""
 
 
 def is_legal(current: str, target: str) -> bool:

@@ -19,7 +19,7 @@ _US: Final = 1000  # in a millisecond
 
 
 class LimitedJob(NamedTuple):
-    """What a limit queue needs to know of a job to decide whether the job may start."""
+    """Holds what a limit queue needs to know of a job to decide whether the job may start."""
 
     id: str
     limit: int
@@ -27,8 +27,12 @@ class LimitedJob(NamedTuple):
 
 
 class LimitQueue:
-    """Jobs of one key in one queue. `rows`: (-priority, position) in order; `entries` by position:
-    job id, limit, does it have a rate. `offer`: its row in the queue's `open_limits`, or None."""
+    """Holds the jobs that wait in one queue under one limit key.
+
+    `rows` has their (-priority, position) in sorted order, and `entries` has the jobs by position.
+    `offer` is the first job's row in the queue's `open_limits`, or None while that job may not
+    start.
+    """
 
     __slots__ = ("entries", "key", "offer", "queue", "rows")
 
@@ -40,7 +44,7 @@ class LimitQueue:
         self.offer: tuple[int, int, str] | None = None
 
     def copy(self) -> LimitQueue:
-        """Return an instant copy for a snapshot."""
+        """Return a copy of the waiting jobs for a snapshot."""
         other = LimitQueue(self.queue, self.key)
         other.rows, other.entries = self.rows.copy(), self.entries.copy()
         return other
@@ -73,9 +77,10 @@ class Limiter:
 
 
 class Limiters:
-    """All keys with jobs that wait or run, or whose rate limits a later start. `due`: (lt, key).
+    """Holds each limit key that has waiting or running jobs, or whose rate delays a later start.
 
-    `opened`: queues in which a job may start now, for dispatch.
+    `due` has the log time at which each key must be checked again. `opened` tells dispatch the
+    queues in which a job has become able to start.
     """
 
     def __init__(self) -> None:
@@ -183,7 +188,8 @@ class Limiters:
         limiter.due_lt = lt
 
     def open_due(self, lt: int, limit: int) -> None:
-        """Open up to `limit` keys whose time has come, the earliest first; drop idle ones."""
+        """Unblock up to `limit` keys whose rate allows a start at `lt`, the earliest first. Remove
+        the keys among them that are no longer in use."""
         for key in self.due.due(lt, limit):
             limiter = self.by_key[key]
             limiter.closed = False

@@ -28,7 +28,7 @@ QUEUE_BYTES: Final = 1500
 
 
 class QueueEntry(NamedTuple):
-    """Where a job id is in a queue. `key` is the limit key under which it waits, if any."""
+    """Says where a job id is in a queue. `key` is the limit key under which it waits, if any."""
 
     queue: str
     priority: int

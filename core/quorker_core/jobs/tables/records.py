@@ -42,11 +42,11 @@ class StateRecord(NamedTuple):
 
 
 class Job(NamedTuple):
-    """One job. `current` is None until a state is set; it need not be the last of `history`.
+    """Holds one job. `current` is None until a state is set, and need not be last in `history`.
 
-    `order`: of the last change of state, so that jobs of a state are listed by time. `failures`:
-    attempts spent; `deliveries`: grants; `lost`: deliveries whose worker vanished. `token`: the
-    lease of a dispatched job.
+    `order` is the running number of the last state change, so that the jobs of a state can be
+    listed by time. `failures` counts failed attempts, `deliveries` counts grants, and `lost` counts
+    deliveries whose worker vanished. `token` identifies the lease of a running job.
     """
 
     id: str
@@ -81,7 +81,7 @@ class Job(NamedTuple):
 
 
 class LeaseKind(IntEnum):
-    """How a session got a job."""
+    """Says how a session got a job."""
 
     DISPATCHED = 0  # to a free slot of a subscribed session
     PULLED = 1  # by FetchJobs; takes no slot
@@ -94,10 +94,13 @@ BUSY_KINDS: Final = frozenset({LeaseKind.DISPATCHED, LeaseKind.PREFETCHED})
 
 
 class Lease(NamedTuple):
-    """A session's lease of a job. `session` is 0 for a fetch outside any session; `since_lt` moves
-    with a renewal. `deadline_lt`: when an unreported job has failed by timeout; 0 without one.
-    `limit_key`: the key that it counts under; "" for none. `start_by_wt`, `had_key`: the job's
-    latest start and whether it had its unique key, to restore both if its worker postpones it."""
+    """Records that a session holds a job. `session` is 0 for a fetch outside any session.
+
+    `since_lt` is the time of the grant or the last renewal. The job times out unless it is reported
+    by `deadline_lt`, which is 0 without a timeout. `limit_key` is the key whose limit the job
+    counts against, or "". `start_by_wt` is the job's start deadline, and `had_key` says whether the
+    start freed its unique key. Both are restored if the worker postpones the job.
+    """
 
     token: int
     job_id: str
@@ -113,7 +116,8 @@ class Lease(NamedTuple):
 
 
 class PriorityLevel:
-    """The jobs of one priority in a queue: those returned to the head, then those appended."""
+    """Holds a queue's jobs of one priority. The jobs in `front` were returned to the head of the
+    queue, and start before the appended jobs in `back`."""
 
     __slots__ = ("back", "front")
 
@@ -181,7 +185,7 @@ class Queue:
 
     @property
     def has_next(self) -> bool:
-        """Whether an entry can be taken from the queue now."""
+        """Return whether an entry can be taken from the queue now."""
         return self.length > self.limited or self.open_limits.head is not None
 
 
@@ -207,12 +211,17 @@ class Lock:
 
 
 class Session:
-    """A client's numbered commands and its heartbeat. `replies`: of the sequences in the window.
-    `busy` counts dispatched jobs; `turn` is its position in the rotation of dispatch. `leases`,
-    `locks` (token to resource, without those with a ttl) and `waits` (ticket to resource) end with
-    it. `asked`: the slots it wants; `slots` is 0 while it is paused. `shares`: how its queues share
-    them, None for strict order. `tasks`: names of the tasks that it can run; empty if unknown.
-    `suspended`: its connection is gone, so `slots` is 0 until it sends a command."""
+    """Holds the store's state for one client. `replies` has its unacknowledged replies.
+
+    `asked` is the number of slots that the client requested. `slots` equals `asked`, but is 0 while
+    the session is paused or `suspended`. A session is suspended from the loss of its connection
+    until its next command. `busy` counts its dispatched and prefetched jobs, and `turn` is its
+    position in the rotation of dispatch. `shares` divides the slots among its queues, or is None
+    for strict order. `tasks` names the tasks that it can run, and is empty if they are unknown.
+
+    `leases`, `locks` (token to resource, except for locks with a ttl) and `waits` (ticket to
+    resource) end with the session.
+    """
 
     __slots__ = (
         "acked_below", "asked", "busy", "expires_lt", "id", "leases", "locks", "name", "nonce", "opened_wt", "queues",
@@ -246,7 +255,7 @@ class Session:
 
 
 class ServerPause(NamedTuple):
-    """Who paused the sessions of a name, why and since when."""
+    """Records who paused a worker, why and when. The pause covers all sessions with its name."""
 
     reason: str
     author: str
@@ -254,12 +263,11 @@ class ServerPause(NamedTuple):
 
 
 class JobBatch(NamedTuple):
-    """Jobs that were enqueued together, and how many of them are in which state. An evicted member
-    still counts.
+    """Counts the jobs of a batch by state. A job still counts after it has been evicted.
 
-    An unfinished member is `pending`. `completed_wt`: since when none is, 0 while some are.
-    `callbacks`: ids of the jobs that wait for the batch. `retention_ms`: how long it is kept then,
-    0 as long as jobs.
+    `pending` counts the unfinished jobs. `completed_wt` is when the last job ended, or 0 while any
+    is pending. `callbacks` has the ids of the jobs that wait for the batch. An ended batch is kept
+    for `retention_ms`, or as long as jobs are if that is 0.
     """
 
     id: str
@@ -287,8 +295,8 @@ class JobBatch(NamedTuple):
 
     @property
     def state(self) -> str:
-        """Succeeded when all members have, else Failed when none is pending; members may be
-        retried."""
+        """Return Pending while a job is unfinished, then Succeeded if all jobs succeeded, and
+        otherwise Failed. The state changes again if a job is retried."""
         if self.pending:
             return PENDING
         return SUCCEEDED if self.succeeded == self.total else FAILED
@@ -307,17 +315,21 @@ class UniqueKey(NamedTuple):
 
 
 Stretches: TypeAlias = tuple[tuple[int, int], ...]
-"""Stretches of wall time, ascending and apart: (begin, end], without the instant of the begin."""
+"""Holds periods of wall time as (begin, end), ascending and without overlap. A period includes its
+end but not its beginning."""
 
 
 class Recurring(NamedTuple):
-    """A job template with a schedule. `revision`: the index of the log entry that declared it, or
-    that set the clock back; `anchor_wt`: when it was declared, from where an interval counts.
+    """Holds a job template with its schedule. A slot is an instant at which the schedule is due.
 
-    `plan_wt`: no slot up to then fires any more. `next_wt`: the next slot, 0 if not planned yet.
-    After an `error` no slot fires until it is declared again. `last_slot_wt`: the last slot that
-    fired; `last_fired_wt`, `last_job_id`, `fired`: of all its jobs, also triggered ones. There are
-    no slots before `start_wt` or after `end_wt`; both are 0 for no limit, and below level 5.
+    `revision` is the index of the log entry that declared the schedule or set the clock back. An
+    interval counts from `anchor_wt`, which is initially the start date or the time of the
+    declaration. No slot up to `plan_wt` fires any more. `next_wt` is the next slot, or 0 if it is
+    not planned yet. After an `error`, no slot fires until the schedule is declared again.
+
+    `last_slot_wt` is the last slot that fired. `last_fired_wt`, `last_job_id` and `fired` also
+    cover jobs that were triggered by hand. There are no slots before `start_wt` or after `end_wt`.
+    Each is 0 for no limit, which is always the case below level 5.
     """
 
     id: str
@@ -363,7 +375,7 @@ class Recurring(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes that count against the limits."""
+        """Return the estimated bytes that count against the store's memory limit."""
         job = self.job
         texts = (self.id, job.args, self.cron, self.reason, self.error, job.unique_key)
         own = sum(len(name) + len(value) + 100 for name, value in job.headers)
@@ -393,7 +405,7 @@ def job_ids_of(tokens: range) -> list[str]:
 
 
 def number_of(job_id: str) -> int:
-    """Return the token of which `job_id_of` makes this id; 0 if there is none."""
+    """Return the token that `job_id_of` encoded in this id, or 0 if the id has another form."""
     try:
         return int(job_id.encode().translate(_DIGITS), 32) if len(job_id) == ID_CHARS else 0
     except ValueError:
@@ -414,9 +426,12 @@ def _head(high: int) -> str:
 
 
 class Shares:
-    """How a session's slots are shared. `weights` by queue, empty for strict order; `slots` by
-    queue, empty where only their sum counts. `credit`: what each queue is owed, 0 in sum; `busy`:
-    dispatched jobs by queue."""
+    """Divides the slots of a session among its queues. Each attribute is a dict by queue.
+
+    `weights` is empty if the queues are served in strict order. `slots` is empty if only the
+    session's total is limited. `credit` says what each queue is owed, and sums to 0. `busy` counts
+    the dispatched jobs.
+    """
 
     __slots__ = ("busy", "credit", "slots", "weights")
 
@@ -438,8 +453,8 @@ class Shares:
             del self.busy[queue]
 
     def choose(self, queues: Sequence[str]) -> str:
-        """Return one of these non-empty queues: the first, or by weight, as evenly as whole jobs
-        can be.
+        """Return the queue that gets the next slot, out of these non-empty queues. Without weights
+        it is the first queue. With weights, the choices are spread as evenly as possible.
 
         Smooth weighted round robin: each queue gets its weight as credit, the one with the most is
         chosen and pays for all. Empty queues neither get nor pay, so they cannot save up.

@@ -59,7 +59,7 @@ class Retention:
             start += len(part)
 
     def remove(self, row: Expiry) -> None:
-        """Delete a row that is present (the caller knows)."""
+        """Delete a row. The caller must ensure that the row is present."""
         if self._added:
             self._sort_in()
         at, offset = (0, 0) if row == self.head else self._find(row)

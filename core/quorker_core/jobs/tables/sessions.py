@@ -42,7 +42,8 @@ def _fill(record: object, names: tuple[str, ...], fields: Row) -> Row:
 
 
 class PausedWorkers(dict[str, ServerPause], Table):
-    """Pauses by session name, oldest first. It has no index, so rules change it like any dict."""
+    """Holds the pauses of workers by session name, oldest first. The table has no index, so rules
+    change it like any dict."""
 
     def freeze(self) -> FrozenRows:
         rows = [(SERVER_PAUSE_ROW, name, *pause) for name, pause in self.items()]
@@ -166,7 +167,7 @@ def _session_rows(session: Session) -> Iterator[Row]:
 
 
 class Leases(dict[int, Lease], Table):
-    """Leases by token, in order of their last renewal.
+    """Holds leases by token, in order of their last renewal.
 
     `fetched` has the tokens that must be renewed, in the same order. `deadlines` has (deadline_lt,
     token) for the jobs with a timeout.
@@ -251,7 +252,7 @@ def lease_row(lease: Lease) -> Row:
 
 
 class Locks(dict[str, Lock], Table):
-    """The locks that are held, by resource."""
+    """Maps each locked resource to its lock."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions

@@ -22,7 +22,7 @@ SEGMENT_ITEMS: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Weights:
-    """How many bytes each thing counts against the memory limit, in addition to its texts.
+    """Says how many bytes each thing counts against the memory limit, in addition to its texts.
 
     Members must agree on when the store is full, so they count instead of measuring. The count is
     part of the digest, so other weights need a new level.
@@ -102,8 +102,9 @@ def segments(items: Iterable[Any]) -> Iterator[Row]:
 
 
 def without_defaults(record: Any, *first_optional: str) -> Row:
-    """Return the fields of a named tuple, cut before the first of the named fields from which on
-    all have their default. A new field therefore leaves the rows of older levels unchanged."""
+    """Return the fields of a named tuple without trailing defaults. The row is only cut before a
+    field in `first_optional`, and as early as possible. A new field therefore leaves the rows of
+    older levels unchanged."""
     names, defaults = record._fields, record._field_defaults
     for end in map(names.index, first_optional):
         if record[end:] == tuple([defaults[name] for name in names[end:]]):

@@ -158,7 +158,7 @@ class Tables:
         self.queues.add(QueueEntry(name, priority, self.next_order()), job_id, self.jobs.get(job_id))
 
     def return_to_queue(self, name: str, priority: int, job_id: str) -> None:
-        """Put a job id at the head of its priority."""
+        """Put a job id into a queue, ahead of the other jobs with its priority."""
         self.queues.add(QueueEntry(name, priority, -self.next_order()), job_id, self.jobs.get(job_id))
 
     def state_of_parent(self, parent_id: str) -> str | None:

@@ -45,7 +45,7 @@ async def watch_loop(seconds: float) -> float:
 
 
 class BusyMembers(LocalMembers):
-    """Three members, each of which runs the jobs of its own queue: n1, n2 or n3."""
+    """Runs three members, each of which runs the jobs of its own queue: n1, n2 or n3."""
 
     def __init__(self, directory: Path) -> None:
         module = f"{__name__}:app"
@@ -57,8 +57,8 @@ class BusyMembers(LocalMembers):
 
 @dataclass(frozen=True, slots=True)
 class Busy:
-    """The result of a run: the `terms` before and after it, and each member's longest delay in
-    `late_ms`."""
+    """Holds the result of a run: the `terms` before and after it, and each member's longest delay
+    in `late_ms`."""
 
     leader: int
     terms: tuple[int, int]
@@ -66,7 +66,8 @@ class Busy:
 
 
 async def keep_leader_busy(directory: Path, seconds: float) -> Busy:
-    """Runs `FUNCTIONS` functions at once on the leader."""
+    """Start a cluster, run `FUNCTIONS` CPU-bound jobs at once on its leader, and return the
+    measured delays."""
     members = BusyMembers(directory)
     try:
         await members.start_all()

@@ -1,4 +1,4 @@
-"""How tests run `quorker`, in a process or in their own."""
+"""Defines how tests run the `quorker` command, in a subprocess or in the test's own process."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ COMMAND: Final = (sys.executable, "-c", COMMAND_SCRIPT)
 
 
 class Ran(NamedTuple):
-    """The exit code of a command, and what it printed."""
+    """Holds the exit code of a command, and what it printed."""
 
     code: int
     out: str

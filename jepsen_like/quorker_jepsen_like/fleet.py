@@ -40,7 +40,8 @@ class FleetVerdict(Verdict):
 
 
 class FleetRun:
-    """One run. A client that fails is counted, and the others go on."""
+    """Connects the clients, kills the leader and measures the recovery. A client that fails is
+    counted, and the other clients continue."""
 
     def __init__(self, cluster: ProcessCluster, clients: int, say: Say) -> None:
         self._cluster = cluster

@@ -1,4 +1,4 @@
-"""Histories: the calls of clients and the answers that they got, in the order of one clock.
+"""Defines histories, which list the calls of clients and their answers in the order of one clock.
 
 Includes readers for the histories of other test harnesses: Jepsen's log of a register, and maps of
 texts in EDN lines.
@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 
 class Kind(StrEnum):
-    """The kinds of lines, in Jepsen's words."""
+    """Says whether a line of a history is a call or one of its outcomes, with Jepsen's names."""
 
     INVOKE = "invoke"
     OK = "ok"
@@ -24,8 +24,8 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of a history. A process has one operation at a time, and none after an unknown
-    outcome."""
+    """Describes one line of a history. A process has one operation at a time, and none after an
+    unknown outcome."""
 
     process: int
     kind: Kind
@@ -36,7 +36,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """A call and its answer. `called` and `returned` are positions in the history.
+    """Describes a call and its answer. `called` and `returned` are positions in the history.
 
     `returned` is None for an unknown outcome: the operation may happen at any time after its call,
     or never. Values are made hashable: lists become tuples, maps sets of pairs. Raises

@@ -46,7 +46,8 @@ EVERYTHING: Final = 1 << 31
 
 @dataclass(slots=True)
 class CallOutcomes:
-    """What became of the clients' calls. Each has a number, which is also the tag of its job."""
+    """Records the outcomes of the clients' enqueue calls. Each call has a number, which is also the
+    tag of its job."""
 
     acknowledged: dict[str, int] = field(default_factory=dict[str, int])
     unknown: set[int] = field(default_factory=set[int])
@@ -81,7 +82,7 @@ def judge_calls(asked: CallOutcomes, records: Mapping[str, JobRecord]) -> tuple[
 
 
 class Callers:
-    """Clients that enqueue until they are stopped."""
+    """Runs clients that enqueue until they are stopped."""
 
     def __init__(self, seed: int, address: str) -> None:
         self.asked = CallOutcomes()
@@ -120,7 +121,7 @@ class Callers:
 
 
 class KillRun:
-    """One run: kills, then the verdict."""
+    """Kills the member repeatedly while clients enqueue, and then checks the jobs."""
 
     def __init__(self, cluster: ProcessCluster, kills: int, seed: int, say: Say) -> None:
         self.kills: list[Kill] = []

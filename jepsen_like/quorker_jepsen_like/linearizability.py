@@ -33,8 +33,8 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """The verdict on one key. `placed` is the longest valid order found. If the history is not
-    linearizable, either `stuck` has the operations that did not fit next, or `conflict` has
+    """Holds the verdict on one key. `placed` is the longest valid order found. If the history is
+    not linearizable, either `stuck` has the operations that did not fit next, or `conflict` has
     operations that contradict each other."""
 
     verdict: Verdict
@@ -55,8 +55,9 @@ class Judgement:
 
 
 def judge(history: Sequence[Operation], model: Model, *, steps_max: int = STEPS_MAX) -> Judgement:
-    """Return the worst judgement of all keys. They take turns, so that a hard key cannot hide a bad
-    one. `steps_max` is for each key."""
+    """Check whether the history is linearizable, and return the worst judgement of any key. Each
+    key gets up to `steps_max` steps. The searches take turns, so that a slow search cannot hide
+    another key's violation."""
     searches = [_Search(key, part, model) for key, part in _parts(history, model).items()]
     undecided = searches
     for steps in chain(range(STEPS_A_TURN, steps_max, STEPS_A_TURN), [steps_max]):
@@ -78,8 +79,8 @@ def _parts(history: Sequence[Operation], model: Model) -> dict[Hashable, list[Op
 
 
 class _Order(NamedTuple):
-    """The beginning of an order: `last` was placed after those of `before`. `returns`: how many of
-    the first operations to return it has."""
+    """Holds the beginning of an order of operations, in which `last` follows the order `before`.
+    Sorted by return time, the first `returns` operations are all placed."""
 
     placed: int
     state: Hashable
@@ -89,8 +90,8 @@ class _Order(NamedTuple):
 
 
 class _Search:
-    """The search for one key. Operations are numbered by their calls; those without a return need
-    not be placed."""
+    """Searches for a valid order of one key's operations, which are numbered in the order of their
+    calls. An operation that never returned may be left out."""
 
     def __init__(self, key: Hashable, operations: list[Operation], model: Model) -> None:
         self.verdict, self.steps = Verdict.UNKNOWN, 0
@@ -114,7 +115,7 @@ class _Search:
         self._progress_at = self._retreat_at = 0  # in steps
 
     def run(self, until_steps: int) -> None:
-        """Continues until it has a verdict, or has made this many steps in all."""
+        """Continue the search until it has a verdict or has made `until_steps` steps in total."""
         path, seen = self._path, self._seen
         if self._longest is not self._longest_before:
             self._longest_before, self._progress_at = self._longest, self.steps
@@ -237,10 +238,11 @@ def _numbers_in(mask: int) -> Iterator[int]:
 
 
 class Model(Protocol):
-    """The specification of an object. `keyed`: operations on different keys are independent.
+    """Specifies how an object behaves under sequential calls. If `keyed` is true, operations on
+    different keys are independent.
 
-    `step` returns the hashable state after an operation, or None if it cannot have had this answer.
-    It depends only on function, argument, key and answer.
+    `step` returns the hashable state after an operation, or None if the operation's answer is
+    impossible. Of the operation, `step` may use only the function, argument, key and answer.
     """
 
     keyed: bool
@@ -252,17 +254,17 @@ class Model(Protocol):
 
 @runtime_checkable
 class ModelWithUses(Protocol):
-    """A model that says which state each operation needs, so that the search tries far fewer
-    orders."""
+    """Describes a model that says which state each operation needs, so that the search tries far
+    fewer orders."""
 
     def use(self, operation: Operation) -> Use: ...
 
 
 class Register:
-    """One value: `read`, `write(value)`, `cas((old, new))`. A failed `cas` found another value than
-    `old`.
+    """Models a single value with `read`, `write(value)` and `cas((old, new))`.
 
-    The state is a tuple, because None is a value.
+    A failed `cas` means that the value was not `old`. The state is a tuple, because None is a valid
+    value.
     """
 
     keyed = False
@@ -300,7 +302,8 @@ class Register:
 
 
 class TextMap:
-    """Texts by key, "" at first: `get`, `put(text)`, `append(text)`."""
+    """Models a map of strings with `get`, `put(text)` and `append(text)`. Each string starts
+    empty."""
 
     keyed = True
 
@@ -325,11 +328,12 @@ class TextMap:
 
 
 class FencedLock:
-    """Locks by name: `acquire` -> a growing token, or None if held; `release(token)` -> bool.
+    """Models named locks that never expire. `acquire` returns a growing token, or None if the lock
+    is held. `release(token)` returns whether it freed the lock.
 
-    The state is (token of the holder, largest token so far). The holder is 0 for none, and None if
-    its token is unknown; `release(None)` frees that lock, like the end of a session. Locks do not
-    expire here.
+    The state is the holder's token and the largest token so far. The holder's token is 0 for a free
+    lock, and None if it is unknown. `release(None)` frees a lock with an unknown token, as the end
+    of a session does.
     """
 
     keyed = True

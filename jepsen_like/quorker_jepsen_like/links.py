@@ -18,7 +18,7 @@ import trio
 from quorker_transport.network.endpoint import parse_endpoint
 
 Pair: TypeAlias = tuple[int, int]
-"""A directed link, as the sending and the receiving member."""
+"""Identifies a directed link by its sending and its receiving member."""
 
 READ_BYTES: Final = 64 << 10
 HOST: Final = "127.0.0.1"
@@ -27,14 +27,14 @@ _ABORT: Final = struct.pack("ii", 1, 0)  # linger 0: closing resets the connecti
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Carried:
-    """One connection through a link."""
+    """Describes one connection through a link."""
 
     near: trio.SocketStream
     scope: trio.CancelScope
 
 
 class Link:
-    """A proxy for `target`. Bytes move again when all its cuts and clogs have ended."""
+    """Forwards TCP connections to `target`. No bytes pass while the link is cut or clogged."""
 
     def __init__(self, target: str) -> None:
         self.address = ""
@@ -64,7 +64,7 @@ class Link:
         self._clogs += 1
 
     def unclog(self) -> None:
-        """Delivers what was held."""
+        """Undo one `clog`. The held bytes are delivered once the link has no fault left."""
         self._clogs = max(0, self._clogs - 1)
         self._wake()
 
@@ -128,7 +128,8 @@ class Link:
 
 
 class Links:
-    """All links of a cluster. `fronts`: for the clients of each member."""
+    """Holds all proxies of a cluster. `between` connects the members, and `fronts` has the proxy
+    for each member's clients."""
 
     def __init__(self, addresses: Mapping[int, str]) -> None:
         self.nodes = list(addresses)
@@ -142,7 +143,8 @@ class Links:
             await link.open(nursery)
 
     def seen_by(self, node: int, own: str) -> dict[int, str]:
-        """Return the addresses of the members, as this one gets them."""
+        """Return the addresses at which `node` reaches the members: a proxy for each peer, and
+        `own` for itself."""
         return {other: own if other == node else self.between[node, other].address for other in self.nodes}
 
     def free(self) -> None:

@@ -32,8 +32,8 @@ LEADER_SECONDS: Final = 30.0
 
 
 class ProcessCluster(LocalMembers):
-    """A cluster of member processes, made by `process_cluster`. A paused member counts as running,
-    but gets no requests."""
+    """Runs a cluster of member processes, made by `process_cluster`. A paused member counts as
+    running, but gets no requests."""
 
     def __init__(self, directory: Path, count: int, *, options: Sequence[str] = ()) -> None:
         super().__init__(directory, count, RECORDED_APP, options=options)
@@ -135,9 +135,9 @@ async def running(cluster: C, *, start: bool = True) -> AsyncGenerator[C]:
 async def judged_run(
     make: Callable[[Path], C], run: Callable[[C], Awaitable[V]], seed: int, say: Say, *, start: bool = True
 ) -> V:
-    """Runs on a new cluster, made in a temporary directory.
+    """Call `run` with a new cluster in a temporary directory, and return the verdict.
 
-    Prints seed and verdict, and the logs of a bad one.
+    Print the seed and the verdict, and also the members' logs if the verdict is bad.
     """
     say(f"seed {seed}")
     with tempfile.TemporaryDirectory(prefix="quorker-run-") as directory:

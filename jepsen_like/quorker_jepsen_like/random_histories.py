@@ -17,11 +17,12 @@ ORDERS: Final[dict[str, Callable[[Random], float]]] = {
     "at either": lambda random: (random.choice((0, 99)) + random.random()) / 100,
     "at random": lambda random: random.random(),
 }
-"""When operations take effect, as a share of their duration."""
+"""Each function draws the moment at which an operation takes effect, as a fraction of its
+duration."""
 
 
 class Thing(Protocol):
-    """A shared object, together with a client that chooses operations on it."""
+    """Describes a shared object, together with a client that chooses operations on it."""
 
     def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
         """Perform a random operation, and return its function, argument and result."""
@@ -29,7 +30,8 @@ class Thing(Protocol):
 
 
 class LiveRegister:
-    """A register to which `values` different values are written. With 0, every value is new."""
+    """Simulates a register to which `values` different values are written. With 0, every value is
+    new."""
 
     def __init__(self, values: int = 0) -> None:
         self._values = values

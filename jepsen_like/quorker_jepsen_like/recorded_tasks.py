@@ -15,13 +15,14 @@ RECORDED_APP: Final = "quorker_jepsen_like.recorded_tasks:app"
 
 
 async def deliver(seconds: float, ballast: bytes) -> None:
-    """Runs on the event loop of the member. `ballast` fills the log."""
+    """Sleep for `seconds` on the member's event loop, and record the run. `ballast` only makes the
+    log entry larger."""
     with own_ledger().execution(current_job):
         await trio.sleep(seconds)
 
 
 def compute(seconds: float, ballast: bytes) -> None:
-    """Runs in a worker process of the member."""
+    """Keep a worker process busy for `seconds`, and record the run."""
     with own_ledger().execution(current_job):
         end = time.monotonic() + seconds
         while time.monotonic() < end:

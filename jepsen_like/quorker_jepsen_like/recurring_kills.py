@@ -36,13 +36,14 @@ CATCH_UP_SECONDS: Final = 60.0
 
 
 class Span(NamedTuple):
-    """The life of a recurring job: when it was created, and its last slot."""
+    """Describes the life of a recurring job: when it was created, and its last slot."""
 
     created_wt: int
     last_slot_wt: int
 
     def slots(self) -> range:
-        """Return every whole second in between, the last slot included."""
+        """Return every whole second after the job's creation, up to and including its last slot, in
+        ms."""
         return range(
             self.created_wt - self.created_wt % SECOND_MS + SECOND_MS, self.last_slot_wt + 1, SECOND_MS
         )
@@ -89,7 +90,8 @@ def judge_slots(
 
 
 class SlotRun:
-    """One run: recurring jobs are created, leaders are killed, then the verdict."""
+    """Creates recurring jobs, kills leaders, and then checks that each slot made exactly one
+    job."""
 
     def __init__(self, cluster: ProcessCluster, seed: int, say: Say) -> None:
         self.kills = 0
@@ -149,7 +151,7 @@ async def _caught_up(app: App, until: float) -> None:
 
 
 async def _stop(app: App) -> dict[str, Span]:
-    """Pauses all, so that nothing fires any more."""
+    """Pause all recurring jobs, and return the creation time and the last slot of each."""
     spans: dict[str, Span] = {}
 
     async def stop(recurring_id: str) -> None:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 
 def python_with(wheel: Path) -> Path:
-    """Return a Python that has this wheel. The first process that needs it installs it; others
-    wait."""
+    """Return the path of a Python interpreter that has this wheel installed. The first process that
+    needs the wheel installs it, while other processes wait."""
     folder = Path(sys.prefix) / "released" / sha256(wheel.read_bytes()).hexdigest()[:16]
     folder.parent.mkdir(exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:

@@ -52,7 +52,7 @@ GROWTH_MAX: Final = 0.1
 
 
 class Gauges(NamedTuple):
-    """The resources that one process uses."""
+    """Holds the resources that one process uses."""
 
     memory_mib: float
     descriptors: int
@@ -82,7 +82,7 @@ def parent_of(pid: int) -> int:
 
 
 def size_of(path: Path) -> int:
-    """Return the size of a file, or 0 if it has just been deleted."""
+    """Return the disk space that a file uses in bytes, or 0 if the file has just been deleted."""
     with suppress(FileNotFoundError):
         return path.stat().st_blocks * 512
     return 0
@@ -114,7 +114,7 @@ class SoakVerdict(DemoResult):
 
 
 class SoakCluster(ProcessCluster):
-    """Members with wall clocks that can be set."""
+    """Runs members with wall clocks that can be set."""
 
     def __init__(self, directory: Path, count: int, *, options: Sequence[str] = ()) -> None:
         super().__init__(directory, count, options=options)
@@ -134,7 +134,8 @@ class SoakCluster(ProcessCluster):
 
 
 class SoakRun:
-    """One run: load and trouble, then the verdict."""
+    """Runs steady load under restarts, kills and wrong clocks, and then checks jobs and resource
+    use."""
 
     def __init__(self, cluster: SoakCluster, rate: float, seed: int, say: Say) -> None:
         self._cluster = cluster

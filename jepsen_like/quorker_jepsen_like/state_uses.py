@@ -27,9 +27,10 @@ class State(Enum):
 
 
 class Use(NamedTuple):
-    """The only state in which an operation has its answer, and the state that it leaves.
+    """Describes the only state in which an operation gets its answer (`needs`), and the state that
+    the operation leaves (`gives`).
 
-    Operations with a `rank` can only take effect in its order.
+    Operations with a `rank` can only take effect in the order of their ranks.
     """
 
     needs: Hashable = State.ANY
@@ -46,7 +47,8 @@ class Stretch(NamedTuple):
 
 
 class StateUses:
-    """The uses of one object's operations, which are named by their index in `operations`."""
+    """Tracks which operations on one object need and produce each state. Operations are identified
+    by their index in `operations`."""
 
     def __init__(self, operations: Sequence[Operation], uses: Sequence[Use], start: Hashable) -> None:
         self._operations, self._uses, self._start = operations, uses, start
@@ -82,8 +84,8 @@ class StateUses:
         return found
 
     def is_dead_end(self, number: int, before: Hashable, state: Hashable, placed: int) -> bool:
-        """Return whether others can no longer be placed, once this operation has led from `before`
-        to `state`. The set `placed` includes it."""
+        """Return whether some remaining operation can no longer be placed after operation `number`
+        has changed the state from `before` to `state`. The bit set `placed` includes `number`."""
         needing, giving = self._masks.get(before, (0, 0))
         if self._after.get(number, 0) & ~placed or (
             state != before and needing & ~placed and not giving & ~placed

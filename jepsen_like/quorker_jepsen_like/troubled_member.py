@@ -19,7 +19,7 @@ _BYTES: Final = 8
 
 
 class WallClock:
-    """How far the clock of one member is ahead: a file that the member reads."""
+    """Sets how far one member's wall clock is ahead, through a file that the member reads."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -45,7 +45,7 @@ def run() -> int:
 
 
 def read_clock_from(descriptor: int) -> None:
-    """Makes the wall clock of this process as wrong as the file says."""
+    """Patch `time.time_ns` in this process to add the offset that the open file holds."""
     right = time.time_ns
 
     def read() -> int:

@@ -16,7 +16,7 @@ POLL_SECONDS: Final = 0.01
 
 
 class NotReached(AssertionError):
-    """The condition did not come true in time. The message names it."""
+    """Raised if a condition does not become true in time. The message names the condition."""
 
 
 async def wait_until(reached: Callable[[], object], what: str, seconds: float = PATIENCE_SECONDS) -> None:

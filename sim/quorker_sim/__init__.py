@@ -29,7 +29,7 @@ __all__ = ["Moment", "Run", "run"]
 
 
 def __getattr__(name: str) -> Any:
-    """Loads `run` and what it returns on first use, so that importing one module stays cheap."""
+    """Import `run`, `Run` and `Moment` on first use, so that importing one module stays cheap."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from quorker_sim.experiments import experiment

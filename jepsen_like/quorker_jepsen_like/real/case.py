@@ -49,7 +49,7 @@ _TIMES: Final = ("election_ms", "heartbeat_ms")
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """All times of the case are multiplied by `stretch`."""
+    """Converts the times of a case to real seconds, multiplying them by `stretch`."""
 
     stretch: float
 

@@ -44,7 +44,7 @@ BARE_JOB_MS: Final = 5
 
 
 class Client:
-    """A client that reconnects to one of its addresses until its nursery is cancelled."""
+    """Runs a client that reconnects to one of its addresses until its nursery is cancelled."""
 
     def __init__(self, name: str, addresses: Sequence[str]) -> None:
         self.name = name
@@ -84,7 +84,8 @@ class Client:
             call.cancel()
 
     async def ask(self, what: Callable[[Connection], Awaitable[None]]) -> None:
-        """Calls `what` once this client is connected. Returns early when it crashes."""
+        """Call `what` with the connection once this client is connected. Return early if the client
+        crashes."""
         with trio.CancelScope() as scope:
             self._calls.add(scope)
             try:
@@ -97,7 +98,8 @@ class Client:
 
 @dataclass(slots=True)
 class Record:
-    """Calls and answers of all clients. In `lines` each call is a process of its own."""
+    """Records the calls and answers of all clients. In `lines`, each call has its own process
+    number."""
 
     asked: CallOutcomes = field(default_factory=CallOutcomes)
     lines: list[Line] = field(default_factory=list[Line])
@@ -147,13 +149,15 @@ class Workload:
         return range(self._case.voters + 1) if jobs is None else range(1, jobs.clients + 1)
 
     def _homes(self, number: int, links: Links) -> list[str]:
-        """Return the addresses of a client: one member, or all."""
+        """Return the addresses that a client connects to, which belong to one member or to all
+        members."""
         jobs = self._case.jobs
         bound = number != 0 if jobs is None else number <= jobs.colocated
         return [links.fronts[number].address] if bound else [front.address for front in links.fronts.values()]
 
     async def run(self, started: float, nursery: trio.Nursery) -> None:
-        """Returns when every call has returned. The clients keep running in `nursery`."""
+        """Perform the case's operations, and wait until every call has returned. The clients keep
+        running in `nursery`."""
         for client in self.clients.values():
             nursery.start_soon(client.run)
         async with trio.open_nursery() as calls:

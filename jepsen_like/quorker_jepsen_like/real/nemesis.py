@@ -28,13 +28,13 @@ OPTIONS: Final = ("--workers", "8")
 
 
 class Crashable(Protocol):
-    """A client that can crash."""
+    """Describes a client that can crash."""
 
     def crash(self, seconds: float) -> None: ...
 
 
 class LinkedCluster(ProcessCluster):
-    """Members that reach each other through links. They can be killed while they start."""
+    """Runs members that reach each other through links. They can be killed while they start."""
 
     def __init__(self, directory: Path, count: int) -> None:
         super().__init__(directory, count, options=OPTIONS)
@@ -217,7 +217,8 @@ class RealNemesis:
         return [] if other == node else [(node, other)]
 
     async def _flapping(self, node: int, fault: Fault) -> None:
-        """Isolates and heals in turn. With the leader as target, always the current one."""
+        """Alternately isolate and reconnect the target. If the target is the leader, each isolation
+        hits the leader of that moment."""
         period = self._pace.seconds(max(fault.amount, 1) * MS)
         with trio.move_on_after(self._length(fault)):
             while True:

@@ -99,7 +99,9 @@ def _of(lines: Iterable[Line], functions: frozenset[str]) -> list[Operation]:
 
 
 def _judge_locks(history: Sequence[Operation]) -> Judgement:
-    """Adds the releases of crashed clients: their sessions end at an unknown time."""
+    """Return the judgement on whether the lock history is linearizable. A lock that was never
+    released may become free at any time, because a crashed client's session ends at an unknown
+    time."""
     released = {each.argument for each in history if each.function == "release"}
     ends = [
         replace(each, function="release", argument=each.result, returned=None)
@@ -114,8 +116,8 @@ def _judge_locks(history: Sequence[Operation]) -> Judgement:
 
 @dataclass(frozen=True, slots=True)
 class RealRun:
-    """The result of a run. `struck` counts faults by kind, and `applied` is the index that all
-    members reached."""
+    """Holds the result of a run. `struck` counts faults by kind, and `applied` is the index that
+    all members reached."""
 
     scenario: str
     struck: dict[str, int]
@@ -181,8 +183,8 @@ async def _probe(cluster: LinkedCluster, node: int, workload: Workload) -> None:
 
 
 def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float, say: Say) -> bool:
-    """Runs it in a temporary directory and prints the verdict. Returns whether all guarantees
-    hold."""
+    """Run the scenario in a temporary directory, print the verdict, and return whether all
+    guarantees hold."""
     pace = pace_of(scenario.case, chaos_seconds_max)
     say(f"{scenario.name}, seed {seed}: times are multiplied by {pace.stretch:.2f}")
     with tempfile.TemporaryDirectory(prefix="quorker-real-") as directory:

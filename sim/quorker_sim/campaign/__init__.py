@@ -1,1 +1,2 @@
-"""Many runs: campaigns over seeds, their coverage, shrinking, and the check for determinism."""
+"""Runs many cases: it fuzzes over seeds, measures coverage, shrinks failures and checks
+determinism."""

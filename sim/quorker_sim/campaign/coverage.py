@@ -131,7 +131,8 @@ SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]
     (ON_FILES, lambda profile: profile.files_ppm == MILLION),
     (WITH_UPGRADES, lambda profile: profile.upgrades),
 )
-"""Situations with descriptions, and the profiles that can reach them."""
+"""Pairs each group of situations with a function that says whether a profile can reach the
+group."""
 SITUATIONS: Final = {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()}
 OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk damaged", "disk has space again", "disk nearly full",
@@ -148,7 +149,7 @@ NOTED: Final = frozenset(
         *(f"damage {kind}" for kind in DAMAGE_OF_LOGS),
     ]
 )
-"""Everything that a run can note."""
+"""Holds the name of every situation that a run can record with `World.note`."""
 
 
 def wanted_of(profiles: Iterable[str]) -> dict[str, str]:

@@ -33,8 +33,8 @@ PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, ms
 
 @dataclass(frozen=True, slots=True)
 class Interpreter:
-    """An interpreter and a hash seed with which cases run. `setup` is a statement to run first,
-    with which tests plant a difference."""
+    """Describes an interpreter and a hash seed with which cases run. `setup` is a statement to run
+    first, with which tests plant a difference."""
 
     python: str = sys.executable
     hash_seed: str = "0"
@@ -47,7 +47,7 @@ class Interpreter:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first event in which two runs of a case differ."""
+    """Describes the first event in which two runs of a case differ."""
 
     case: str
     places: tuple[str, str]
@@ -66,7 +66,7 @@ class ChildFailed(RuntimeError):
 
 
 class _Listening(Trace):
-    """A trace that also keeps the events of one stretch as text."""
+    """Provides a trace that also keeps the events of one stretch as text."""
 
     def __init__(self, first: int, last: int) -> None:
         super().__init__()
@@ -140,8 +140,8 @@ def _can_run(python: str) -> bool:
 
 
 def _environment(hash_seed: str) -> dict[str, str]:
-    """Return an environment in which another interpreter imports our sources, simpy and the pure
-    Python part of msgpack."""
+    """Return environment variables with which another interpreter can import the core, the
+    simulator, simpy and the pure Python part of msgpack."""
     roots: list[str] = []
     for name in NEEDED:
         file = Path(import_module(name).__file__ or "")
@@ -155,8 +155,8 @@ def _environment(hash_seed: str) -> dict[str, str]:
 
 
 def ask(place: Interpreter, question: dict[str, Any], answer: str = CHILD) -> Any:
-    """Sends `question` to a child process as JSON and returns its answer. `answer`: what the child
-    runs."""
+    """Send `question` to a child process as JSON, and return the decoded reply. The child runs the
+    Python code in `answer`."""
     child = subprocess.run(
         [place.python, "-c", f"{place.setup}\n{answer}"],
         input=json.dumps(question),

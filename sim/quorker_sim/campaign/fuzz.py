@@ -43,7 +43,8 @@ STATE_VERSION: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """A unit of work for a fuzzing process: `count` seeds of a profile, starting at `first`."""
+    """Describes a unit of work for a fuzzing process: `count` seeds of a profile, starting at
+    `first`."""
 
     profile: str
     first: int
@@ -52,7 +53,8 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A seed that breaks a promise. `raised`: the traceback, if the core raised something."""
+    """Describes a seed whose run breaks a guarantee. If the core raised an exception, `raised`
+    holds the traceback."""
 
     profile: str
     seed: int
@@ -63,7 +65,8 @@ class Failure:
 
 @dataclass(slots=True)
 class Totals:
-    """The results of a campaign, or of a part of it. `sometimes`: number of runs by situation."""
+    """Holds the results of all or part of a campaign. `sometimes` counts the runs that reached each
+    rare situation."""
 
     runs: int = 0
     events: int = 0
@@ -85,8 +88,8 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a campaign runs: `seeds` seeds of each profile from `start`, or without end, for at most
-    `seconds`."""
+    """Describes what a campaign runs: `seeds` seeds of each profile, beginning at `start`, for at
+    most `seconds`. None means no limit."""
 
     profiles: tuple[str, ...]
     seeds: int | None
@@ -97,7 +100,8 @@ class Plan:
 
 
 OnChunk: TypeAlias = Callable[[Totals, Totals], None]
-"""A callback that receives the campaign's totals and the totals of the chunk that just finished."""
+"""Describes a callback that receives the campaign's totals and the totals of the chunk that just
+finished."""
 
 
 class Campaign:
@@ -180,7 +184,7 @@ class Campaign:
 
 
 def chunks_of(plan: Plan, done: Iterable[Chunk]) -> Iterator[Chunk]:
-    """Yield what is left to do, profile by profile in turn."""
+    """Yield the chunks of seeds that have not run yet, alternating between the profiles."""
     spans = {profile: _spans(profile, done) for profile in plan.profiles}
     open_profiles = list(plan.profiles)
     for turn in count():
@@ -220,7 +224,8 @@ def _rest_of(chunk: Chunk, spans: Iterable[range]) -> Iterator[Chunk]:
 def run_chunk(
     chunk: Chunk, *, keep_going: bool = False, is_stopped: Callable[[], bool] = lambda: False
 ) -> Totals:
-    """Runs the seeds until the first failure, unless `keep_going`, or until `is_stopped`."""
+    """Run the chunk's seeds and return their totals. Stop early when `is_stopped` returns true, or
+    at the first failure unless `keep_going` is set."""
     begun, part = time.process_time(), Totals()
     for seed in range(chunk.first, chunk.first + chunk.count):
         if (part.failures and not keep_going) or is_stopped():
@@ -277,7 +282,8 @@ def _run_unless_stopped(chunk: Chunk, *, keep_going: bool) -> Totals:
 
 @contextmanager
 def _on_interrupt(handler: Any) -> Generator[None]:
-    """Handles Ctrl-C with `handler` in this block. Only the main thread can."""
+    """Handle Ctrl-C with `handler` in this block. Do nothing outside the main thread, because other
+    threads cannot set signal handlers."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -290,9 +296,9 @@ def _on_interrupt(handler: Any) -> Generator[None]:
 
 @contextmanager
 def _interrupts_wait(*, once: bool = False) -> Generator[list[int]]:
-    """Delays Ctrl-C to the end of the block; if `once`, a second one interrupts at once.
+    """Delay Ctrl-C until the end of the block. With `once`, a second Ctrl-C interrupts immediately.
 
-    Yields a list that stays empty until it comes.
+    Yield a list that stays empty until Ctrl-C is pressed.
     """
     came: list[int] = []
 
@@ -311,7 +317,7 @@ def _interrupts_wait(*, once: bool = False) -> Generator[list[int]]:
 
 
 def save_state(path: Path, totals: Totals) -> None:
-    """Replaces the file atomically."""
+    """Write a campaign's totals to `path` atomically, so that the campaign can continue later."""
     document = {
         "version": STATE_VERSION,
         "sources": code_hash(),
@@ -324,9 +330,10 @@ def save_state(path: Path, totals: Totals) -> None:
 
 
 def load_state(path: Path) -> Totals:
-    """Reads what was done before; nothing if there is no file. Raises `InvalidInput`.
+    """Return the totals that `save_state` wrote, or empty totals if the file does not exist.
 
-    Counts of different sources do not add up, so a state belongs to one version.
+    Raise `InvalidInput` if the file is invalid or comes from other source code, because counts of
+    different versions cannot be added up.
     """
     if not path.exists():
         return Totals()
@@ -349,7 +356,7 @@ def load_state(path: Path) -> Totals:
 
 
 def try_folder(folder: Path) -> None:
-    """Checks that files can be written there, and leaves nothing behind. Raises `OSError`."""
+    """Raise `OSError` unless files can be written in `folder`. The check leaves nothing behind."""
     fresh = [each for each in (folder, *folder.parents) if not each.exists()]
     try:
         folder.mkdir(parents=True, exist_ok=True)

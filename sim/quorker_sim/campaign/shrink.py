@@ -20,7 +20,7 @@ from quorker_sim.world.randomness import key
 
 T = TypeVar("T")
 Candidates: TypeAlias = Iterator[tuple[T, str]]
-"""Smaller variants, each with a description."""
+"""Yields smaller variants of a case or of one of its parts, each with a description."""
 Run: TypeAlias = Callable[[Case], Report]
 
 RESEEDS: Final = 4
@@ -37,13 +37,15 @@ SHIFTS: Final = (16, 8, 4, 2, 1)
 first."""
 FLAGS: Final = {"dead_in_calm": 0, "thorough": False, "steady": False}
 COUNTED: Final = ("clients", "colocated")
-"""Job store knobs that are sizes."""
+"""These job store settings count clients, so the shrinker lowers them instead of resetting them to
+their defaults."""
 MEASURED: Final = ("_ns", "_ms", "_ppm")
-"""Suffixes of knobs for times and chances, for which values in between are tried."""
+"""Settings with these suffixes are times or probabilities. The shrinker also tries values between
+such a setting and its default."""
 
 
 class NothingToShrink(ValueError):
-    """The case breaks no promise."""
+    """Raised if the case to shrink breaks no guarantee."""
 
 
 class Interrupted(KeyboardInterrupt):
@@ -56,7 +58,7 @@ class Interrupted(KeyboardInterrupt):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """An accepted change, and the number of runs until then."""
+    """Records one change that made the case smaller, and the number of runs up to that change."""
 
     what: str
     runs: int
@@ -65,7 +67,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Shrunk:
-    """The smallest case found, with its run and the steps that led there."""
+    """Holds the smallest case found, with its run and the steps that led there."""
 
     case: Case
     report: Report
@@ -74,7 +76,7 @@ class Shrunk:
 
     @property
     def faults(self) -> int:
-        """Faults and traps that are left."""
+        """Return the number of faults and traps that are left in the case."""
         return len(self.case.plan) + len(self.case.traps)
 
 
@@ -128,8 +130,8 @@ class _Shrinker:
         return Shrunk(self.report.case, self.report, self.runs, tuple(self.steps))
 
     def _settles(self, by: Callable[[], None], runs_until: int) -> bool:
-        """Repeats `by` until nothing gets smaller or the runs are used up. Returns whether it
-        helped."""
+        """Call `by` until the case stops shrinking or `runs_until` runs are used. Return whether
+        the case became smaller."""
         first = size_of(self.case)
         before: tuple[int, ...] | None = None
         self.runs_until = runs_until
@@ -173,8 +175,8 @@ class _Shrinker:
         any(self._try(candidate, what, reseeds) for candidate, what in candidates)
 
     def _try(self, candidate: Case, what: str, reseeds: int) -> bool:
-        """Takes the candidate if it is smaller and fails alike, under its own seed or a few
-        others."""
+        """Keep the candidate and return True if it is smaller and the same oracle rejects it, with
+        its own seed or one of `reseeds` other seeds."""
         if size_of(candidate) >= size_of(self.case):
             return False
         candidate = replace(candidate, events_max=self._events_max)
@@ -207,7 +209,8 @@ class _Shrinker:
                 part //= 2
 
     def _leave_out(self, name: str, part: int) -> bool:
-        """Removes one part of this length that is not needed, if any."""
+        """Remove `part` consecutive items that the failure does not need from the list `name`.
+        Return whether any were removed."""
         items: tuple[object, ...] = getattr(self.case, name)
         for start in reversed(range(0, len(items), part)):
             rest = items[:start] + items[start + part :]
@@ -217,7 +220,7 @@ class _Shrinker:
         return False
 
     def _cut_short(self) -> Case:
-        """Removes what comes after the violation."""
+        """Return the case without the faults and operations that come after the violation."""
         end = self.report.true_ns
         if end >= self.case.chaos_ns:
             return self.case
@@ -233,9 +236,9 @@ class _Shrinker:
 
 
 def size_of(case: Case) -> tuple[int, ...]:
-    """Return what shrinking reduces, the most important first.
+    """Return the measures of a case that shrinking reduces, the most important first.
 
-    `calm_ns` is missing: with no time to recover, every run breaks a promise.
+    `calm_ns` is not among them, because every run breaks a guarantee if it has no time to recover.
     """
     jobs, knobs = case.jobs, _unusual_knobs(case)
     measured = [
@@ -325,7 +328,7 @@ ITEMS: Final[dict[str, Any]] = {
     "ops": _smaller_op,
     "clocks": _smaller_clock,
 }
-"""How an item of each list becomes smaller."""
+"""Maps each list of a case to the function that yields smaller variants of one item."""
 
 
 def _shorter(for_ns: int) -> Candidates[int]:
@@ -428,7 +431,7 @@ def _with_knob(case: Case, section: str, name: str, value: object) -> Case:
 
 
 def _changed(record: T, name: str, value: object) -> T:
-    """Return the same record with another value of this field."""
+    """Return a copy of the record in which the field `name` has this value."""
     changes: dict[str, Any] = {name: value}
     return replace(record, **changes)  # type: ignore[type-var]  # a dataclass, whichever
 
@@ -440,7 +443,7 @@ def _put(case: Case, name: str, place: int, item: object) -> Case:
 
 
 def describe(case: Case) -> str:
-    """Return what is left of a case, in one line."""
+    """Return one line with the case's faults, its traps and the number of its operations."""
     return ", ".join(
         [*map(_description, case.plan), *map(_description, case.traps), f"{len(case.ops)} operations"]
     )

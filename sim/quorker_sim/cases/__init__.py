@@ -1,1 +1,2 @@
-"""Cases: all the data that decides a run, and how seeds, files and tokens become one."""
+"""Defines cases, which hold all the data that decides a run, and builds them from seeds, scenario
+files and replay tokens."""

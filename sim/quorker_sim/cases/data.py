@@ -40,7 +40,8 @@ UNITS: Final = {"_ns": NANOSECONDS, "_ms": MILLISECONDS, "_ppm": CHANCE}
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """A field of a record: `attribute` of the object, `key` in a table."""
+    """Describes one field of a dataclass. The field is named `attribute` in Python and `key` in a
+    table."""
 
     attribute: str
     key: str
@@ -71,7 +72,7 @@ def _slot(cls: type[Any], each: Field[Any], kind: Any, form: bool) -> Slot:
 
 
 def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[Slot, ...]:
-    """Return the fields that only some kinds of operations have, for this kind."""
+    """Return the optional fields that operations of this kind have."""
     return tuple(slot for slot in slots_of(Op, form) if slot.attribute in parts_of(kind))
 
 

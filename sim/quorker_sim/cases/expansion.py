@@ -52,7 +52,8 @@ from quorker_sim.world.randomness import MILLION, Stream
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The size of a campaign's runs."""
+    """Describes the cases that a campaign generates from seeds: cluster sizes, durations, numbers
+    of faults and features."""
 
     name: str
     sizes: tuple[int, ...]
@@ -137,7 +138,7 @@ OF_WORK: Final = (
 
 
 def expand(seed: int, profile: Profile = SHORT) -> Case:
-    """Return the case of a seed."""
+    """Return the case that this seed generates under `profile`."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)

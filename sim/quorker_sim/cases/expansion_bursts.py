@@ -26,7 +26,8 @@ APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # as the amount of
 
 
 def in_bursts(case: Case) -> Case:
-    """Gathers the clients' operations into a few bursts. Each kind of trouble is in some runs."""
+    """Return the case with the clients' operations gathered into a few bursts. Some seeds also get
+    difficulties such as a small store or a lagging member."""
     for purpose, share_ppm, change in (
         ("tokens of other calls", 200_000, _mixing_up),
         ("small store", 200_000, _in_small_store),

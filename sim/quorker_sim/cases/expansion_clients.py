@@ -30,7 +30,7 @@ SECOND_THOUGHTS: Final = (K.STRANGE, K.CANCEL_FETCH, K.CANCEL_LOCK, K.CANCEL_LOC
 
 
 def with_more_operations(case: Case, ops_max: int) -> Case:
-    """Adds operations, each kind in a share of the runs."""
+    """Return the case with more kinds of client operations, each of which only some seeds get."""
     assert case.jobs is not None
     few, seed = max(5, ops_max // 3), case.seed
     draw = Stream(seed, "asks, further")

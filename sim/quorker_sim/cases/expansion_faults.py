@@ -30,7 +30,8 @@ def with_plan(case: Case, more: Iterable[Fault]) -> Case:
 
 
 def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind], *, small: bool = False) -> Fault:
-    """Return one fault of these kinds. `small`: small amounts are as likely as large ones."""
+    """Return a random fault of one of these kinds. With `small`, every order of magnitude of the
+    amount is equally likely."""
     kind = draw.choice(kinds)
     low, high = rule_of(kind).bounds
     return Fault(

@@ -29,10 +29,11 @@ YEAR_MS: Final = 365 * 24 * HOUR_MS
 
 @dataclass(frozen=True, slots=True)
 class FaultRule:
-    """What a kind of fault needs. `bounds` limits the amounts that seeds draw, `unit` says how
-    files write them, and `members` is the least number of nodes.
+    """Describes what a kind of fault needs from a case.
 
-    `of`: "sessions", "clients", "wall clocks", "files" or "losses" of durable data.
+    `bounds` limits the amounts that seeds draw, `unit` says how files write the amounts, and
+    `members` is the minimum number of nodes. `of` names what the fault concerns: "sessions",
+    "clients", "wall clocks", "files" or "losses" of durable data.
     """
 
     bounds: tuple[int, int] = (0, 0)
@@ -90,7 +91,7 @@ PLAIN: Final = FaultRule()
 DAMAGE: Final = frozenset(
     {kind for kind, rule in RULES.items() if rule.of in ("files", "losses")} - {K.FILE_ERROR, K.FILE_FULL}
 )
-"""Kinds that destroy durable data."""
+"""These kinds of faults destroy durable data."""
 OF_SIDES: Final = frozenset({K.SPLIT, K.BRIDGE})
 OF_PAIRS: Final = frozenset({K.LINK, K.SLOW_PAIR})
 
@@ -140,7 +141,8 @@ def _of_peer(fault: Fault, case: Case) -> Iterator[str]:
 
 
 def without_idle_faults(case: Case) -> Case:
-    """Gives each split members on both sides, and removes faults that strike nothing."""
+    """Return the case without faults that would have no effect, and with members on both sides of
+    each network split."""
     plan = [_divided(fault, case) if fault.kind in OF_SIDES else fault for fault in case.plan]
     return replace(case, plan=tuple(fault for fault in plan if next(why_idle(fault, case), None) is None))
 

@@ -25,7 +25,7 @@ _COMMENT: Final = re.compile(r"^ {4}(\w+)\b[^#\n]*  # (.+)$", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A table of a file, or the words of a key."""
+    """Documents the keys of one table of a scenario file, or the allowed values of one key."""
 
     title: str
     meaning: str
@@ -93,7 +93,7 @@ def _rows_of_words(words: type[Enum]) -> Iterator[tuple[str, ...]]:
 
 
 def _keys_of(word: Enum) -> str:
-    """Return the keys that go with this word."""
+    """Return the further scenario keys that this kind of operation or fault takes, as text."""
     if isinstance(word, OpKind):
         return ", ".join(slot.key for slot in slots_of_op(word))
     unit: Unit = rule_of(word).unit if isinstance(word, FaultKind) else WHOLE

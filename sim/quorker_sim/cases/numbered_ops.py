@@ -67,7 +67,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
 itself."""
 DRAWN: Final[Parts] = {"draw": WHOLE}
 FORMER_KEYS: Final = {"every": "interval", "jobs": "count"}
-"""Keys that the table in `amount` had in 0.1.0."""
+"""Maps keys of the `amount` table in files of version 0.1.0 to their current names."""
 
 
 def parts_of(kind: OpKind) -> Parts:
@@ -76,7 +76,7 @@ def parts_of(kind: OpKind) -> Parts:
 
 
 def op_from_number(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
-    """Return the operation of this number."""
+    """Return an operation whose options are decoded from the bits of `number`."""
     parts = parts_of(kind).items()
     given = {name: values[number >> shift & len(values) - 1] for name, (shift, values) in parts}
     return Op(at_ns, kind, node, **given)

@@ -24,18 +24,19 @@ from quorker_sim.cases.limits import check_case
 PREFIX: Final = "rs1:"
 CASE_BYTES_MAX: Final = 1 << 24
 LEVELS_OF_0_2: Final = {"supports": 3, "upgrades_to": 4}
-"""The defaults up to version 0.2.0, whose tokens leave them out."""
+"""These levels were the defaults up to version 0.2.0, so tokens of those versions omit them."""
 _codec: Any = msgpack
 
 
 def token_of(case: Case) -> str:
-    """Return the case as one printable word."""
+    """Return a replay token, which encodes the whole case as printable text without spaces."""
     packed: bytes = _codec.packb([code_hash(), to_table(case, RAW)])
     return PREFIX + base64.b85encode(zlib.compress(packed, 9)).decode()
 
 
 def case_of(token: str) -> tuple[Case, str]:
-    """Return the case in a token, and a warning or "". Raises `InvalidInput`."""
+    """Return the case in a replay token, and a warning that is empty unless other source code made
+    the token. Raise `InvalidInput` for an invalid token."""
     if not token.startswith(PREFIX):
         raise InvalidInput(f"{token[:20]!r} is not a replay token: it must begin with {PREFIX}")
     try:

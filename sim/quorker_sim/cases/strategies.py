@@ -1,4 +1,4 @@
-"""Hypothesis strategies for cases that shrink to a few short faults and default knobs.
+"""Provides Hypothesis strategies for cases that shrink to a few short faults and default settings.
 
 Each list item is independent, choices begin with the plainest, durations are powers of two, and
 seeds are small. Expanding seeds is ten times as fast: use these for tests that need a readable
@@ -108,7 +108,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "max_locks": (100_000, 1),
     },
 }
-"""The values of each knob, the plainest first."""
+"""Lists the values that Hypothesis may choose for each setting, the simplest first."""
 
 
 @cache
@@ -118,7 +118,8 @@ def _knobs(cls: Any) -> st.SearchStrategy[Any]:
 
 @cache
 def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = False) -> tuple[FaultKind, ...]:
-    """Return the faults that can strike such a case. Changes of members exclude damage."""
+    """Return the kinds of faults that can affect a case with these features. A case with spare
+    nodes can change its membership, so it gets no disk damage."""
     missing = {"clients": not jobs, "wall clocks": not jobs, "files": not files}
     beside = {kind for kind in FaultKind if missing.get(rule_of(kind).of)}
     beside |= DAMAGE if spares else set()
@@ -166,7 +167,8 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
 
 
 def _troubled(draw: st.DrawFn, case: Case) -> Case:
-    """Adds faults, and a steady phase if possible."""
+    """Return the case with drawn faults and settings, and perhaps a steady phase if the cluster
+    allows one."""
     steady = draw(st.booleans()) and case.voters >= VOTERS_MIN and not case.spares
     disk = draw(_knobs(DiskKnobs))
     kinds = kinds_of_faults(jobs=case.jobs is not None, files=disk.files, spares=case.spares, steady=steady)

@@ -1,4 +1,5 @@
-"""How people write the numbers of a case, such as "1.2s", fractions and lists of nodes.
+"""Converts the numbers of a case from and to the forms that people write, such as "1.2s", fractions
+and lists of nodes.
 
 Cases hold only integers. Each conversion is exact or refused.
 """
@@ -35,7 +36,7 @@ class Unit:
 
 
 def is_list(value: object) -> TypeGuard[list[Any]]:
-    """Return whether it is a list, whatever it holds."""
+    """Return whether the value is a list, without checking its items."""
     return isinstance(value, list)
 
 

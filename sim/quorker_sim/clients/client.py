@@ -205,7 +205,8 @@ class SimClient:
         return self.now_ms >= self.session.lease_deadline_ms
 
     def later(self, wait_ms: int, act: Callable[[], None]) -> None:
-        """Call `act` unless the process crashed by then; a frozen one does so when it resumes."""
+        """Call `act` after `wait_ms`, unless the process has crashed by then. A frozen process
+        makes the call when it resumes."""
 
         def act_and_send() -> None:
             act()
@@ -228,7 +229,8 @@ class SimClient:
     # ------------------------------------------------------------------ the connection
 
     def _dial(self) -> None:
-        """Connect to the next member, or to its home."""
+        """Connect to the member in whose process this client lives, or else to the next member in
+        turn."""
         members = self._dialer.members
         self._member += 1
         member = self._dialed = self.home or members[self._member % len(members)]
@@ -348,7 +350,8 @@ class SimClient:
             self._arm()
 
     def submit(self, command: c.Command, patience_ms: int, resolve: Resolve | None = None) -> None:
-        """Send a command through the session. Its answer must respect real time."""
+        """Send a command through the session. The `RealTime` oracle checks that it takes effect
+        after every command that was already answered."""
         if self.session.state is SessionState.CLOSED:
             self._open_session()
         now, real_time = self.now_ms, self.oracles.real_time
@@ -506,7 +509,8 @@ class SimClient:
         return order
 
     def new_job(self, op: Op) -> tuple[NewJob, Order]:
-        """Return a new job and its order. The oracles identify the job by its arguments."""
+        """Return a new job, and the `Order` that tracks the outcome of enqueueing it. The oracles
+        identify the job by its arguments."""
         self._ordered += 1
         order = Order(shared=op.unique)
         payload = b"job %d.%d.%d" % (self.id, self.incarnation, self._ordered)

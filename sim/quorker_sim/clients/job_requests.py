@@ -147,7 +147,7 @@ class JobRequests(Requests):
         self._enqueue_batch(draw, members, callbacks)
 
     def join(self, op: Op) -> None:
-        """Add a member to a batch."""
+        """Add a job to one of this client's recent batches."""
         if self._batches:
             draw = self.draw(op, "asks in batches", "join")
             job, order = self._member(draw, 0)
@@ -196,7 +196,8 @@ class JobRequests(Requests):
         return job, order
 
     def _before(self, draw: Stream, position: int) -> str:
-        """Return a parent for a member: an earlier member, an older batch, or none."""
+        """Return a parent for a job in a batch: an earlier job of the batch, an older batch, or
+        ""."""
         options = [f"#{draw.below(position)}"] if position else [""]
         return draw.choice([*options, *[f"batch#{batch_id}" for batch_id in self._batches]])
 

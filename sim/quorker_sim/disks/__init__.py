@@ -1,2 +1,2 @@
-"""Simulated disks: Raft records, or the files of the real storage with all that crashes and damage
-do."""
+"""Simulates disks that crash and get damaged. A disk holds either Raft records or the files of the
+real storage code."""

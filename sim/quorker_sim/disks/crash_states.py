@@ -16,13 +16,14 @@ from typing import Final, TypeAlias
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 
 Image: TypeAlias = Mapping[str, bytes | None]
-"""A directory: path -> contents, None for a directory."""
+"""Maps each path in a file system to the file's contents, or to None for a directory."""
 
 UNLIMITED: Final = 1 << 60
 
 
 class ForgetfulFile:
-    """The visible contents, and every version of each sector and size since the last sync."""
+    """Holds a file's visible contents, and every version of its sectors and size since the last
+    sync."""
 
     def __init__(self, content: bytes = b"") -> None:
         self.content = bytearray(content)
@@ -56,8 +57,8 @@ class ForgetfulFile:
         self.sectors.clear()
 
     def choices(self) -> list[int]:
-        """Return how many versions each unsynced sector has, then the size; 0 is the durable
-        one."""
+        """Return the number of versions that a crash may leave of each unsynced sector, and last of
+        the file size. Version 0 is the durable version."""
         return [*(len(versions) + 1 for versions in self.sectors.values()), len(self.sizes) + 1]
 
     def after_crash(self, chosen: Iterator[int]) -> bytes:
@@ -77,8 +78,8 @@ Names: TypeAlias = dict[str, ForgetfulFile | None]
 
 @dataclass(frozen=True, slots=True)
 class NameChange:
-    """An unsynced change of names: `appears` names `file` (None: a directory), `vanishes` is
-    removed."""
+    """Records an unsynced change to a directory. The path `appears` is added for `file`, which is
+    None for a directory, and the path `vanishes` is removed."""
 
     appears: str | None = None
     file: ForgetfulFile | None = None
@@ -103,10 +104,10 @@ class NameChange:
 
 
 class ForgetfulFileSystem:
-    """A file system in memory that can lose unsynced data. It calls `before` ahead of each
-    operation, which may raise to fail it.
+    """Simulates a file system of `capacity` bytes that can lose unsynced data.
 
-    `after_change` is called when a crash could show something new. `capacity`: bytes that fit.
+    `before` is called ahead of each operation, and may raise to make the operation fail.
+    `after_change` is called whenever a crash could leave a new state.
     """
 
     def __init__(self, image: Image | None = None, capacity: int = UNLIMITED) -> None:
@@ -245,14 +246,15 @@ class ForgetfulFileSystem:
     # What a crash leaves
 
     def image(self) -> dict[str, bytes | None]:
-        """Return what is left when only the process dies."""
+        """Return the files as the process sees them, which is what remains if it dies without a
+        power cut."""
         return _image(
             {path: None if file is None else bytes(file.content) for path, file in self._names.items()}
         )
 
     def crash_images(self, limit: int, seed: int = 0) -> Iterator[dict[str, bytes | None]]:
-        """Yield every state after a power cut; beyond `limit`, the two extremes and `limit`
-        samples."""
+        """Yield every state that a power cut may leave. If there are more than `limit`, yield the
+        states with no and with all unsynced changes, and `limit` random samples."""
         files = self._files()
         radices = self._radices(files)
         total = 1

@@ -26,7 +26,7 @@ WRITE_MAX_NS: Final = 2 * SECOND
 
 
 class DurableLog:
-    """The hard state, snapshot and log of a member that survive a crash."""
+    """Holds the hard state, snapshot and log of a member that survive a crash."""
 
     __slots__ = (
         "commit_synced", "entries", "first", "hard_state", "is_damaged", "level", "lost", "snapshot", "state",
@@ -76,7 +76,8 @@ class DurableLog:
         return ""
 
     def install(self, snapshot: SnapshotMeta, state: Any) -> None:
-        """Replaces the snapshot. The log behind it stays only if it continues it."""
+        """Replace the snapshot, unless the new snapshot is older. Later entries are kept only if
+        the log agrees with the new snapshot."""
         if snapshot.index < self.snapshot.index:
             return
         continues = self.holds(snapshot.index, snapshot.term) and snapshot.index <= self.last
@@ -137,11 +138,11 @@ class DurableLog:
 
 
 class LogDisk:
-    """The simulated disk of one member, which makes its writes durable in order.
+    """Simulates the disk of one member, which makes its writes durable in order.
 
-    For each durable record, in order, it calls `on_durable(record, problem)`, then
-    `on_flushed(seq)` for the group. A failed fsync calls `on_failed(record)`, any other failure
-    `on_broken()`. `problem`: what makes no sense about the record, or "".
+    The disk calls `on_durable(record, problem)` for each durable record, in order, and then
+    `on_flushed(seq)` for the group. `problem` says why the record is invalid, or is empty. A failed
+    fsync calls `on_failed(record)`, and any other failure calls `on_broken()`.
     """
 
     def __init__(
@@ -190,12 +191,14 @@ class LogDisk:
         self.durable.level = max(self.durable.level, level)
 
     def save_snapshot(self, meta: SnapshotMeta, state: Any) -> bool:
-        """Keeps the state machine of `meta`. False if it cannot."""
+        """Store `state` as the snapshot that `meta` describes, and return whether that
+        succeeded."""
         self.durable.install(meta, state)
         return True
 
     def load_snapshot(self) -> Any:
-        """Return the newest state. None, after `on_broken()`, if it is unreadable."""
+        """Return the state in the newest snapshot. If the snapshot is unreadable, call
+        `on_broken()` and return None."""
         return self.durable.state
 
     def compact(self, keep_from: int) -> None:

@@ -38,14 +38,15 @@ CLUSTER_ID: Final = b"a simulated one."
 
 
 class MachineDied(Exception):
-    """The process died before this call."""
+    """Raised by a file system call to simulate that the process died just before the call."""
 
 
 class Trouble:
-    """Called before every file system call: lets it pass, fails it or ends the process there.
+    """Runs before every file system call, and may fail the call or end the process there.
 
-    `calls_left`: until the process dies. `failing_sync`, `failing_write`: fail the next one.
-    `dies_renaming`: dies before the name of the next snapshot is durable. `happened`: for coverage.
+    The process dies after `calls_left` more calls. With `dies_renaming`, it dies before the name of
+    the next snapshot is durable. `failing_sync` and `failing_write` make the next sync or write
+    fail. Rare situations are appended to `happened` for the coverage report.
     """
 
     def __init__(self, fs: ForgetfulFileSystem, happened: list[str]) -> None:
@@ -77,7 +78,8 @@ class Trouble:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A directory at some time, with what its member had acknowledged."""
+    """Holds a copy of a data directory, and the writes that its member had acknowledged at that
+    time."""
 
     image: Image
     durable: DurableLog
@@ -88,11 +90,12 @@ class Backup:
 
 
 class FileDisk(LogDisk):
-    """A member's real storage on simulated files. `damaged` says what was done to the data at rest;
-    without damage, a recovery may lose nothing.
+    """Runs a member's real storage code on simulated files.
 
-    A member of three or more may start anew after damage, without a vote. If it refuses, or cannot
-    notice a loss, an operator tells it at its next start.
+    `damaged` describes the damage to the durable data. Without damage, a recovery must lose
+    nothing. In a cluster of three or more, a damaged member may start again with no data and no
+    vote. If the member refuses to start or cannot notice a loss, a simulated operator makes it
+    rejoin at its next start.
     """
 
     def __init__(
@@ -222,7 +225,7 @@ class FileDisk(LogDisk):
         return count
 
     def _die(self) -> None:
-        """Either the process or the whole machine dies."""
+        """Kill the process or cut the power of the whole machine, at random."""
         self.trouble.calls_left = None
         way = self._below(8)
         if way < 3:
@@ -235,7 +238,8 @@ class FileDisk(LogDisk):
             self.fs.power_cut(self._below)
 
     def _may_die(self, calls: int) -> int:
-        """Sometimes the process dies within the next `calls`. Returns what was drawn."""
+        """Return a random number below 16. If it is 0 and faults have not ended, the process will
+        die within the next `calls` file system calls."""
         fate = self._below(16)
         if fate == 0 and not self._healed:
             self.trouble.calls_left = self._below(calls)
@@ -376,7 +380,8 @@ class FileDisk(LogDisk):
         return Backup({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), Ledger())
 
     def put_back(self, backup: Backup, why: str) -> None:
-        """Replaces the directory by a backup; an operator will tell the member."""
+        """Replace the data directory by a backup. The member must rejoin at its next start, as an
+        operator would tell it to."""
         self.damaged = why
         self.fs.restore(backup.image)
         self._acknowledged, self._opened = backup.acknowledged, backup.opened
@@ -480,7 +485,8 @@ class FileDisk(LogDisk):
             self.trouble.calls_left = None
 
     def _attempt(self, act: Callable[[], Any]) -> bool:
-        """Calls `act`. Returns False without space; any other failure ends the process."""
+        """Call `act`, and return whether it succeeded. Any storage failure other than a full disk
+        also ends the process."""
         try:
             with self._trouble():
                 return act() is not False
@@ -493,7 +499,8 @@ class FileDisk(LogDisk):
 
     @contextmanager
     def _trouble(self) -> Generator[None]:
-        """Planned faults strike in this block. Wrong calls of the storage are bugs."""
+        """Let a planned fsync failure happen in this block. Raise a violation if the storage
+        rejects a call as invalid."""
         self.trouble.failing_sync, self.failing = self.failing, False
         try:
             yield

@@ -14,7 +14,7 @@ NO_SNAPSHOT = SnapshotMeta()
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """The data that a storage must still have after a restart."""
+    """Holds the data that a storage must still have after a restart."""
 
     term: int
     voted_for: int
@@ -25,7 +25,8 @@ class Held:
 
 @dataclass(slots=True)
 class Ledger:
-    """The log by index. `snapshots`: those from which the log can be replayed."""
+    """Holds the hard state and the log entries that a storage has acknowledged. `snapshots` has the
+    snapshots from which the log can be replayed."""
 
     hard_state: HardState = field(default_factory=HardState)
     entries: dict[int, Entry] = field(default_factory=dict[int, Entry])

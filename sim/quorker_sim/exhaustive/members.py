@@ -17,7 +17,8 @@ from quorker_core.raft.messages import ConfState, Entry, HardState, Message, Nod
 from quorker_sim.disks.disk import DurableLog
 
 Action: TypeAlias = Literal["campaign", "write", "crash"] | bytes | int
-"""One input of a member. Bytes are a proposal, and an integer is the number of a message."""
+"""Stands for one input of a member. Bytes are a proposal, and an integer is the number of a
+message."""
 
 ELECTION_TIMEOUT: Final = 10
 TIMER_FIELDS: Final = frozenset({"timeout_draws", "timeout_seed", "randomized_election_timeout"})
@@ -25,7 +26,7 @@ TIMER_FIELDS: Final = frozenset({"timeout_draws", "timeout_seed", "randomized_el
 
 
 class Member:
-    """A Raft core with its disk and its unfinished writes."""
+    """Holds a Raft core with its disk and its unfinished writes."""
 
     def __init__(self, node_id: NodeId, voters: tuple[NodeId, ...]) -> None:
         config = RaftConfig(node_id, ELECTION_TIMEOUT, pre_vote=False, check_quorum=False, lazy_commit=True)
@@ -68,7 +69,8 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """What the search reads of a member's state. `durable` is the log on its disk."""
+    """Holds the parts of a member's state that the search checks. `durable` is the log on the
+    member's disk."""
 
     is_leader: bool
     term: int
@@ -80,7 +82,7 @@ class Summary:
 
 
 class MemberStates:
-    """All member states and messages that the search has seen, each with a number."""
+    """Holds all member states and messages that the search has seen, each with a number."""
 
     def __init__(self, *, instant_writes: bool) -> None:
         self.summaries: list[Summary] = []

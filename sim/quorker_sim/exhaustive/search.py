@@ -16,7 +16,8 @@ STATES_MAX: Final = 2_000_000
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The size of the cluster, and how many elections, proposals and crashes a history may have.
+    """Describes the size of the cluster, and how many elections, proposals and crashes a history
+    may have.
 
     With `instant_writes`, each write is durable before the member's next input, which leaves far
     fewer orders to try.
@@ -31,7 +32,7 @@ class Scope:
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
-    """The outcome of a search. If there is a `violation`, `steps` is a shortest way to it."""
+    """Holds the outcome of a search. If there is a `violation`, `steps` is a shortest way to it."""
 
     states: int
     is_complete: bool
@@ -40,7 +41,7 @@ class SearchResult:
 
 
 class ClusterState(NamedTuple):
-    """The state of each member, what is left of the scope, and what the checks must remember.
+    """Holds the state of each member, what is left of the scope, and what the checks must remember.
 
     `leaders` has each term's leader. `committed` has every entry that any member has committed,
     with the term in which that first happened.
@@ -55,7 +56,7 @@ class ClusterState(NamedTuple):
 
 
 class Visit(NamedTuple):
-    """A state with its messages in flight, and the step that led there from `previous`."""
+    """Holds a state with its messages in flight, and the step that led there from `previous`."""
 
     state: ClusterState
     in_flight: frozenset[int]

@@ -1,1 +1,2 @@
-"""Runs to inspect from a notebook or prompt, experiments over many runs, and their figures."""
+"""Provides runs to inspect from a notebook or prompt, experiments over many runs, and their
+figures."""

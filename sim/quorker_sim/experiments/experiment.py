@@ -1,4 +1,4 @@
-"""A run to inspect: what happened, and the world at any instant.
+"""Runs a case for inspection, and shows its events and the cluster's state at any instant.
 
     r = run("partition-leader", seed=3)
     r.check()
@@ -38,9 +38,10 @@ COLUMNS: Final = (
 
 
 def run(what: str | Path | Scenario | Case, seed: int | None = None) -> Run:
-    """Runs a scenario file, a shipped scenario by name, or a case. `seed` replaces its own.
+    """Run a scenario file, a shipped scenario by name, or a case, and return the finished run. If
+    `seed` is given, it replaces the seed of the case.
 
-    Raises `InvalidInput` for a bad file or seed. `Run.check` raises violations.
+    Raise `InvalidInput` for a bad file or seed. Violations are raised only by `Run.check`.
     """
     if isinstance(what, Case):
         scenario = Scenario("case", what)
@@ -117,8 +118,8 @@ class Run:
         ]
 
     def at(self, instant: str | int) -> Moment:
-        """Return the world after everything of that instant: "13.4s", or nanoseconds. At most the
-        end of the run."""
+        """Return the cluster's state after all events of `instant`, which is a text such as "13.4s"
+        or a number of nanoseconds. An instant after the run gives the final state."""
         return Moment(self.case, _instant_ns(instant), self.violation)
 
 
@@ -138,9 +139,10 @@ class _Reached(Exception):
 
 
 class Moment:
-    """A stopped world. It holds the live objects of a run: read them, do not change them.
+    """Shows a simulated cluster that was stopped at one instant. Read its live objects, but do not
+    change them.
 
-    `violation`: how the whole run ended.
+    `violation` is the error with which the whole run ended, if any.
     """
 
     def __init__(self, case: Case, at_ns: int, violation: BaseException | None = None) -> None:
@@ -202,8 +204,8 @@ def _stop(_: Call) -> None:
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """A member at one instant. `role` is "down" for a crashed one, which shows what its disk
-    holds."""
+    """Shows a member at one instant. A crashed member has the `role` "down", and its other fields
+    come from its disk."""
 
     id: int
     role: str
@@ -239,7 +241,7 @@ class NodeView:
 
 
 def view_of(host: Host) -> NodeView:
-    """Return what a member shows now."""
+    """Return the current state of a member, read from its disk if the member is down."""
     raft, durable = host.raft, host.disk.durable
     if raft is None:
         state = durable.hard_state

@@ -1,6 +1,6 @@
-"""Figures for notebooks. Needs matplotlib.
+"""Plots runs and experiments for notebooks, and needs matplotlib.
 
-`quorker sim html` draws an interactive diagram.
+`quorker sim html` draws an interactive diagram instead.
 """
 
 from __future__ import annotations

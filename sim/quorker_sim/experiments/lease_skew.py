@@ -47,7 +47,8 @@ HOLDER: Final = 3  # the member that is cut off with its client
 
 
 class LeaseTime(StrEnum):
-    """Whose clock ends a lease."""
+    """Selects the clock by which leases expire: log time, or the wall clock of the command's
+    sender."""
 
     LOG = "log"
     SUBMITTER = "submitter"
@@ -55,8 +56,8 @@ class LeaseTime(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Overlap:
-    """The result of one lease experiment. `overlap_ms` is the longest time for which two running
-    processes both believed that they held the same job."""
+    """Holds the result of one lease experiment. `overlap_ms` is the longest time for which two
+    running processes both believed that they held the same job."""
 
     lease_time: LeaseTime
     skew_ms: int
@@ -160,8 +161,8 @@ class MeasuredBeliefs(Beliefs):
 
 @contextmanager
 def submitter_time() -> Generator[None]:
-    """In this block leases end by wall clocks: the sender's at the renewal, the leader's at the
-    end."""
+    """Make leases expire by wall clocks in this block. The sender's clock dates each renewal, and
+    the leader's clock decides when the lease has expired."""
     stamps: dict[tuple[int, int], int] = {}
 
     def on_submit(submit: Any, self: ReplicaNode, connection: SimConnection, group: bytes) -> None:

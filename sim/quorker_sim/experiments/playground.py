@@ -1,4 +1,5 @@
-"""A simulated cluster that a person breaks by hand. The page in `docs/playground/` drives it.
+"""Provides a simulated cluster that a person breaks by hand. The page in `docs/playground/` drives
+it.
 
 Each action becomes a fault or an operation at the current simulated time, and is also added to the
 case. So the exported scenario repeats the session, and can be shrunk or explained like any other.
@@ -26,7 +27,8 @@ SHOWN_ROWS: Final = 16
 
 
 class Playground:
-    """Members with a job store, each of which runs a worker. Time passes only in `advance`."""
+    """Simulates members with a job store, each of which runs a worker. Time passes only in
+    `advance`."""
 
     def __init__(self, seed: int = 1, members: int = 3) -> None:
         self.case = Case(

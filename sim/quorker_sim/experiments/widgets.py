@@ -1,4 +1,4 @@
-"""Interactive views for Jupyter notebooks. They need the extra `notebooks`."""
+"""Provides interactive views for Jupyter notebooks. They need the extra `notebooks`."""
 
 from __future__ import annotations
 

@@ -237,7 +237,7 @@ def spoil_snapshot(fs: ForgetfulFileSystem, word: int) -> str:
 
 
 def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
-    """Writes a log sector to the place of another, and leaves zeros in its own."""
+    """Write a log sector over another sector, and leave zeros where it belongs."""
     sizes = proven(fs, LOG)
     if not sizes:
         return ""
@@ -251,7 +251,8 @@ def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
 
 
 def proven(fs: ForgetfulFileSystem, folder: str = "") -> dict[str, int]:
-    """Return how many bytes of each file another file proves durable."""
+    """Return, by path, how many leading bytes of each file are known to be durable. For log
+    segments, the newest state slot proves this."""
     files = fs.at_rest()
     slots = [decode_slot(files.get(name, b""), None) for name in SLOT_NAMES]
     if slots == [None, None]:

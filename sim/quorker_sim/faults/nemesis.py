@@ -25,9 +25,10 @@ OF_NO_MEMBER: Final = frozenset(
         *(K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP),
     }
 )
-"""Faults that strike all members or none, whatever the plan names."""
+"""These faults have no single member as their target, whichever member the plan names."""
 STRIKE_LATE: Final = frozenset({K.ROLL_BACK})
-"""Faults with a late or uncertain effect: they are noted when it happens."""
+"""These faults take effect late or not at all, so they count for coverage only when the effect
+happens."""
 
 
 class Nemesis:
@@ -109,7 +110,8 @@ class Nemesis:
 
 
 class HostFaults(Faults):
-    """Faults of processes, disks and clocks. Only wall clocks jump."""
+    """Injects the faults of processes, disks and clocks. Wall clocks can jump, but monotonic clocks
+    cannot."""
 
     def crash(self, node: Host, fault: Fault) -> End | None:
         if node.raft is None:
@@ -207,7 +209,7 @@ class HostFaults(Faults):
         return lambda: node.clock.set_wall_rate(self._world.kernel.now, 0)
 
     def wall_strobe(self, node: Host, fault: Fault) -> End:
-        """Jumps forth and back by `amount` ms at random moments."""
+        """Make the node's wall clock jump forward and back by `amount` ms at random moments."""
         draw = Stream(self._world.case.seed, "strobe", fault.at_ns, fault.amount)
         ahead: list[int] = []
 

@@ -1,4 +1,4 @@
-"""The common parts of faults, and network faults: which links each kind hits, for how long."""
+"""Defines the base class of all faults, and injects the network faults."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def missed() -> None:
 
 
 class Faults:
-    """The base class for a group of faults. The method that is named after a kind of fault starts
-    it."""
+    """Provides the base class for a group of faults. The method that is named after a kind of fault
+    starts it."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
         self._world = world
@@ -89,7 +89,8 @@ class NetworkFaults(Faults):
         return lambda: network.cut(pairs, by=-1)
 
     def flapping(self, node: Host, fault: Fault) -> End:
-        """Isolates the target every `amount` ms. "leader" means the leader at that time."""
+        """Alternately isolate and reconnect the target, every `amount` ms. If the target is
+        "leader", each isolation hits the leader of that moment."""
         cuts: list[End] = []
 
         def heal() -> None:
@@ -114,7 +115,8 @@ class NetworkFaults(Faults):
         return lambda: self._world.network.unclog(pairs)
 
     def swizzle(self, _: Host, fault: Fault) -> None:
-        """Clogs half of the members at random moments, and unclogs them in another order."""
+        """Hold back the messages of half of the members from random moments on, and release the
+        members in another order."""
         draw, network = self._draw(fault), self._world.network
         half = max(1, fault.for_ns // 2)
         for node_id in self._shuffled(fault)[: (len(self._nodes) + 1) // 2]:
@@ -168,7 +170,8 @@ class NetworkFaults(Faults):
         return lambda: slow_down(-fault.amount * 1_000)
 
     def connection_reset(self, node: Host, _: Fault) -> None:
-        """Breaks both directions, even within a message. The senders notice."""
+        """Break the node's connections in both directions, even within a message, and notify the
+        senders."""
         self._world.network.reset(self._around(node))
         others = [other for other in self._nodes.values() if other is not node]
         for sender, receiver in [pair for other in others for pair in ((node, other), (other, node))]:

@@ -1,4 +1,4 @@
-"""Models batches. Nothing is counted: each check looks at all members."""
+"""Models batches. The model keeps no counters, so each check looks at all jobs of the batch."""
 
 from __future__ import annotations
 

@@ -73,7 +73,8 @@ class ModelCollections:
     # ------------------------------------------------------------------ the past
 
     def log(self, index: int) -> None:
-        """Keep what the entry at `index` changed."""
+        """Record the counters that the entry at `index` changed, so that older reads can be
+        checked."""
         for key in self._touched:
             self._past.setdefault(key, []).append((index, self.counters.get(key, 0)))
         self._touched.clear()

@@ -180,7 +180,8 @@ class ModelCommands:
         return Violation(promise, f"{what} at {self.state.index} is {actual}, must be {expected}")
 
     def take_token(self, kind: str, token: int) -> int:
-        """Tokens of sessions, of jobs and of each lock grow [C6]."""
+        """Record and return a new token. Raise a violation unless it exceeds all earlier tokens of
+        its `kind`, such as sessions, jobs or one lock [C6]."""
         newest = self._newest_tokens.get(kind, 0)
         if token <= newest:
             raise self.differ(f"token of {kind}", token, f"more than {newest}", TOKENS)

@@ -115,7 +115,8 @@ def _is_suspect(state: ModelState, job: ModelJob) -> bool:
 def _without_suspect(
     state: ModelState, first: ModelSession, queue: str, job: ModelJob
 ) -> ModelSession | None:
-    """Return a free session that runs no suspect: `first`, or else one that can run the job."""
+    """Return a free session for a job that is suspected of killing workers, or None. The session
+    must run no other suspected job, and `first` is preferred."""
     free = [state.sessions[session_id] for session_id in state.turns]
     takers = [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
     for session in [first, *(each for each in takers if not each.tasks or job.spec.task in each.tasks)]:
@@ -125,7 +126,8 @@ def _without_suspect(
 
 
 def _isolate(state: ModelState, job: ModelJob) -> None:
-    """Offer a suspect again in a second. Repeated offers leave no trace in its history."""
+    """Delay a job that is suspected of killing workers by one second. Repeated delays add nothing
+    to the job's history."""
     if job.history[-2:-1] == [("Scheduled", job.isolated_at)]:
         job.history = job.history[:-2]
     remove_from_queues(state, job.id)

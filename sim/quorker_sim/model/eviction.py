@@ -87,7 +87,8 @@ def _is_old(state: ModelState, job: ModelJob, surely: bool) -> bool:
 
 
 def fits(state: ModelState, jobs: int, needed: Collection[str], *, actual: bool) -> bool:
-    """Return whether new jobs fit. While both answers are allowed, return the store's."""
+    """Return whether `jobs` new jobs fit into the store. If the rules allow either answer, return
+    `actual`, which is the store's answer."""
     missing = len(state.jobs) + jobs - state.jobs_max
     if missing <= 0 or _how_many_can_go(state, evictable(state, needed, surely=True)) >= missing:
         return True

@@ -118,7 +118,8 @@ def decide(state: ModelState, child: ModelJob, parent_state: str) -> None:
 
 
 def resolve(state: ModelState, budget: int) -> int:
-    """Decide up to `budget` continuations, those of the oldest end first."""
+    """Release or delete up to `budget` jobs whose parent has ended, in the order in which the
+    parents ended. Return their number."""
     spent = 0
     while state.unresolved and spent < budget:
         parent_id = state.unresolved[0]

@@ -97,7 +97,7 @@ class ModelRecurring:
         return fired
 
     def counts(self, entry: ModelEntry, step: c.Step, wt: int) -> bool:
-        """Return whether the step matches this entry and can be right."""
+        """Return whether the leader's step is valid for the current state of this recurring job."""
         if entry.paused or entry.error or step.revision != entry.revision:
             return False
         if entry.ended or any(slot not in entry.dates for slot in step.slots):
@@ -127,7 +127,9 @@ class ModelRecurring:
             entry.slots = dict.fromkeys([*known, entry.last_slot_wt or 0], "") if entry.declared.cron else {}
 
     def set_back(self, by_ms: int, wt: int, index: int) -> None:
-        """Intervals move with the clock, by whole seconds and 1 ms. Others are planned anew."""
+        """Adjust the schedules after the wall clock went back by `by_ms`. Interval schedules move
+        back with the clock, by whole seconds plus 1 ms. Other schedules that are ahead of the clock
+        are planned again."""
         whole_ms = (by_ms - 1) // 1000 * 1000 + 1
         for entry in self.entries.values():
             earliest = max(wt, entry.dates.start + 1) if entry.dates.start else wt

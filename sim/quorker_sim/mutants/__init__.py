@@ -1,1 +1,1 @@
-"""Planted bugs, which show that the simulator finds bugs, with their runs and the search."""
+"""Plants known bugs and searches for them, to show that the simulator finds bugs."""

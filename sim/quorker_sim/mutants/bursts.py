@@ -1,5 +1,5 @@
-"""Defines planted bugs that need the trouble of `cases/expansion_bursts.py`. Ordinary runs find
-each."""
+"""Defines planted bugs that only show in the situations that `cases/expansion_bursts.py` creates.
+Ordinary runs find each of these bugs."""
 
 from __future__ import annotations
 

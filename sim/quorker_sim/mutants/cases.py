@@ -1,7 +1,7 @@
-"""Runs for bugs that ordinary runs show too rarely. Each function makes a case from a seed.
+"""Builds cases for bugs that ordinary runs show too rarely. Each function makes a case from a seed.
 
-Bugs of elections need colliding elections; bugs of leases need holders that are cut off for about
-the length of a lease. Without a planted bug, these runs break no promise.
+Election bugs need colliding elections, and lease bugs need holders that are cut off for about the
+length of a lease. Without a planted bug, these cases break no guarantee.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _changed(case: Case, **changes: Any) -> Case:
 
 
 def _staged(case: Case, **changes: Any) -> Case:
-    """Return the case with no faults other than those of `plan`."""
+    """Return the case without its random faults and traps, and with `changes` applied."""
     return _changed(case, **{"dead_in_calm": 0, "plan": (), "traps": ()} | changes)
 
 
@@ -183,8 +183,8 @@ def diverging(seed: int) -> Case:
 
 
 def installing(seed: int) -> Case:
-    """Return a case of frequent snapshots without a log, for members that are cut off and lose
-    data."""
+    """Return a case like `diverging` with frequent snapshots and no log kept behind them, so that
+    members that were cut off must install a snapshot."""
     return _changed(
         diverging(seed),
         machine=MachineKnobs(snapshot_every=3, apply_ns=MS),
@@ -320,7 +320,7 @@ def working(seed: int) -> Case:
 
 
 def by_contract(seed: int) -> Case:
-    """Clients use the storage API beside ordinary jobs, without faults."""
+    """Return a case without faults, in which clients use the storage API beside ordinary jobs."""
     case = busy(seed)
     kinds = (
         OpKind.CONTRACT, OpKind.CONTRACT, OpKind.OFFER, OpKind.FETCH, OpKind.FETCH, OpKind.OWNED_LOCK, OpKind.ENQUEUE,

@@ -30,8 +30,8 @@ class HuntResult(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of a search for a planted bug. `report` is the run that broke a guarantee, and
-    `runs` includes that run."""
+    """Holds the result of a search for a planted bug. `report` is the run that broke a guarantee,
+    and `runs` includes that run."""
 
     mutant: Mutant
     runs: int

@@ -25,7 +25,7 @@ FOUND_PERCENT_MIN: Final = 90
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """The result for one planted bug. `faults` counts the faults that are left in the shrunk
+    """Holds the result for one planted bug. `faults` counts the faults that are left in the shrunk
     case."""
 
     name: str

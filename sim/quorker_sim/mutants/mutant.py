@@ -26,7 +26,8 @@ Act: TypeAlias = (
     | Callable[[Any, Any, Any, Any, Any, Any], Any]
     | Callable[[Any, Any, Any, Any, Any, Any, Any], Any]
 )
-"""Any function. With `...` the arguments of a lambda would have no type."""
+"""Matches any function of one to seven arguments. With `...`, the arguments of a lambda would have
+no type."""
 
 COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in RULES.values())
 """Each level has its own table of handlers. A bug in a command is planted in all of them."""
@@ -39,10 +40,11 @@ class PlantError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Replaces `name` of `owner`, which is a class, a module, a table such as the message
-    handlers, or a tuple of such tables.
+    """Replaces `name` in `owner`, which is a class, a module, a dict such as the message handlers,
+    or a tuple of dicts.
 
-    `make` gets `act` and the original. `more`: arguments of `act` that the original lacks.
+    `make` builds the replacement from `act` and the original. `act` takes `more` arguments in
+    addition to the original's.
     """
 
     owner: Any
@@ -132,8 +134,8 @@ def after(owner: Any, name: Any, act: Act) -> Change:
 def keeping(
     owner: Any, name: Any, attribute: str, meanwhile: Callable[[Any], object] = lambda value: value
 ) -> Change:
-    """Return a change that restores an attribute of the first argument after the call. `meanwhile`
-    gives its value during it."""
+    """Return a change that restores an attribute of the first argument after each call. `meanwhile`
+    computes the value that the attribute has during the call."""
 
     def restore(original: Any, self: Any, *args: Any) -> Any:
         kept = getattr(self, attribute)
@@ -156,11 +158,12 @@ def always(answer: object) -> Callable[..., Any]:
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """A planted bug. `wrong` says what it does, `known` which projects had it, and `oracles` which
-    oracles may report it.
+    """Describes a planted bug. `wrong` says what the bug does, `known` which projects had it, and
+    `oracles` which oracles may report it.
 
-    `budget`: it must be found within this many runs, about three times what it took. `case` makes
-    the runs from seeds. `equivalent`: why no run can show a bug behind a second defence.
+    `case` makes a case from a seed. The bug must be found within `budget` runs, which is about
+    three times the measured number. If a second safeguard hides the bug, `equivalent` explains why
+    no run can show it.
     """
 
     name: str

@@ -389,7 +389,8 @@ def _install_over_any_log(install: Any, raft: RaftState, message: InstallSnapsho
 
 
 OFFERED_BEHIND_A_SNAPSHOT: Final = keeping(replication, "flush_applies", "installing", always(None))
-"""Half of a bug: entries no longer wait for the snapshot before them."""
+"""This change makes Raft offer entries before the preceding snapshot is installed. It does harm
+only together with a second bug."""
 
 SNAPSHOTS: Final = (
     bug("conflicts-behind-a-snapshot-are-kept", "Entries that conflict with a snapshot are kept behind it.",

@@ -1,6 +1,7 @@
-"""Runs staged step by step for one bug each: leaders and cuts are fixed, except for a few draws.
+"""Builds cases that are staged step by step for one bug each. Leaders and partitions are fixed,
+except for a few random draws.
 
-Unlike the runs in `cases` they do not start from a profile, and are as small as possible.
+Unlike the cases in `cases`, they do not start from a profile, and are as small as possible.
 """
 
 from __future__ import annotations

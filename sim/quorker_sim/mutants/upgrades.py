@@ -82,7 +82,8 @@ def joining_old(seed: int) -> Case:
 
 
 def dying_members(seed: int) -> Case:
-    """Return a case at the newest level, in which each member in turn is down for half a second."""
+    """Return a case at the newest level, in which members 1 and 2 are down in turn for half a
+    second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
     jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)  # some stay free for a few entries

@@ -1,1 +1,2 @@
-"""Checks of what must hold in every run. `names` lists them; each module says how it judges."""
+"""Checks the guarantees that must hold in every run. Each check is called an oracle. `names` lists
+the oracles, and each module explains its method."""

@@ -23,7 +23,8 @@ Maintenance entries do not count."""
 
 
 def may_refuse(replica: Replica) -> bool:
-    """Return whether the log is so full that the command may have to be repeated later."""
+    """Return whether the leader's limits are so low that it may refuse the command that suspends
+    sessions, which is then repeated later."""
     config = replica.config
     return config.reserved_groups < AMPLE_GROUPS or 0 < config.raft.max_uncommitted_bytes < AMPLE_BYTES
 

@@ -27,13 +27,15 @@ class RealTime:
         self.reads = self.linearizable_reads = 0
 
     def on_effect(self, session: int, seq: int, index: int) -> bool:
-        """Records where a command took effect. Returns False for a repeat."""
+        """Record the log index at which a command took effect. Return False if the command is a
+        repeat."""
         is_new = not session or (session, seq) not in self._indexes
         self._indexes.setdefault((session, seq), index)
         return is_new
 
     def on_answered(self, session: int, seq: int, floor: int) -> int:
-        """Checks a reply and returns its index. `floor`: `newest` when the command was sent."""
+        """Return the log index of an answered command. Raise a violation unless the index is above
+        `floor`, the value that `newest` had when the command was sent."""
         index = self._indexes.get((session, seq))
         if index is None:
             raise Violation("answers have a place [C1]", f"{seq} of session {session} was never applied")

@@ -15,8 +15,8 @@ from quorker_sim.world.world import World
 
 
 class Believer(Protocol):
-    """A process that may hold jobs or locks. `waking` means that it was frozen and has not read its
-    clock since."""
+    """Describes a process that may hold jobs or locks. `waking` means that it was frozen and has
+    not read its clock since."""
 
     id: int
     paused: bool

@@ -50,7 +50,7 @@ class Violation(Exception):
 
 
 class MemberView(Protocol):
-    """The attributes of a running `Raft` that the checks read."""
+    """Lists the attributes of a running `Raft` that the checks read."""
 
     @property
     def term(self) -> int: ...
@@ -66,7 +66,8 @@ class MemberView(Protocol):
 
 @dataclass(slots=True)
 class Seen:
-    """What a member has shown so far. `granted`: its votes by term; they outlive restarts."""
+    """Holds the last observed state of a member. `granted` has the member's votes by term, and is
+    kept across restarts."""
 
     term: int = 0
     commit_index: int = 0
@@ -88,7 +89,8 @@ def next_state(state: int, entry: Entry) -> int:
 
 
 class Oracles:
-    """The Raft checks of one run. `disks`: every member's durable log, also of crashed members."""
+    """Checks Raft's guarantees in one run. `disks` has the durable log of every member, including
+    crashed members."""
 
     def __init__(self, disks: Mapping[NodeId, DurableLog]) -> None:
         self.disks = disks
@@ -353,7 +355,7 @@ class Oracles:
 
 
 def _differ(one: int | None, other: int | None) -> bool:
-    """Return whether two terms differ; None stands for a compacted one."""
+    """Return whether two terms are both known and differ. None is the term of a compacted entry."""
     return one != other and one is not None and other is not None
 
 

@@ -54,12 +54,14 @@ MEETINGS: Final[tuple[tuple[frozenset[str], str], ...]] = (
     (frozenset({"after a batch", "limit"}), "limited job started after a whole batch"),
     (frozenset({"another term", "limit", "delay"}), "delayed job under a limit started by the next leader"),
 )
-"""Situations of a starting job, with their names for coverage."""
+"""Pairs combinations of features that a starting job can have with their names in the coverage
+report."""
 
 
 @dataclass(slots=True)
 class Order:
-    """A requested job. `fate`: "asked", "acknowledged", "refused" or "unknown"."""
+    """Tracks a client's request to enqueue one job. Its `fate` is "asked", "acknowledged",
+    "refused" or "unknown"."""
 
     fate: str = "asked"
     shared: bool = False  # a job with the same unique key may stand for it
@@ -78,10 +80,11 @@ def name_in(args: bytes) -> bytes:
 
 
 class JobOracles:
-    """The job checks of one run.
+    """Checks the job store's guarantees in one run.
 
-    `rate_ppm_max`: error of the fastest member clock. `pace`: the members' timing; without it
-    nothing counts as late. `lost_max`: a job that loses this many workers is quarantined.
+    `rate_ppm_max` is the error of the fastest member clock. `pace` describes the members' timing,
+    without which late lease ends are not checked. A job that loses `lost_max` workers is
+    quarantined.
     """
 
     def __init__(
@@ -195,7 +198,8 @@ class JobOracles:
         self._gone.update(outcome.evicted)
 
     def _pass_raises(self, index: int) -> None:
-        """Follow the raises of the level between the newest batch and the one at `index`."""
+        """Tell the model and the schedule checks about level raises between the last checked entry
+        and `index`."""
         for entry in self._raft.committed[max(0, self._last[0] - FIRST) : index - FIRST - 1]:
             if level := level_in(entry):
                 if level >= WALL_FOLLOWS and not self._wall_follows:
@@ -342,7 +346,8 @@ class JobOracles:
 
 
 def meetings_of(job: ModelJob, term: int) -> list[str]:
-    """Return the situations in which `job` starts under the leader of `term`."""
+    """Return the coverage names of the feature combinations that `job` has when it starts in
+    `term`."""
     spec, rules = job.spec, job.spec.start or StartRules()
     known = {
         "lost": job.lost > 0,

@@ -42,7 +42,7 @@ UPKEEP: Final = frozenset(
 
 
 class Lived(Protocol):
-    """A session that the log keeps alive."""
+    """Describes an open session by its time to live and the log time at which it expires."""
 
     ttl: int
     expires: int
@@ -50,9 +50,9 @@ class Lived(Protocol):
 
 @dataclass(slots=True)
 class Leadership:
-    """The state of one leader. Nothing has blocked its maintenance since `free_ns`.
+    """Tracks one leader. Nothing has blocked its maintenance since `free_ns`.
 
-    `under_way`: its own unapplied entries, and when it made them.
+    `under_way` has the leader's own unapplied entries, each with the time of its creation.
     """
 
     term: int
@@ -64,8 +64,8 @@ class Leadership:
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """The members' timing. `slow_ppm`: error of the slowest clock. A leader reads its clock at
-    least once per heartbeat."""
+    """Describes the members' timing. `slow_ppm` is the error of the slowest clock. A leader reads
+    its clock at least once per heartbeat."""
 
     slow_ppm: int
     interval_ms: int
@@ -157,7 +157,8 @@ class LateEnds:
         """Check that no session is overdue when the leader has done all its work and reads its
         clock.
 
-        `hindered`: it hands over, was removed, or has applied no entry of its term.
+        A `hindered` leader is excused, because it is transferring leadership, was removed, or has
+        applied no entry of its term.
         """
         if hindered:
             leadership.free_ns = leadership.hindered_ns = now_ns

@@ -28,7 +28,8 @@ def fastest_ppm(case: Case) -> int:
 
 
 class LeaseGaps:
-    """What clients sent and received, and when their sessions expired, in ns of true time."""
+    """Checks that no session expires too soon after its client sent the last acknowledged command.
+    Times are in ns of true time."""
 
     def __init__(self, rate_ppm_max: int, note: Callable[[str], None] = ignore) -> None:
         self._rate_ppm = rate_ppm_max

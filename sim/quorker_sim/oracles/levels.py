@@ -24,10 +24,10 @@ class Levels:
             )
 
     def on_raise(self, level: int, members: Iterable[NodeId], connected: Mapping[NodeId, int]) -> None:
-        """Check that all `members`, including those about to join, support the level that a leader
-        proposes.
+        """Check that all `members`, including members about to join, support the level that a
+        leader proposes.
 
-        `connected`: the levels that the leader's connected members support.
+        `connected` has the highest level of each member that the leader is connected to.
         """
         older = [node for node in members if connected.get(node, 0) < level]
         if older:

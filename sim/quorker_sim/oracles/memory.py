@@ -64,7 +64,7 @@ def _bytes(entries: Iterable[Entry]) -> int:
 
 
 class LogShare:
-    """How much log one process keeps in memory."""
+    """Checks that a member trims its log in memory after each snapshot."""
 
     def __init__(self, keep_entries: int) -> None:
         self._keep_entries = keep_entries
@@ -78,7 +78,7 @@ class LogShare:
 
 
 def weigh_at_rest(node_id: int, replica: Replica) -> None:
-    """Checks that nothing waits any more."""
+    """Check that a member's internal queues are nearly empty after the cluster has recovered."""
     inside: Any = replica
     raft = replica.raft
     acting: Any = raft.acting_as
@@ -99,7 +99,8 @@ def weigh_at_rest(node_id: int, replica: Replica) -> None:
 
 
 def weigh_client(client_id: int, session: ClientSession) -> None:
-    """Check that an idle client waits for one renewal and the results of its jobs at most."""
+    """Check that an idle client waits for at most `AT_REST` replies, which allows for a renewal and
+    the results of its jobs."""
     if session.unanswered > AT_REST:
         raise Violation("bounded memory [L6]", f"c{client_id} waits for {session.unanswered} answers at rest")
 

@@ -44,7 +44,7 @@ PATIENCE_MS: Final = 500
 
 @dataclass(slots=True)
 class Schedule:
-    """What the oracle knows of one recurring job.
+    """Holds what the oracle knows of one recurring job.
 
     `period_ms` is 0 if it never fires. No slot up to `floor_wt` may fire, which is 0 while it is
     paused. `last` is the newest fired slot, and `anew` says that the clock was set back since then.
@@ -76,7 +76,8 @@ class Schedule:
 
 
 class Schedules:
-    """The schedules by id. `_last` keeps the newest fired slot of removed ones, too."""
+    """Checks the slots that recurring jobs fire. `_last` keeps the newest fired slot of each
+    schedule, even after the schedule is removed."""
 
     def __init__(self, note: Callable[[str], None]) -> None:
         self._note = note

@@ -49,7 +49,7 @@ def obstacle(case: Case) -> str:
 
 @dataclass(frozen=True, slots=True)
 class TermLeader:
-    """The leader, and its term."""
+    """Describes the leader, and its term."""
 
     leader: NodeId
     term: int
@@ -209,7 +209,8 @@ class Steadiness:
         return self._current_leader().leader not in (self._leadership.leader, 0)
 
     def _until_succeeded(self, timeouts: int, step: Callable[[], None]) -> None:
-        """Calls `step`, which judges, once another member leads or the time is over."""
+        """Call `step`, which checks the outcome, once another member leads or `timeouts` election
+        timeouts have passed."""
         if timeouts == 0 or self._is_succeeded():
             step()
         else:

@@ -70,8 +70,8 @@ NOT_COMPARED: Final = frozenset(
 
 
 def check_store(store: JobStore, restored: JobStore | None = None) -> None:
-    """Raises AssertionError with the first ten problems. `restored`: from a snapshot of this
-    store."""
+    """Raise `AssertionError` with the first ten broken invariants of the store, if any. Pass
+    `restored` to reuse a store that was already restored from this store's snapshot."""
     restored = restored or JobStore.restore(store.snapshot().chunks())
     problems = [
         *_differences("store", _contents(store), _contents_once(restored)),
@@ -91,7 +91,8 @@ def _tracked(store: JobStore) -> dict[str, set[QueueEntry]]:
 
 
 def check_successors(old: Tables, new: Tables) -> None:
-    """Raises AssertionError if a value went back between two states."""
+    """Raise `AssertionError` if a time or counter that must never decrease is lower in `new` than
+    in `old`."""
     assert new.lt >= old.lt, "log time went back"
     assert new.wt >= old.wt or new.level >= WALL_FOLLOWS, "wall time went back"
     assert new.order >= old.order, "the running order went back"

@@ -37,11 +37,12 @@ class Died(BaseException):
 
 
 class Host(ABC):
-    """One process of your protocol.
+    """Subclass this to implement one process of your protocol. Each start creates a new object, so
+    only `files` survives a crash.
 
-    Each start creates a new object, so a crash forgets everything but `files`. It can come at any
-    change of a file and at any message. `id`: 1 for the first of `Service.hosts`. `files`: a
-    `quorker_core.disk.filesystem.FileSystem`, which says what a power cut may leave.
+    A crash can happen at any file change and at any message. `id` is 1 for the first of
+    `Service.hosts`. `files` is a `quorker_core.disk.filesystem.FileSystem`, which documents what a
+    power cut may leave.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -61,7 +62,7 @@ class Host(ABC):
         self.machine.send(self, to, message)
 
     def after(self, ms: int, act: Callable[[], None]) -> None:
-        """Calls `act` when this host's clock has advanced so far. A crash cancels it."""
+        """Call `act` after `ms` milliseconds on this host's clock. A crash cancels the call."""
         self.machine.call_at(self, self.now_ms + ms, act)
 
     @property
@@ -214,7 +215,8 @@ class Machine:
         self._happen(process, act)
 
     def _happen(self, process: Host, act: Callable[[], None]) -> None:
-        """Acts now, or when the process resumes."""
+        """Call `act` now, or on resuming if the process is frozen. Do nothing if the process has
+        crashed."""
         if process is not self.process:
             return
         if self.paused:
@@ -223,7 +225,7 @@ class Machine:
             self._perform(act)
 
     def _perform(self, act: Callable[[], None]) -> None:
-        """Runs code of the process. An error of the disk that it does not catch ends it."""
+        """Run code of the process. An uncaught disk error crashes the process."""
         try:
             act()
         except Died:

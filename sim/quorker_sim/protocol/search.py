@@ -1,4 +1,4 @@
-"""Searches runs of a protocol for a broken promise, and makes what it finds small."""
+"""Searches for a run of a protocol that breaks a guarantee, and shrinks that run."""
 
 from __future__ import annotations
 
@@ -20,12 +20,13 @@ LINES_MAX: Final = 40
 
 
 def run(service: type[Service], case: Case | str, sink: Callable[[str], None] | None = None) -> Report:
-    """Runs a case, or the one of a token. `sink` receives each event as a line."""
+    """Run a case or a replay token, and return the report. `sink` receives each event as a line."""
     return _run(service, case_of(case)[0] if isinstance(case, str) else case, sink)
 
 
 def find(service: type[Service], seeds: int = 1_000) -> Report | None:
-    """Return the first of these runs that breaks a promise."""
+    """Try `seeds` seeds, and return the report of the first run that breaks a guarantee, or
+    None."""
     reports = (_run(service, drawn(service, seed)) for seed in range(seeds))
     return next((report for report in reports if report.violation is not None), None)
 
@@ -49,7 +50,8 @@ def tell(service: type[Service], case: Case, limit: int = LINES_MAX) -> str:
 
 
 def check(service: type[Service], seeds: int = 1_000) -> None:
-    """Raises the error of the first run that breaks a promise, with its smallest run as notes."""
+    """Try `seeds` seeds. If a run breaks a guarantee, shrink the run and raise its error, with
+    notes that explain and repeat the run."""
     failure = find(service, seeds)
     if failure is None:
         return

@@ -1,7 +1,8 @@
-"""What a protocol promises to its client, and one run of it.
+"""Defines the client of a protocol, which checks the protocol's guarantees, and runs one case with
+that client.
 
-The course of a run is that of quorker's own members: faults, recovery, a power cut, and a look at
-the disks.
+The run has the same phases as for quorker's own members: faults, recovery, a power cut, and a check
+of the disks.
 """
 
 from __future__ import annotations
@@ -35,16 +36,17 @@ FAULTS: Final = (
     K.CRASH, K.POWER_CUT, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.SPLIT, K.BRIDGE, K.LINK, K.CLOG, K.RING,
     K.FLAPPING, K.SWIZZLE, K.THROTTLE, K.SLOW_PAIR, K.CONNECTION_RESET, K.FSYNC_ERROR, K.CLOCK_RATE,
 )  # fmt: skip
-"""The kinds of faults that strike hosts of any protocol."""
+"""Lists the kinds of faults that strike hosts of any protocol."""
 
 
 class Service(ABC):
-    """The client of your protocol, and the judge of its promises: say them with `assert`.
+    """Subclass this to implement the client of your protocol, and check the protocol's guarantees
+    with `assert`.
 
-    `hosts`: the classes of hosts 1, 2, ... `faults`: what the protocol shall survive, all of
-    `FAULTS` by default. `connections`: whether messages keep their order and come once, as over
-    TCP; a broken connection loses some. Otherwise they may also be repeated and overtake each
-    other.
+    `hosts` lists the classes of hosts 1, 2 and so on. `faults` lists what the protocol must
+    survive, by default all of `FAULTS`. If `connections` is true, messages arrive in order and
+    once, as over TCP, and a broken connection loses some. Otherwise messages may also be duplicated
+    and reordered.
     """
 
     hosts: ClassVar[Sequence[type[Host]]]
@@ -87,7 +89,7 @@ class Service(ABC):
         send(self.world, CLIENT, to, message)
 
     def after(self, ms: int, act: Callable[[], None]) -> None:
-        """Calls `act` later, such as to ask again."""
+        """Call `act` after `ms` milliseconds, for example to retry a request."""
         self.world.kernel.after(ms * MS, lambda _: act())
 
 
@@ -206,7 +208,8 @@ def _refuse_others(kind: type[Service], case: Case) -> None:
 
 
 def _accusation(error: Exception) -> Violation:
-    """Names the promise after the last line of the protocol, so that shrinking keeps to it."""
+    """Return a violation that is named after the protocol's last line in the traceback, so that
+    shrinking preserves the failure at that line."""
     frames = extract_tb(error.__traceback__)
     theirs = [frame for frame in frames if not Path(frame.filename).is_relative_to(SIMULATOR)]
     frame = (theirs or frames)[-1]

@@ -29,7 +29,7 @@ from quorker_core.wire.recording import (
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first input after which the core differs from the recorded one."""
+    """Describes the first input after which the core differs from the recorded one."""
 
     input: Input
     what: str

@@ -27,7 +27,7 @@ from quorker_sim.stories.words import (
 )
 
 Key: TypeAlias = tuple[int, int, bytes]
-"""(sender, receiver, bytes) of a message."""
+"""Identifies a message by its sender, its receiver and its bytes."""
 
 LOST_NS: Final = 2_000_000_000  # an older message was lost, if an equal one was sent since
 QUIET: Final = frozenset({InputKind.OBSERVE_TIME, InputKind.TICK})
@@ -35,7 +35,7 @@ QUIET: Final = frozenset({InputKind.OBSERVE_TIME, InputKind.TICK})
 
 @dataclass(slots=True)
 class MemberStory:
-    """One member's part of a story, with the events that sent and received each message."""
+    """Holds one member's part of a story, with the events that sent and received each message."""
 
     node_id: int
     story: Story = field(default_factory=Story)
@@ -212,7 +212,7 @@ def merged(parts: Sequence[MemberStory]) -> Story:
 
 
 EventPosition: TypeAlias = tuple[int, int]
-"""(part, event number in that part)."""
+"""Identifies an event by the index of a member's story and the event's number in that story."""
 
 
 def _shifts(parts: Sequence[MemberStory]) -> list[int]:
@@ -246,7 +246,8 @@ def _fastest(sender: MemberStory, receiver: MemberStory) -> int | None:
 
 
 def _sendings(parts: Sequence[MemberStory], shifts: Sequence[int]) -> dict[EventPosition, EventPosition]:
-    """Return the sending of each delivery: among equal messages, the next one that was not lost."""
+    """Map each delivery to the event that sent the message. Among equal messages, the next message
+    that was not lost is chosen."""
     sent = _by_message(parts, shifts, [part.sent for part in parts])
     found: dict[EventPosition, EventPosition] = {}
     for key, received in _by_message(parts, shifts, [part.heard for part in parts]).items():
@@ -268,7 +269,8 @@ def _by_message(
 
 
 def _paired(sent: Sequence[tuple[int, int, int]], received_ns: Sequence[int]) -> Iterator[EventPosition]:
-    """Yield one sending for each delivery, in order; those that are too old were lost."""
+    """Yield the send event of each delivery, in order. A message that is too old counts as lost if
+    an equal message was sent since."""
     place = 0
     for at_ns in received_ns:
         while place + 1 < len(sent) and sent[place + 1][0] <= at_ns and at_ns - sent[place][0] > LOST_NS:

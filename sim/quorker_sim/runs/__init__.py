@@ -1,1 +1,2 @@
-"""Runs of bare Raft members or job stores: faults, recovery, and a final check of the disks."""
+"""Runs clusters with or without a job store through faults, recovery and a final check of the
+disks."""

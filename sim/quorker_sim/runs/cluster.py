@@ -42,7 +42,7 @@ BUGS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of a run. Equal cases have equal digests in every process."""
+    """Holds the result of a run. Equal cases have equal digests in every process."""
 
     case: Case
     digest: str
@@ -54,7 +54,7 @@ class Report:
 
 
 class Cluster(Phases[SimNode]):
-    """Bare Raft members with proposals, reads and membership changes."""
+    """Runs Raft members without a job store, under proposals, reads and membership changes."""
 
     empty_state = 0
 
@@ -79,7 +79,7 @@ class Cluster(Phases[SimNode]):
 
 
 def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
-    """Return the world of a case at its start."""
+    """Return the simulated cluster for a case, without starting it."""
     return Cluster(case, trace) if case.jobs is None else JobsCluster(case, trace)
 
 
@@ -91,10 +91,10 @@ def run_case(
     trace: Trace | None = None,
     build: Callable[[Case, Trace], Phases[Any]] = build,
 ) -> Report:
-    """Runs a case to its end or first violation.
+    """Run a case until it ends or breaks a guarantee, and return the report.
 
-    `sink` receives events as lines, `story` as data. `trace` replaces the default record, `build`
-    the cluster.
+    `sink` receives the events as lines, and `story` collects them as data. Pass `trace` to record
+    into your own trace, or `build` to create another kind of cluster.
     """
     if sink is not None:
         story = Story() if story is None else story

@@ -1,4 +1,4 @@
-"""Runs of members with a job store, and of clients that enqueue, lock and work.
+"""Runs members with a job store, and clients that enqueue jobs, take locks and work.
 
 At the end each member must serve a client, all jobs must end, and all stores must be equal.
 """
@@ -43,7 +43,7 @@ JUDGED_NS: Final = 8_000 * MS  # how long clocks are right before they are set t
 
 
 class JobsCluster(Phases[ReplicaNode]):
-    """A run of members with a job store, and of their clients, which are numbered from 1."""
+    """Runs members with a job store and their clients, which are numbered from 1."""
 
     empty_state = b""
 
@@ -355,8 +355,9 @@ class JobsRecovery:
             self._world.kernel.after(POLL_MS * MS, self._poll)
 
     def _stop_removed(self, leader: ReplicaNode, named: Container[NodeId]) -> None:
-        """A removed member that still takes itself for a voter may unseat every leader (§4.2.3).
-        Real members have two settings against it; without them, an operator has to stop it."""
+        """Stop removed members that still consider themselves voters, because they may unseat every
+        leader (§4.2.3). Real members prevent that with PreVote and CheckQuorum, so this only acts
+        if one of the two is off."""
         knobs, replica = self._world.case.raft, leader.replica
         is_final = not replica.is_changing_members and replica.store_index == self._world.oracles.commit_index
         if is_final and not (knobs.pre_vote and knobs.check_quorum):
@@ -426,8 +427,8 @@ class JobsRecovery:
         return f"recurring jobs {left} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:
-        """Resume the paused queues. This is repeated, because a late copy of an old command may
-        pause them again."""
+        """Resume the paused queues and workers. This is repeated, because a late copy of an old
+        command may pause them again."""
         client = next(iter(self._clients.values()))
         for queue in leader.replica.store.queues.values():
             if queue.paused:

@@ -1,4 +1,4 @@
-"""Membership changes of a case, as Raft takes them."""
+"""Converts the membership operations of a case into Raft configuration changes."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def address_of(node: NodeId) -> str:
 
 
 def planned(op: Op, view: ClusterView) -> MemberPlan | None:
-    """Return the leader's proposal for an operation, or None if it refuses. Only `add-member` asks
-    like an operator."""
+    """Return the leader's proposal for an operation, or None if the leader refuses. Only
+    `add-member` goes through the checks that an operator's request gets."""
     change = CHANGES[op.kind](op)
     if op.kind is not OpKind.ADD_MEMBER:
         return MemberPlan(change, rows_of(change))
@@ -72,7 +72,8 @@ def rows_of(change: ConfigChange) -> bytes:
 
 
 def check_addresses(replica: Replica) -> None:
-    """Addresses and configuration must match. Founders have no row until a change."""
+    """Raise a violation if the address table and the Raft configuration disagree. Founding members
+    need no row until a change names them."""
     members, table = {*replica.raft.configuration.members()}, table_in(replica.store)
     wrong = members & table.removed | {*table.places} - members
     if wrong and not replica.is_changing_members:

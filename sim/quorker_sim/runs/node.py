@@ -28,7 +28,7 @@ FEW_BYTES: Final = 200  # an append of so many carries one or two entries
 
 
 class SimNode(Host):
-    """A Raft member without a job store. Its `state` is a digest of the entries up to
+    """Simulates a Raft member without a job store. Its `state` is a digest of the entries up to
     `applied_index`."""
 
     def __init__(self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> None:

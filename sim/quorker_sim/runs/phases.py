@@ -46,7 +46,8 @@ class Recovery(Protocol):
 
 
 class Phases(ABC, Generic[HostT]):
-    """The nodes of one case. `run` may be called once."""
+    """Builds the nodes of one case and drives them through the phases of a run. Call `run` only
+    once."""
 
     empty_state: Any  # what the replicated machine is before anything was applied
     healthy_network = HEALTHY_NETWORK
@@ -71,7 +72,7 @@ class Phases(ABC, Generic[HostT]):
 
     @abstractmethod
     def prepare(self) -> None:
-        """Creates what the nodes need."""
+        """Create the objects that all nodes share, before the nodes are built."""
 
     @abstractmethod
     def node(self, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> HostT: ...
@@ -86,7 +87,8 @@ class Phases(ABC, Generic[HostT]):
 
     @abstractmethod
     def recovery(self, core: list[NodeId]) -> Recovery:
-        """Starts the last phase with these members."""
+        """Prepare the recovery phase for the members in `core`, and return the object that watches
+        it."""
 
     @abstractmethod
     def scan(self) -> None:
@@ -117,14 +119,16 @@ class Phases(ABC, Generic[HostT]):
         self.scan()
 
     def _demand_steadiness(self) -> None:
-        """Adds the steady phase, if the case has one."""
+        """Run the steady phase, which checks leader stability and failover, if the case has that
+        phase."""
         if self.case.steady and not obstacle(self.case):
             steadiness = Steadiness(self.world, self.nodes)
             steadiness.start()
             self.phase("steady", steadiness.longest_ns, steadiness)
 
     def suffer(self) -> None:
-        """Runs only the first phase. Raises Violation."""
+        """Start the cluster and run only the chaos phase. Raise `Violation` if a guarantee
+        breaks."""
         self.start()
         self.phase("chaos", self.case.chaos_ns)
 
@@ -159,8 +163,8 @@ class Phases(ABC, Generic[HostT]):
             node.deliver(item)
 
     def phase(self, name: str, length_ns: int, calm: Recovery | None = None) -> None:
-        """Runs events for this time, or until the recovery is done. Too many events are a
-        livelock."""
+        """Run events for `length_ns`, or until `calm` is done. Raise a violation if `calm` is not
+        done in time, or if too many events indicate a livelock."""
         world, budget = self.world, self.case.events_max
         kernel = world.kernel
         world.trace.record(kernel.now, What.PHASE, 0, length_ns)

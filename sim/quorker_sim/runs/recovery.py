@@ -22,7 +22,8 @@ from quorker_sim.world.world import World
 
 @dataclass(slots=True)
 class Probe:
-    """What a member still has to do: see a payload committed, and answer a read."""
+    """Tracks whether a member has answered a read and had a proposal committed during the
+    recovery."""
 
     payload: bytes | None = None
     committed: bool = False
@@ -31,7 +32,8 @@ class Probe:
 
 
 class RaftRecovery:
-    """Watches the last phase. `done` when each participating member of `core` has recovered."""
+    """Watches the recovery phase, and sets `done` when each participating member of `core` has
+    recovered."""
 
     def __init__(
         self, world: World, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: Workload

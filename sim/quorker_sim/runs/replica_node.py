@@ -50,7 +50,8 @@ DIGEST_EVERY: Final = 8  # replicas are compared at indexes that this divides
 
 
 class ColocatedClient(SessionOwner, Protocol):
-    """A client in a member's process; it pauses and crashes with it."""
+    """Describes a client that lives in a member's process, and so pauses and crashes with the
+    member."""
 
     def start(self) -> None: ...
 
@@ -68,7 +69,7 @@ MAINTENANCE_MS: Final = 10  # as real members look for what is due
 
 
 class ReplicaNode(Host):
-    """A simulated member with a job store. `replica` and `raft` exist while its process runs."""
+    """Simulates a member with a job store. `replica` and `raft` exist while its process runs."""
 
     def __init__(
         self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk, jobs: JobOracles
@@ -210,7 +211,8 @@ class ReplicaNode(Host):
         self._do(look)
 
     def _soon(self, delay_ns: int, act: Callable[[], None]) -> None:
-        """Acts unless the process is gone by then; a frozen one acts when it resumes."""
+        """Call `act` after `delay_ns`, unless the process has crashed by then. A frozen process
+        makes the call when it resumes."""
 
         def do(call: Call) -> None:
             if call.payload != self.incarnation:
@@ -325,7 +327,7 @@ class ReplicaNode(Host):
         ]
 
     def on_cut(self, peer: NodeId) -> None:
-        """Reports the end of a connection once, until it is up again."""
+        """Report the connection to `peer` as lost, once for each cut of the link."""
         severed = self.world.network.link(self.id, peer).severed
         if self._known_cuts.get(peer) != severed:
             self._known_cuts[peer] = severed
@@ -352,7 +354,8 @@ class ReplicaNode(Host):
         return awaiting_vote(self.replica.raft.conf_state.learners, table_in(self.replica.store).places)
 
     def _poll_learners(self) -> None:
-        """Twin of `Membership.run`: a leader promotes learners that caught up."""
+        """Schedule a check in which a leader promotes learners that have caught up, as
+        `Membership.run` does in a real member."""
         self._polls += 1
         looks = self._polls
 

@@ -1,4 +1,5 @@
-"""Members of different versions in one cluster, upgraded and downgraded during the run.
+"""Simulates members of different versions in one cluster, and upgrades and downgrades them during
+the run.
 
 All run the same code. A build is the highest level that it supports, and an oracle checks that no
 member gets anything above its level. Members connect by the real rule,
@@ -49,7 +50,7 @@ def has_upgrades(case: Case) -> bool:
 
 
 class Builds:
-    """What running members tell each other when they connect, by node."""
+    """Holds the identity and the levels that each running member announces when it connects."""
 
     def __init__(self) -> None:
         self.parties: dict[NodeId, PeerIdentity] = {}
@@ -57,8 +58,9 @@ class Builds:
 
 
 class UpgradableNode(ReplicaNode):
-    """A member whose build can be replaced. `supports` is the highest level of its current process,
-    and `installed` that of the next. An upgrade installs `newest`, and a downgrade `oldest`."""
+    """Simulates a member whose build can be replaced. `supports` is the highest level of its
+    current process, and `installed` that of the next. An upgrade installs `newest`, and a downgrade
+    `oldest`."""
 
     def __init__(
         self,
@@ -113,7 +115,8 @@ class UpgradableNode(ReplicaNode):
         self._connected.clear()
 
     def install(self, supports: int, *, crash: bool) -> bool:
-        """Replaces the build and stops the process. False if it is installed already."""
+        """Restart the member with a build that supports levels up to `supports`. Return False if
+        that build is already installed."""
         if self.installed == supports:
             return False
         self.installed = supports

@@ -1,1 +1,2 @@
-"""What happened in a run, for people: events with causes, as text and as a space-time diagram."""
+"""Records the events of a run with their causes, and shows them as text or as a space-time
+diagram."""

@@ -116,7 +116,7 @@ _START_TAG: Final = b'<script type="application/json" id="story">'
 
 
 class NoStory(ValueError):
-    """The text holds no story, or a damaged one."""
+    """Raised if a text contains no story, or a damaged story."""
 
 
 def read_story(text: bytes) -> Story:

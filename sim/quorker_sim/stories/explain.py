@@ -43,7 +43,8 @@ OTHER_PART: Final = 4  # and each other kind up to a quarter
 
 
 class NothingToExplain(ValueError):
-    """The run broke no promise, or has no such event."""
+    """Raised if the run broke no guarantee, the requested event does not exist, or the limit is
+    below 1."""
 
 
 def violation_of(story: Story) -> Event:
@@ -67,7 +68,7 @@ def previous_events(story: Story) -> list[int]:
 
 
 def causal_past(story: Story, number: int) -> list[int]:
-    """Return the event and everything that happened before it, in order."""
+    """Return the numbers of the event and of all events that may have influenced it, in order."""
     if story[number].kind is Kind.VIOLATION and story[number].lane in (NEMESIS, RUN):
         return list(range(1, number + 1))  # a promise of the whole cluster
     before = previous_events(story)

@@ -16,7 +16,8 @@ from quorker_sim.world.network import Network
 
 
 class RecordingKernel(Kernel):
-    """An event queue in which the current event becomes the cause of whatever is scheduled."""
+    """Provides an event queue in which the current event becomes the cause of whatever is
+    scheduled."""
 
     def __init__(self, story: Story) -> None:
         super().__init__()
@@ -30,7 +31,7 @@ class RecordingKernel(Kernel):
 
 
 class TracedMessage(tuple[Any, ...]):
-    """A message with the number of the event that sent it."""
+    """Holds a message with the number of the event that sent it."""
 
     number: int
 

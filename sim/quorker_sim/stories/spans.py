@@ -10,13 +10,13 @@ from quorker_sim.stories.story import Event, Kind, Story
 
 FOLLOWER: Final = "follower"
 Key: TypeAlias = tuple[str, str, str]
-"""(kind, lane, name) of a span."""
+"""Identifies an open span by its kind, lane and name."""
 
 
 @dataclass(slots=True)
 class Span:
-    """A period in a story, begun by the event `number`. A span of the kind "life" is a member's
-    time in one role of one term."""
+    """Describes a period in a story, begun by the event `number`. A span of the kind "life" is a
+    member's time in one role of one term."""
 
     kind: str
     lane: str
@@ -46,7 +46,7 @@ class _Spans:
         self._lasting: dict[Key, Span] = {}
 
     def take(self, event: Event) -> None:
-        """Begins or ends spans."""
+        """Begin or end the spans that this event affects."""
         lane, details = event.lane, event.details
         match event.kind:
             case Kind.START | Kind.TERM | Kind.ROLE:

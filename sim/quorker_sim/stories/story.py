@@ -1,4 +1,4 @@
-"""What happened in a run, as data: events with a time, lane, kind and causes.
+"""Records what happened in a run as events, each with a time, a lane, a kind and causes.
 
 Recording a story changes nothing in the run. `recording` carries causes through everything
 scheduled, and `words` puts messages into text. This module knows no simulator, so recordings of
@@ -24,7 +24,7 @@ LOG: Final = "log"  # decisions of the replicated state machine
 
 
 class Kind(StrEnum):
-    """The kind of an event. SEND and DELIVER cover all messages, both between members and to
+    """Names the kind of an event. SEND and DELIVER cover all messages, both between members and to
     clients."""
 
     SEND = "send"
@@ -62,8 +62,8 @@ events."""
 
 @dataclass(slots=True)
 class Event:
-    """One event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its disk and c1
-    a client. `causes` has event numbers."""
+    """Describes one event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its
+    disk and c1 a client. `causes` has event numbers."""
 
     number: int
     at_ns: int
@@ -80,10 +80,10 @@ def line_of(event: Event) -> str:
 
 
 class Story:
-    """Events in order. `sink` receives each as a line.
+    """Records the events of a run in order, and passes each event to `sink` as a line.
 
-    `cause`: the event that causes what is recorded next. `also`: more causes, for a process that
-    handles several inputs at once; `taken`: the inputs so far.
+    `cause` is the event that causes what is recorded next. If a process handles several inputs at
+    once, `taken` collects the inputs, and `also` then holds them as further causes.
     """
 
     def __init__(self, sink: Callable[[str], None] | None = None) -> None:
@@ -111,7 +111,8 @@ class Story:
     # ------------------------------------------------------------------ recording
 
     def add(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
-        """Records an event. `causes` join the current one. Returns its number."""
+        """Record an event and return its number. The event is caused by the current `cause` and by
+        `causes`."""
         number = self.append(lane, kind, text, causes, **details)
         self.emit(number)
         return number
@@ -133,7 +134,7 @@ class Story:
         self.cause = self.also[-1] if self.also else self.cause
 
     def begin(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
-        """Records an event that causes the next ones."""
+        """Record an event, make it the cause of the following events, and return its number."""
         self.cause = self.add(lane, kind, text, causes, **details)
         return self.cause
 

@@ -25,7 +25,7 @@ _COMMANDS: Final[dict[int, str]] = {number: each.__name__ for number, each in CO
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """A group of commands on its way to the leader."""
+    """Holds a group of commands on its way to the leader."""
 
     origin: m.NodeId
     group: bytes
@@ -33,7 +33,7 @@ class Forwarded:
 
 @dataclass(frozen=True, slots=True)
 class Foreign:
-    """A message between the hosts of another protocol (see `quorker_sim.protocol`)."""
+    """Holds a message between the hosts of another protocol (see `quorker_sim.protocol`)."""
 
     said: Any
 

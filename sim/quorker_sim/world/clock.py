@@ -1,4 +1,4 @@
-"""Simulates the clocks of a simulated machine. Twin of `quorker_transport.clock`.
+"""Simulates the clocks of a machine. Twin of `quorker_transport.clock`.
 
 The monotonic clock runs at a wrong rate, never jumps and counts pauses of the process. The wall
 clock has an offset and can jump, slew or freeze. The core never sees true time.
@@ -14,8 +14,8 @@ STOPPED_PPM: Final = -1_000_000  # the rate of a frozen wall clock
 
 
 class NodeClock:
-    """The two clocks of a machine. The monotonic clock runs too fast by `rate_ppm`, or too slow if
-    that is negative."""
+    """Simulates the two clocks of a machine. The monotonic clock runs too fast by `rate_ppm`, or
+    too slow if that is negative."""
 
     __slots__ = (
         "_anchor_local_ns",

@@ -23,7 +23,8 @@ Act: TypeAlias = Callable[..., None]
 
 @dataclass(frozen=True, slots=True)
 class SimQuery:
-    """A query `name` about `about`, answered once `min_index` is applied."""
+    """Describes a client's query `name` for the job id or counter key `about`. A member answers
+    once it has applied `min_index`."""
 
     number: int
     name: str
@@ -66,8 +67,8 @@ class MemberEnd(Process, Protocol):
 
 
 class SimConnection:
-    """A connection between one `client` process and one `member` process. It ends when either
-    restarts."""
+    """Describes a connection between one `client` process and one `member` process. It ends when
+    either restarts."""
 
     def __init__(
         self, world: World, number: int, client: ClientEnd, member: MemberEnd, *, near: bool
@@ -140,7 +141,8 @@ class SimConnection:
         self._happen(*call.payload)
 
     def _happen(self, end: int, act: Act, arguments: tuple[Any, ...]) -> bool:
-        """Acts now, or when the process resumes. False if it is gone."""
+        """Call `act` at one end of the connection, now or when a frozen process resumes. Return
+        False if the process has crashed."""
         process, incarnation = self._lives[end]
         if process.incarnation != incarnation:
             return False

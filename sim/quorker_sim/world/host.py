@@ -39,7 +39,8 @@ HostT = TypeVar("HostT", bound="Host")
 
 
 class Host(ABC):
-    """A machine with clock and disk. `raft`: the core of its running member, or None."""
+    """Simulates a member's machine, with a clock and a disk. `raft` is the running member's core,
+    or None while the member is down."""
 
     def __init__(self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> None:
         self.world = world
@@ -112,7 +113,8 @@ class Host(ABC):
 
     @abstractmethod
     def work(self) -> bool:
-        """Lets the state machine work. True if that gave the core an input."""
+        """Let the state machine do pending work, and return whether the core may have new
+        effects."""
 
     @abstractmethod
     def save_snapshot(self) -> None:
@@ -165,7 +167,8 @@ class Host(ABC):
             self._kernel.after(restart_after_ns, self._restart, self.incarnation)
 
     def stop(self, restart_after_ns: int) -> None:
-        """Stops the process as an operator does. A bare member releases nothing."""
+        """Stop the process as an operator would. A member without a job store has nothing to
+        release, so it just crashes."""
         self.crash(restart_after_ns)
 
     def _restart(self, call: Call) -> None:
@@ -179,7 +182,8 @@ class Host(ABC):
             self.record_event(Kind.PAUSE, "is frozen")
 
     def resume(self) -> None:
-        """Handles what arrived meanwhile as one batch, as the real loop does."""
+        """Resume a frozen process. It handles everything that arrived meanwhile as one batch, as
+        the real event loop does."""
         if not self.paused:
             return
         self.paused = False
@@ -251,7 +255,8 @@ class Host(ABC):
         self.settle()
 
     def ask(self, question: Callable[[Raft], None]) -> bool:
-        """Gives the core an input from outside. False if the process is down."""
+        """Call `question` with the Raft core and perform the effects. Return False, without the
+        call, if the process is down or frozen."""
         if self.raft is None or self.paused:
             return False
         self.observe()
@@ -306,7 +311,7 @@ class Host(ABC):
         self.settle()
 
     def _arm(self, deadline: int) -> None:
-        """Schedule the timer, unless an earlier one is scheduled already."""
+        """Schedule the timer for `deadline`, replacing any timer that was set before."""
         self._timer_ms = deadline
         self._timers += 1
         kernel = self._kernel
@@ -368,7 +373,7 @@ class Host(ABC):
             raise Violation("invariant", f"n{self.id}: {'; '.join(broken)}")
 
     def reaches(self, point: Point) -> bool:
-        """Counts a visit to this point. True if the node crashed there."""
+        """Count a visit to this crash point, and return whether a trap crashed the member there."""
         if point not in self._armed:
             return False
         trap = self.world.traps.reach(point)
@@ -388,7 +393,8 @@ class Host(ABC):
             self._transmit(effect)
 
     def _release(self, effect: e.Send) -> None:
-        """Sends checked messages, unless the node crashes while sending."""
+        """Send a message that the oracles have checked. A trap may crash the member before or after
+        sending."""
         if AT_SENDING.isdisjoint(self._armed):
             self._transmit(effect)
         elif not self.reaches(Point.BEFORE_SEND):
@@ -487,7 +493,8 @@ class Host(ABC):
         self.reaches(PERSIST_ISSUED)
 
     def _durable(self, record: e.Persist, problem: str) -> None:
-        """Checks at once what the record allows to send; sends it when the process runs."""
+        """Check the messages that waited for this record to be durable, and send them now or when a
+        frozen process resumes."""
         oracles = self._oracles
         if self._story is not None:
             self._story.durable(self.id, record.seq)
@@ -525,7 +532,8 @@ class Host(ABC):
         self.settle()
 
     def _fsync_failed(self, record: e.Persist) -> None:
-        """Ends the process after the core's last messages."""
+        """Report a failed fsync to the core, let the core send its last messages, and crash the
+        process."""
         self.world.note("fsync failed")
         if self._story is not None:
             text = f"write {record.seq} fails"
@@ -534,7 +542,7 @@ class Host(ABC):
         self.crash(20 * MS)
 
     def _disk_broke(self) -> None:
-        """Record that the process can no longer trust its disk."""
+        """Crash the process because it can no longer trust its disk."""
         self.world.note("disk broke")
         self.crash(20 * MS)
 

@@ -20,7 +20,7 @@ SECOND: Final = 1_000_000_000
 
 
 class Call:
-    """An event that calls `function(call)`. It carries `payload`."""
+    """Represents an event that calls `function(call)`. It carries `payload`."""
 
     __slots__ = ("callbacks", "payload")
 
@@ -32,7 +32,8 @@ class Call:
 
 
 class Timeline(simpy.Environment):
-    """simpy's environment with time in the plain attribute `now`, which is faster."""
+    """Extends simpy's environment to keep the time in the attribute `now`, which is faster than a
+    property."""
 
     # simpy allows floats; only integers are ever scheduled here
     now: int  # pyright: ignore[reportIncompatibleMethodOverride]  # simpy's is a property, a call each time
@@ -42,7 +43,8 @@ class Timeline(simpy.Environment):
 
 
 class Kernel(Timeline):
-    """True time and all future events. Events of one instant run by `rank`, then in order."""
+    """Holds the true time and all future events. Simultaneous events run by `rank`, and then in the
+    order of scheduling."""
 
     _queue: list[Any]  # of (when, rank, serial number, event), as simpy keeps it
 
@@ -66,7 +68,8 @@ class Kernel(Timeline):
         return max(planned, default=self.now)
 
     def run_until_stopped(self, events_max: int) -> bool:
-        """Runs events until one calls `stop`. False if there were too many."""
+        """Run events until one calls `stop`. Return False if that did not happen within
+        `events_max` events."""
         self._stopped = False
         queue = self._queue
         for _ in range(events_max):

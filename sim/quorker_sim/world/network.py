@@ -23,7 +23,8 @@ BURST_BYTES: Final = 16 << 10  # what a narrow link takes at once after a pause
 
 @dataclass(slots=True)
 class Hardship:
-    """What makes a link worse without cutting it."""
+    """Holds the faults that degrade a link without cutting it: message filters, delays and
+    bandwidth limits."""
 
     swallowed: dict[int, int] = field(default_factory=dict[int, int])  # kind -> faults that want it
     slow_ns: int = 0
@@ -45,7 +46,7 @@ class Hardship:
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """A connection on a link. Its messages arrive until it breaks."""
+    """Describes a connection on a link. Its messages arrive until it breaks."""
 
     codec: Wire | None
     torn: bool = False  # it ended in the middle of a message
@@ -53,8 +54,8 @@ class Connection:
 
 @dataclass(slots=True)
 class Link:
-    """One direction between two nodes. `cuts`, `clogs`: current faults. `severed`: all cuts
-    ever."""
+    """Holds the state of one direction between two nodes. `cuts` and `clogs` count the active
+    faults that drop or hold messages, and `severed` counts all cuts so far."""
 
     key: int
     cuts: int = 0
@@ -91,15 +92,18 @@ class Network:
         self._is_plain = not (knobs.in_order or self._connects)
 
     def connect(self) -> None:
-        """Uses connections until the network heals, so that a reset loses what is in flight."""
+        """Send messages over simulated connections until the network heals, so that a reset loses
+        the messages in flight."""
         self._connects, self._is_plain = True, False
 
     def send(
         self, source: int, target: int, name: int, item: object, size_delay_ns: int = 0, *, once: bool = False
     ) -> bool:
-        """Sends `item`. False if it is already lost. `name` keys the draws.
+        """Send `item`, and return False if it is lost at once. `name` seeds the random draws for
+        the message.
 
-        `once`: never duplicate it, as a real connection. Raft's messages must not need that.
+        With `once`, the message is never duplicated, as on a real connection. Raft's messages must
+        not rely on that.
         """
         link = self._links.get((source, target)) or self.link(source, target)
         repeats = link.repeats
@@ -175,7 +179,8 @@ class Network:
                 self._release(link)
 
     def hardships(self, pairs: Iterable[tuple[int, int]]) -> list[Hardship]:
-        """Return the faults on these links, to change them."""
+        """Return the `Hardship` of each of these links, which the caller changes to degrade the
+        link."""
         found: list[Hardship] = []
         for source, target in pairs:
             link = self.link(source, target)

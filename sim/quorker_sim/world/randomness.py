@@ -32,7 +32,7 @@ def mix(word: int) -> int:
 
 
 class Stream:
-    """A sequence of draws for one purpose."""
+    """Generates a reproducible sequence of random draws for one purpose."""
 
     __slots__ = ("_bits",)
 

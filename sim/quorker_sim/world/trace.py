@@ -17,7 +17,7 @@ CHECKPOINT_EVENTS: Final = 1_000
 
 
 class What(IntEnum):
-    """The kinds of records. Their numbers are part of the digest."""
+    """Lists the kinds of records. Their numbers are part of the digest."""
 
     DELIVERED = 1
     LOST = 2
@@ -35,7 +35,8 @@ class What(IntEnum):
 
 
 class Trace:
-    """One run's record. Checkpoints show where two runs first differ."""
+    """Keeps a digest of all events of a run, with checkpoints that show where two runs first
+    differ."""
 
     __slots__ = ("_hash", "_unhashed", "checkpoints", "story")
 

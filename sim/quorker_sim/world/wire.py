@@ -32,7 +32,8 @@ ORACLE: Final = "wire"
 
 
 def records_of(message: Any, state: Any) -> list[PeerMessage]:
-    """Return the protocol's records for this message. `state`: the content of its snapshot."""
+    """Return the wire protocol's records for a message. For a snapshot message, `state` is the
+    snapshot's content."""
     match message:
         case Forwarded(_, group):
             return [Propose(Role.CLIENT, (group,))]
@@ -56,7 +57,7 @@ def _snapshot(message: InstallSnapshot, content: bytes) -> Iterator[PeerMessage]
 
 
 class Wire:
-    """One direction of a connection."""
+    """Encodes, frames and decodes the messages of one direction of a connection."""
 
     __slots__ = ("_encoder", "_reader", "_writer")
 

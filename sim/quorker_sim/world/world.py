@@ -17,7 +17,7 @@ from quorker_sim.world.trace import Trace
 
 @dataclass(slots=True)
 class Traps:
-    """Crashes at points of a driver's work. Each happens once."""
+    """Holds the planned crashes at specific steps of a member's work. Each trap fires once."""
 
     armed: dict[Point, list[Trap]] = field(default_factory=dict[Point, list[Trap]])
     reached: dict[Point, int] = field(default_factory=dict[Point, int])
@@ -30,7 +30,7 @@ class Traps:
         return traps
 
     def reach(self, point: Point) -> Trap | None:
-        """Counts a visit. Returns the trap that it triggers, if any."""
+        """Count a visit to this crash point, and return the trap that fires, or None."""
         count = self.reached.get(point, 0) + 1
         self.reached[point] = count
         waiting = self.armed.get(point, [])

@@ -23,7 +23,8 @@ from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
 from quorker_transport.connection import Connection
 
 Subject: TypeAlias = tuple[Literal["all", "task", "queue"], str]
-"""What a series is about, such as `("queue", "mail")`."""
+"""A subject selects the jobs that a chart counts: all jobs, one task, or one queue, as in
+`("queue", "mail")`."""
 ALL_JOBS: Final[Subject] = ("all", "")
 QUERIES_MAX: Final = 20  # for each state in one update
 HOUR_MS: Final = 3_600_000
@@ -32,7 +33,8 @@ DAY_MS: Final = 24 * HOUR_MS
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """The last `steps` intervals of `step_ms`, including the current interval."""
+    """Describes the time range of a chart: the last `steps` intervals of `step_ms` milliseconds
+    each, including the current interval."""
 
     step_ms: int
     steps: int
@@ -45,7 +47,8 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """The jobs that finished in one interval. If it is not complete, more may have finished."""
+    """Holds the numbers of jobs that succeeded and failed in one interval of a chart. If
+    `is_complete` is false, more jobs may have finished than were counted."""
 
     start_wt: int
     succeeded: int
@@ -96,7 +99,8 @@ async def read_totals(connection: Connection, window: Window) -> Series:
 
 @dataclass(slots=True)
 class _Count:
-    """The counts for an unbroken range of changes into one state, by the start of the interval.
+    """Counts the jobs that entered one state, by the start of their interval. The store numbers
+    every change of state, and this count covers an unbroken range of these numbers.
 
     The range ends at the change `newest`. If `below` is not None, the changes below that number are
     still to be counted, and the newest of them happened at `reached_wt`.
@@ -118,7 +122,8 @@ class Activity:
         self._counts = {SUCCEEDED: _Count(below=None), FAILED: _Count(below=None)}
 
     def series(self, subject: Subject = ALL_JOBS) -> Series:
-        """Return what the updates have counted of a task, a queue or all jobs."""
+        """Return the time series of a task, a queue or all jobs, as of the last call of
+        `update`."""
         succeeded, failed = self._counts[SUCCEEDED], self._counts[FAILED]
         reached_wt = max(succeeded.reached_wt, failed.reached_wt)
         return Series(
@@ -145,7 +150,8 @@ class Activity:
             self._counts[state] = recent
 
     async def _extend(self, count: _Count, state: str, above: int, queries_max: int) -> int:
-        """Extend a count into the past, down to the change `above`. Return the queries used."""
+        """Add older jobs to `count`, back to the state change with the number `above`. Return how
+        many queries were made."""
         arguments = {"state": state, "step_ms": self._window.step_ms, "since_wt": self._starts.start}
         used = 0
         while count.below is not None and used < queries_max:

@@ -1,4 +1,4 @@
-"""Changes many jobs at a time.
+"""Deletes, requeues or restores many jobs at a time.
 
 A job is changed only while it is in the state in which it was found, so a job that a worker takes
 in the meantime is left alone. The audit trail gets one entry with the number of changed jobs. A
@@ -81,7 +81,8 @@ async def _apply_all(
     expected: Mapping[str, States],
     on_result: Callable[[ChangeResult], None],
 ) -> None:
-    """Apply a verb to each job.
+    """Apply an action, such as delete or restore, to each job, and pass each outcome to
+    `on_result`.
 
     The order matters when jobs are restored: a job is skipped while its parent is deleted, and also
     if it has already been restored with its parent. So the outcome of a skipped job is held back,
@@ -116,7 +117,7 @@ def _changed_ids(results: Sequence[ChangeResult]) -> set[str]:
 
 
 def _record(actor: str, verb: JobVerb, count: int, scope: str, note: str = "") -> Operation[None]:
-    """Record a change of the jobs that match the search `scope`."""
+    """Write the audit entry for a change of `count` jobs that matched the search text `scope`."""
     what = f"{verb.title}: {count_text(count, 'job')}{note and f' ({note})'} matching {scope or 'anything'}"
     return audit.write(actor, what, f"/jobs?{urlencode({'q': scope})}")
 
@@ -149,7 +150,7 @@ async def change_jobs(
 async def _record_results(
     connection: Connection, actor: str, verb: JobVerb, results: Sequence[ChangeResult], scope: str | None
 ) -> None:
-    """Record what was changed, even if the caller is being cancelled."""
+    """Write one audit entry for the changed jobs, even if the caller is being cancelled."""
     unknown = [each.id for each in results if isinstance(each.error, Unknown)]
     ids = [*_changed_ids(results), *unknown]
     note = f"outcome unknown for {len(unknown)}" if unknown else ""
@@ -171,9 +172,9 @@ async def _record_results(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """The outcome of one step. `left_alone` counts the jobs that changed or expired meanwhile.
-    `after` is the cursor of the next step, or "" at the end. `error` says why the jobs in `failed`
-    could not be changed."""
+    """Summarizes one step of a bulk change. `left_alone` counts the jobs that changed or expired
+    after they were found. `after` is the cursor of the next step, or "" at the end. `error` says
+    why the jobs in `failed` could not be changed."""
 
     changed: int = 0
     left_alone: int = 0
@@ -200,9 +201,11 @@ def _has_failed(result: ChangeResult) -> bool:
 
 
 def changeable(search: JobSearch, verb: JobVerb, allowed: States, at: Moment) -> JobSearch:
-    """Narrow a search to the jobs that were in one of the `allowed` states at that moment.
+    """Narrow a search to the jobs that are in one of the `allowed` states and have not changed
+    since the moment `at`.
 
-    Raises `InvalidInput` if the search names no state and the change means something else in each.
+    Raises `InvalidInput` if the search names no state although the action applies to every state,
+    because the effect of such an action depends on the state.
     """
     if not search.states and not verb.states:
         raise InvalidInput(

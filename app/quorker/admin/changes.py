@@ -44,8 +44,9 @@ Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
 
 @dataclass(frozen=True, slots=True)
 class ChangeResult:
-    """The outcome of a change to one thing. It is `unchanged` if it was already as requested, and
-    `skipped` if its state does not allow the change. `more` has further fields for JSON."""
+    """Describes the outcome of a change to one job, queue, worker or recurring job. `ending` is
+    `unchanged` if the target was already as requested, and `skipped` if its state does not allow
+    the change. `more` has further fields for JSON output."""
 
     id: str
     ending: Ending
@@ -63,7 +64,8 @@ class ChangeResult:
 
 @dataclass(frozen=True, slots=True)
 class JobVerb:
-    """A change that can be made to jobs. `states` are the states that allow it; () means all.
+    """Describes an action on jobs, such as delete or requeue. `states` lists the states that allow
+    the action; an empty tuple allows all states.
 
     `apply` changes one job if it is in an expected state. Its caller writes the audit entry.
     """
@@ -196,7 +198,7 @@ def _submit(kind: Kind, name: str, command: Command) -> Operation[Any]:
 
 
 def submit_audited(actor: str, command: Command, what: str, path: str = "") -> Operation[Any]:
-    """Submit a command, record it as `what`, and return its value."""
+    """Submit a command, write `what` to the audit trail, and return the command's result."""
 
     def submit() -> Operation[Any]:
         return (yield Submit(command))

@@ -37,7 +37,8 @@ class JobCounts:
 
 
 def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) -> Operation[JobCounts]:
-    """Count the matches by state and `also_by`, the newest first, until `is_over()`."""
+    """Count the matching jobs by state and by each property in `also_by`. Counting begins with the
+    newest jobs, and stops early when `is_over()` returns true."""
     found: dict[str, Counter[str]] = {name: Counter() for name in ("state", *also_by)}
     if search.is_filtered_here:
         return (yield from _count_rows(search, is_over, found))

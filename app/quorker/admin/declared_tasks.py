@@ -1,4 +1,4 @@
-"""What the cluster knows about the code of each task: its parameters and its options.
+"""Publishes and reads the description of each task, which has the task's parameters and options.
 
 The dashboard, the HTTP API and the command line usually run without the app's code. So every worker
 publishes a description of its tasks in a hash of the store when it starts, and the worker that
@@ -58,8 +58,9 @@ class DeclaredTask:
         return ""
 
     def accepting_anything(self) -> DeclaredTask:
-        """Return this task for a call that does not fit it, as a newer version of its code might
-        take. Keys cannot be computed from such a call."""
+        """Return a copy of this description that accepts any arguments, because a newer version of
+        the task may have other parameters. The copy lacks the options whose keys are computed from
+        arguments."""
         named = [
             Parameter(each.name, Parameter.POSITIONAL_OR_KEYWORD, default=None)
             for each in positional(self.signature)
@@ -161,7 +162,8 @@ def _from_json(value: Any) -> Any:
 
 
 def _keys(options: JobSettings) -> dict[str, ArgumentKey]:
-    """Return the key of each option that has one. Concurrency and rate share their key."""
+    """Return the key template or key function of each option that has one, by option. The
+    concurrency limit and the rate limit share their key."""
     limits = {"concurrency": options.concurrency, "rate": options.rate}
     shared = next((each.key for each in limits.values() if each and each.key), None)
     keys = {"unique_of": options.unique_of} | {name: shared for name, each in limits.items() if each}
@@ -171,7 +173,8 @@ def _keys(options: JobSettings) -> dict[str, ArgumentKey]:
 def _without_keys(
     options: JobSettings, is_computable: Callable[[ArgumentKey], bool]
 ) -> tuple[JobSettings, tuple[str, ...]]:
-    """Return the options without those whose key cannot be computed, and the names of those."""
+    """Remove the options whose key cannot be computed. Return the remaining options and the names
+    of the removed options."""
     dropped: dict[str, Any] = {name: None for name, key in _keys(options).items() if not is_computable(key)}
     remaining = options._replace(**dropped, is_key_removed=options.is_key_removed or "unique_of" in dropped)
     return remaining, tuple([_KEYED_OPTIONS[name] for name in dropped])

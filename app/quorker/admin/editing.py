@@ -38,7 +38,8 @@ MESSAGE_FIELDS: Final = frozenset({"args", "kwargs", "message"})
 
 
 class StoredArguments:
-    """The arguments of a job, and what users see of them. Raises `BadPayload`."""
+    """Holds the stored arguments of a job and the version of them that the editor shows. Raises
+    `BadPayload` if the arguments cannot be decoded."""
 
     def __init__(self, job: JobDetailRow) -> None:
         self._args, self._kwargs = readable_call(job.args)
@@ -56,7 +57,8 @@ class StoredArguments:
     def edited(
         self, args: list[Any] | None, kwargs: dict[str, Any] | None
     ) -> tuple[list[Any], dict[str, Any]]:
-        """Return the arguments to store. None is a field that the request does not have.
+        """Return the positional and keyword arguments to store after an edit. `args` or `kwargs` is
+        None if the request left that field out.
 
         Raises `InvalidInput` if the edit would lose or corrupt an argument.
         """

@@ -32,8 +32,9 @@ RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
 
 @dataclass(frozen=True, kw_only=True)
 class JobRequest:
-    """A job that is requested by name. `options` are those of `Task.using`, with a number of
-    `retries` instead of `retry`. An option that is None is not given."""
+    """Describes a job to enqueue by the name of its task. `options` are the options of
+    `Task.using`, with a number of `retries` instead of `retry`. An option whose value is None is
+    ignored."""
 
     task: str
     args: Sequence[Any]
@@ -105,8 +106,9 @@ def is_known(task: str) -> Operation[bool]:
 
 
 def is_among(task: str, announced: Sequence[Sequence[str]], remedy: str = "Use --unchecked") -> bool:
-    """Return whether one of the workers' lists has this task. An empty list means "unknown". Raises
-    `InvalidInput` if all lists are known and none has the task."""
+    """Return whether a worker has announced this task. `announced` has the task names of each
+    worker, and an empty list means that they are unknown. Raises `InvalidInput` if all lists are
+    known and none has the task."""
     known = {name for names in announced for name in names}
     if task in known or not announced or not all(announced):
         return task in known

@@ -46,11 +46,13 @@ class JobChanges:
 
     @property
     def cursor(self) -> str:
-        """The position of this reader, which must follow all states."""
+        """Return the position of this reader as text, from which `after` can continue. Only a
+        reader that follows all states has a cursor."""
         return "-".join(str(self._seen[state]) for state in STATES)
 
     async def read(self) -> list[JobRow] | None:
-        """Return what changed since the last read, in order; None if the log stands still."""
+        """Return the jobs that changed since the last read, the oldest change first. Return None if
+        the member has applied no new log entry."""
         index = (await self._connection.query("clock", {})).applied_index
         if index == self._index:
             return None
@@ -65,22 +67,23 @@ class JobChanges:
 
 
 async def _page(connection: Connection, state: str, **given: Any) -> Mapping[str, Any]:
-    """Return a page of the jobs in a state. Only a full page has the number of its last job, as
-    `next`."""
+    """Return a page of the jobs in a state. If the page is full, its field `next` has the sequence
+    number of the last job's state change."""
     args = {"state": state, "count": PAGE_ROWS, "newest_first": False, **given}
     page: Mapping[str, Any] = (await connection.query("jobs_by_state", args)).value
     return page
 
 
 async def _newest(connection: Connection, state: str) -> int:
-    """Return the number of the last change into a state; 0 for none."""
+    """Return the sequence number of the latest change into a state, or 0 if the state has no
+    jobs."""
     page = await _page(connection, state, after=None, count=1, newest_first=True)
     return int(page["next"] or 0)
 
 
 async def _since(connection: Connection, state: str, after: int) -> tuple[list[JobRow], int, bool]:
-    """Return the jobs that entered a state after that number, the last one's number, and whether
-    there are no more."""
+    """Return the jobs that entered a state after the sequence number `after`, the sequence number
+    of the last returned job, and whether all new jobs were read."""
     found: list[JobRow] = []
     for _ in range(PAGES_MAX):
         page = await _page(connection, state, after=after)

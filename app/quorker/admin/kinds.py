@@ -1,4 +1,5 @@
-"""Defines the kinds of things that operators name, and the errors for wrong names."""
+"""Describes the kinds of objects that operators refer to by name, such as jobs and queues, and the
+errors for wrong names."""
 
 from __future__ import annotations
 
@@ -15,8 +16,9 @@ from quorker_core.jobs.commands.recurring import RECURRING_ID
 
 @dataclass(frozen=True, kw_only=True)
 class Kind:
-    """A kind of thing in the store. `command` and `path` are the command and the dashboard page
-    that list such things. `label` is what errors call the name, if that is not the noun."""
+    """Describes a kind of object in the store, such as a job or a queue. `command` and `path` are
+    the command and the dashboard page that list these objects. Errors about an invalid name use
+    `label`, or `noun` if the label is empty."""
 
     noun: str
     command: str

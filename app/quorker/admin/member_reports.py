@@ -27,8 +27,9 @@ MemberEvent: TypeAlias = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a member says about itself. Its wall clock is `ahead_ms` ahead of this process, give or
-    take `error_ms`. A member of 0.1.0 reports no `events` and no `fsync_ms`."""
+    """Holds the status, events and timings that one member reports. The member's wall clock is
+    `ahead_ms` ahead of the local clock, give or take `error_ms`. A member of 0.1.0 reports no
+    `events` and no `fsync_ms`."""
 
     status: Status
     ahead_ms: float = 0
@@ -127,7 +128,8 @@ class LogEntryRow(Row):
 
 
 async def read_log(connection: Connection, before: int, count: int) -> tuple[list[LogEntryRow], Status]:
-    """Return the newest entries below an index (0 for no bound), and the status after that read."""
+    """Return the newest `count` Raft log entries below the index `before` (0 for no bound), and the
+    member's status after that read."""
     try:
         rows = (await connection.query(LOG_QUERY, {"before": before, "count": count})).value
     except (Rejected, InvalidInput):

@@ -36,8 +36,8 @@ WORDS: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class MemberRow(Row):
-    """A member as another one sees it. `behind` counts its missing log entries, if that is
-    known."""
+    """Describes a member as it appears in the status of the member that was asked. `behind` counts
+    its missing log entries, and is None if that number is unknown."""
 
     id: int
     address: str
@@ -79,7 +79,8 @@ async def leaders_view(client: OpensClients, found: Status) -> Status:
 
 @runtime_checkable
 class ChangesMembers(Protocol):
-    """The connections to a real cluster."""
+    """Describes a connection that can change the membership. A connection to an in-memory store
+    cannot."""
 
     async def change_member(self, change: MemberChange, *, timeout: float | None = None) -> None: ...
 

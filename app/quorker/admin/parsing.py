@@ -25,7 +25,8 @@ def suggestion(name: str, known: Iterable[str]) -> str:
 
 
 def argument(text: str) -> Any:
-    """Return the JSON value, or the text itself. Raises `InvalidInput` for too deep nesting."""
+    """Parse text as JSON, or return the text itself if it is not valid JSON. Raises `InvalidInput`
+    if the value is nested too deeply."""
     try:
         return json.loads(text)
     except ValueError:

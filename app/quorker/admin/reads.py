@@ -73,15 +73,16 @@ def staleness(status: Status) -> str:
 
 
 def position(after: str) -> int:
-    """Parse the cursor of a page that begins at a number. Raises `InvalidInput`."""
+    """Return the row offset in a page cursor, or 0 for an empty cursor. Raises `InvalidInput` if
+    the cursor is not a number."""
     if after and not (after.isascii() and after.isdigit() and len(after) < 19):
         raise unknown_page(after)
     return int(after or 0)
 
 
 def page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
-    """Return the page that begins at rank `start`. An item beyond `limit` proves that more
-    follow."""
+    """Return a page with the first `limit` of the `items`, which begin at offset `start` of the
+    whole list. If there are more items, the page has the cursor of the next page."""
     return Page(tuple(items[:limit]), str(start + limit) if limit and len(items) > limit else "")
 
 
@@ -93,7 +94,8 @@ def _by_rank(
     at_a_time: int = PAGE_ROWS,
     **args: Any,
 ) -> Operation[Page[T]]:
-    """Read a query that takes `start` and `count`. Concurrent changes can hide a row.
+    """Return a page from a query that is paged by offset, with `start` and `count`. A row can be
+    missed if the list changes meanwhile.
 
     Each reply is converted before the next query, so that a long list does not hold the event loop.
     """
@@ -108,7 +110,8 @@ def _by_rank(
 
 
 def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Operation[Page[JobRow]]:
-    """Read a list of pairs of id and job, without the jobs that have expired."""
+    """Return a page of jobs from a query whose rows are pairs of id and job. Expired jobs are left
+    out."""
 
     def job_of(entry: tuple[str, Mapping[str, Any] | None]) -> JobRow | None:
         _, job = entry
@@ -200,7 +203,8 @@ def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[J
 
 
 def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operation[Page[QueueRow]]:
-    """Return the queues by name. The reply for each queue includes its `first` jobs."""
+    """Return a page of the queues, sorted by name. `first` is the number of waiting jobs to include
+    with each queue."""
     slots = defaultdict[str, list[int]](list)
     for worker in (yield from workers()):
         for name in worker.queues:
@@ -308,7 +312,7 @@ def batch_graph(batch_id: str, count: int) -> Operation[list[BatchJobRow]]:
 def recurring_jobs(
     limit: int | None = None, after: str = "", consistency: Consistency = "local"
 ) -> Operation[Page[RecurringRow]]:
-    """Return the recurring jobs by id."""
+    """Return a page of the recurring jobs, sorted by id."""
     start = position(after)
     return page_from(start, (yield from list_recurring(consistency))[start:], limit).map(RecurringRow.of)
 
@@ -341,7 +345,8 @@ def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow
 
 
 def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
-    """Return the rules for the same page of `limits`, by key."""
+    """Return the concurrency and rate rule of each key on the page that `limits` returns for these
+    arguments."""
     found = yield from _if_supported("limit_rules", start=position(after), count=limit)
     return {rule.key: rule for rule in map(LimitRuleRow.of, found or ())}
 
@@ -399,7 +404,8 @@ def store_sizes() -> Operation[Mapping[str, int]]:
 
 
 def history(what: str, unit: str, count: int) -> Operation[list[tuple[datetime, int]]]:
-    """Return how many jobs ended as `what` in each of the last hours or days, the newest first."""
+    """Return how many jobs had the outcome `what`, such as "failed", in each of the last `count`
+    hours or days, the newest first."""
     rows = yield QueryRequest("history", {"what": what, "unit": unit, "count": count})
     return [
         (datetime.strptime(label, _LABEL_FORMATS[unit]).replace(tzinfo=UTC), jobs) for label, jobs in rows

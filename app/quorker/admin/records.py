@@ -75,10 +75,11 @@ def unknown_page(after: str) -> InvalidInput:
 
 @record
 class StateEntry:
-    """An entry in the history of a job. `data` belongs to the state, such as `error_type` and
-    `message` of a failure.
+    """Describes one state in the history of a job. `data` depends on the state: a failure has
+    `error_type` and `message`, for example.
 
-    `log_index`: the log entry that caused it, the same on every member.
+    `log_index` is the index of the log entry that caused the change. It is the same on every
+    member.
     """
 
     state: str
@@ -90,12 +91,12 @@ class StateEntry:
 
 @record
 class JobSummary:
-    """A job in a list. `args` and `kwargs` are None if they are too long for a list, or were not
-    written by quorker.
+    """Describes a job in a list. `args` and `kwargs` are None if they are too long for a list, or
+    were not written by quorker.
 
-    `error`: type and message of its last failure, even if it succeeded later. `due`: when a
-    scheduled job is enqueued. `failures`: failed attempts since it was last requeued. `deliveries`:
-    how often a worker got it.
+    `error` has the type and message of the last failure, even if the job succeeded later. `due` is
+    when a scheduled job will be enqueued. `failures` counts the failed attempts since the job was
+    last requeued, and `deliveries` counts how often a worker received the job.
     """
 
     id: str
@@ -162,7 +163,7 @@ class JobDetails:
 
 
 def job_details(found: Mapping[str, Any]) -> JobDetails:
-    """Return the record from a reply to `job_details`."""
+    """Convert the store's reply to the query `job_details` to a `JobDetails` record."""
     lease, parent = found["lease"], found["parent"]
     return from_reply(
         JobDetails,
@@ -181,7 +182,8 @@ def job_details(found: Mapping[str, Any]) -> JobDetails:
 
 
 def result_value(packed: bytes | None) -> Any:
-    """Return the result of a job; the bytes themselves if another program wrote them."""
+    """Return the decoded result of a job. Return the raw bytes if another program wrote them in
+    another format, or if the value is nested too deeply."""
     try:
         value = decode_result(packed or b"")
         return value if measure_depth(value, "result") <= DEPTH_MAX + 2 else packed
@@ -222,8 +224,8 @@ def fetched_job(row: Mapping[str, Any]) -> FetchedJob:
 
 @record
 class AwaitingJob:
-    """A job that waits for another job or a batch. `parent_state`: the current state of the parent,
-    "" if it is gone."""
+    """Describes a job that waits for another job or a batch. `parent_state` is the current state of
+    the parent, or "" if the parent is no longer stored."""
 
     job: JobSummary
     parent: str
@@ -240,7 +242,8 @@ def awaiting_job(row: Mapping[str, Any]) -> AwaitingJob:
 
 @record
 class Progress:
-    """The last `current_job.progress(done, total, message)` of a job."""
+    """Holds the progress that a job last reported with `current_job.progress(done, total,
+    message)`."""
 
     done: float
     total: float | None
@@ -267,8 +270,8 @@ class LogLine:
 
 @record
 class JobLog:
-    """The newest lines of a job, oldest first. `dropped`: how many earlier lines are no longer
-    kept."""
+    """Holds the newest log lines of a job, oldest first. `dropped` counts the earlier lines that
+    are no longer kept."""
 
     lines: tuple[LogLine, ...]
     dropped: int
@@ -278,13 +281,14 @@ class JobLog:
 
 
 def job_progress(found: Mapping[str, Any]) -> Progress | None:
-    """Return the record from a reply to `job_journal`."""
+    """Return the job's progress from a reply to the query `job_journal`, or None if the job has
+    reported none."""
     progress = found["progress"]
     return None if progress is None else from_reply(Progress, progress)
 
 
 def job_log(found: Mapping[str, Any]) -> JobLog:
-    """Return the record from a reply to `job_journal`."""
+    """Return the job's log lines from a reply to the query `job_journal`."""
     return from_reply(JobLog, found, lines=tuple([from_reply(LogLine, line) for line in found["lines"]]))
 
 
@@ -321,8 +325,8 @@ def queue_info(row: Mapping[str, Any]) -> QueueInfo:
 
 @record
 class LockInfo:
-    """A lock that the process `holder` holds, and for which `waiting` others wait. `expires` is
-    None if the lock ends with the holder's connection."""
+    """Describes a lock that the process `holder` holds. `waiting` is the number of waiters.
+    `expires` is None if the lock ends with the holder's connection."""
 
     name: str
     holder: str
@@ -344,7 +348,8 @@ def lock_info(row: Mapping[str, Any]) -> LockInfo:
 
 @record
 class LimitInfo:
-    """A key that limits jobs. `next_start` is when its rate allows another job, or None for now."""
+    """Describes a key of a concurrency or rate limit. `next_start` is when the rate allows another
+    job, or None if the rate allows one now."""
 
     key: str
     running: int
@@ -358,10 +363,11 @@ def limit_info(row: Mapping[str, Any]) -> LimitInfo:
 
 @record
 class WorkerInfo:
-    """A connected process. `slots`: how many jobs it runs at a time, 0 if it runs none.
+    """Describes a connected process. `slots` is the number of jobs that it can run at a time, which
+    is 0 for a client.
 
-    `tasks`: the names of its tasks; () for a process that runs no jobs, or that has too many tasks
-    to announce (500, or 16 KiB).
+    `tasks` has the names of its tasks. The tuple is empty for a process that runs no jobs, or that
+    has too many tasks to announce (500, or 16 KiB).
     """
 
     name: str
@@ -394,7 +400,7 @@ def worker_info(row: WorkerRow) -> WorkerInfo:
 
 @record
 class Percentiles:
-    """Nearest-rank percentiles in seconds."""
+    """Holds percentiles of a duration in seconds, computed with the nearest-rank method."""
 
     p50: float
     p90: float
@@ -405,9 +411,9 @@ class Percentiles:
 
 @record
 class TaskStats:
-    """Statistics of the newest `sampled` of the `total` stored jobs of a task: how many are in each
-    state, how long succeeded jobs waited (`latency`) and ran (`duration`). The latter two are None
-    if none succeeded."""
+    """Holds statistics of a task. Of its `total` stored jobs, the newest `sampled` jobs were
+    examined. `states` counts them by state. `latency` is how long the succeeded jobs waited, and
+    `duration` is how long they ran. Both are None if no job succeeded."""
 
     task: str
     total: int

@@ -65,7 +65,8 @@ def _nested(kind: type[Row], value: Any) -> Row | list[Row] | None:
 
 @dataclass(frozen=True, kw_only=True)
 class CallRow(Row):
-    """A job or a recurring job. In lists, `args` has only the start of long arguments."""
+    """Holds the fields that jobs and recurring jobs have in common. In lists, `args` has only the
+    start of long arguments."""
 
     id: str
     task: str
@@ -85,8 +86,8 @@ class CallRow(Row):
         return hidden_in(self.reply)
 
     def shown_arguments(self) -> tuple[list[Any] | None, dict[str, Any] | None]:
-        """Return the decoded arguments without the hidden values, or None twice if they are
-        incomplete or unreadable."""
+        """Return the positional and keyword arguments with hidden values masked, or `(None, None)`
+        if the arguments are incomplete or unreadable."""
         return shown_values(self.reply)
 
     def document(self) -> Mapping[str, Any]:
@@ -313,7 +314,7 @@ class QueueRow(Row):
 
 @dataclass(frozen=True, kw_only=True)
 class PauseRow(Row):
-    """Who paused a worker, when and why."""
+    """Records who paused a worker, when and why."""
 
     since_wt: int
     reason: str
@@ -322,8 +323,9 @@ class PauseRow(Row):
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerRow(Row):
-    """A connected process; a client has no `slots`. For a worker that uses the storage API,
-    `session`, `busy` and `locks` are None. `tasks` is empty if they are unknown."""
+    """Describes a connected worker or client. A client has 0 `slots`. For a worker that uses the
+    storage API, `session`, `busy` and `locks` are None. `tasks` is empty if the worker's tasks are
+    unknown."""
 
     name: str
     session: int | None
@@ -383,7 +385,8 @@ class LimitRow(Row):
 
 @dataclass(frozen=True, kw_only=True)
 class LimitRuleRow(Row):
-    """The rule of a key: `limit` jobs at a time, and `rate` in `rate_ms`. 0 means no limit."""
+    """Holds the rule of a limit key: at most `limit` jobs run at a time, and at most `rate` jobs
+    start within `rate_ms` milliseconds. 0 means no limit."""
 
     key: str
     limit: int
@@ -412,7 +415,8 @@ class TaskRow(Row):
 
 @dataclass(frozen=True, kw_only=True)
 class TaskStatsRow(Row):
-    """The states of the newest jobs of a task, and percentiles of the succeeded ones."""
+    """Counts the newest jobs of a task by state, and holds percentiles of how long the succeeded
+    jobs waited and ran."""
 
     task: str
     total: int
@@ -424,7 +428,7 @@ class TaskStatsRow(Row):
 
 @dataclass(frozen=True, kw_only=True)
 class StoreLimitsRow(Row):
-    """How many jobs the store accepts, and how long it keeps them."""
+    """Holds the limits of the store: how many jobs it accepts, and how long it keeps them."""
 
     succeeded_ttl_ms: int
     deleted_ttl_ms: int

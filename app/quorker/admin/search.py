@@ -37,7 +37,8 @@ TASK_PATTERN: Final = bounds.matching("task", "[A-Za-z0-9_.:*?-]", bounds.TASK_C
 PathStep: TypeAlias = str | int
 Cursor: TypeAlias = tuple[str, int]
 ParameterNames: TypeAlias = Callable[[str], Sequence[str]]
-"""The names of a task's positional parameters; () if the task is unknown here."""
+"""This function returns the names of a task's positional parameters, or () if this process does not
+know the task."""
 _PATH: Final = re.compile(r"([A-Za-z_]\w*)((?:\.[A-Za-z_]\w*|\[\d{1,9}\])*)")
 _STEP: Final = re.compile(r"\.([A-Za-z_]\w*)|\[(\d+)\]")
 _CURSOR: Final = re.compile(rf"({CREATED}|{CHANGED}):(\d{{1,19}})")
@@ -154,8 +155,8 @@ class JobSearch:
         return bool(self.where or self.filters)
 
     def matches_names(self, row: JobRow) -> bool:
-        """Return whether the task and the queue of a job match, for jobs that no search has
-        found."""
+        """Return whether a job matches the task, queue and `filters` of this search. Callers use
+        this for jobs from a stream of changes, which the store has not filtered."""
         is_match = self.queue in ("", row.queue) and is_like(row.task, self.task or "*")
         return is_match and all(each.is_met(row) for each in self.filters)
 
@@ -165,7 +166,7 @@ class JobSearch:
         return replace(self, changed_until=until)
 
     def query_args(self) -> dict[str, Any]:
-        """Return the arguments of the query."""
+        """Return this search as the arguments of the store's query `search_jobs`."""
         needles = [needle for each in self.where if (needle := each.needle())]
         return {
             "states": self.states,
@@ -215,8 +216,8 @@ def search_page(
 
 
 def reached_wt(search: JobSearch, after: str) -> Operation[int]:
-    """Return the wall time that a search has reached at the cursor `after`, or 0 if it is
-    unknown."""
+    """Return how far back in time a search has got at the cursor `after`, as a wall time in
+    milliseconds, or 0 if that is unknown."""
     args = {**search.query_args(), "count": 1, "examine": 1, "after": _read_cursor(after)}
     reached: int = (yield QueryRequest("search_jobs", args)).get("reached_wt", 0)  # 0.1.0 has none
     return reached

@@ -50,7 +50,7 @@ OPERATORS: Final = ("not", "and", "or")
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """When a search was made, as two wall times in milliseconds.
+    """Records when a search was made, as two wall times in milliseconds.
 
     Terms such as `longer:10m` count back from `now_wt`. `stored_wt` is the time of the cluster's
     newest log entry. It separates the jobs that the search saw from jobs that change later, even if
@@ -77,7 +77,8 @@ async def current_moment(connection: Connection, consistency: Consistency = "loc
 
 
 async def current_search(connection: Connection, text: str, zone: tzinfo = UTC) -> JobSearch:
-    """Parse a search with the clock that bulk actions use too. Raises `InvalidInput`."""
+    """Parse a search whose relative times count back from `current_moment`, as they do in bulk
+    changes. Raises `InvalidInput`."""
     return read_search(text, (await current_moment(connection)).now_wt, zone)
 
 
@@ -158,8 +159,8 @@ def _longer(text: str, now_wt: int) -> int:
 
 
 def _instant(name: str, text: str, now_wt: int, zone: tzinfo) -> int:
-    """Return the wall time of `2h` (ago), `13:30` (the last one), `2026-12-09` or
-    `2026-12-09T13:30`."""
+    """Parse a time in a search, and return it as a wall time in milliseconds. The text can be `2h`
+    for two hours ago, `13:30` for the most recent 13:30, `2026-12-09` or `2026-12-09T13:30`."""
     if (ago_wt := _ago(text, now_wt)) is not None:
         return ago_wt
     with suppress(ValueError):
@@ -176,7 +177,8 @@ def _wall_ms(at: datetime, zone: tzinfo) -> int:
 
 
 def with_term(text: str, name: str, value: str) -> str:
-    """Return the search with another value for this name; "" removes it."""
+    """Return the search text with the term `name` set to `value`. An empty value removes the
+    term."""
     kept = [_written(*term) for term in terms_of(text) if term[0] != name]
     return " ".join([*kept, *([_written(name, value)] if value else [])])
 
@@ -230,7 +232,8 @@ def _check_word(word: str, is_last: bool) -> None:
 
 
 def search_in_errors(text: str) -> str:
-    """Return the search for this text in errors; "" if the text names what to search for."""
+    """Return a search that looks for this text in the errors of jobs. Return "" if the text is
+    empty or already has a term such as `state:failed`."""
     text = text.strip(' "')
     return "" if not text or NAMED.search(text) else _written("error", text)
 

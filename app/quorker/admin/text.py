@@ -79,7 +79,7 @@ def instant_text(wall_ms: int | None, zone: str = "") -> str:
 
 
 def age_text(since_wt: int | None) -> str:
-    """Return how long ago that was; "" for never."""
+    """Return the time since `since_wt` as text, such as `4 min`, or "" if no time is given."""
     return duration_text(max(0, wall_ms() - since_wt)) if since_wt else ""
 
 
@@ -132,7 +132,8 @@ def detail_fields(job: JobDetailRow) -> dict[str, str]:
 
 
 def retries_text(policy: RetryRow | None) -> str:
-    """Return how often a job is retried, and when; "" for one without a rule of its own."""
+    """Describe a retry policy in words: how often a job is retried, and after which delays. Return
+    "" for a job without a policy of its own."""
     if policy is None:
         return ""
     then = "; then it is deleted" if policy.on_exceed == "delete" else ""
@@ -155,7 +156,8 @@ def _progress_text(progress: ProgressRow | None) -> str:
 
 
 def _recurring_text(headers: Mapping[str, str]) -> str:
-    """Return the recurring job that enqueued it, and for which slot."""
+    """Describe which recurring job enqueued the job with these headers, and for which scheduled
+    time. Return "" for any other job."""
     recurring_id, slot = headers.get(RECURRING_HEADER, ""), headers.get(SLOT_HEADER, "")
     when = f"slot {instant_text(int(slot))} UTC" if re.fullmatch("[0-9]{1,18}", slot) else "triggered"
     return recurring_id and f"{recurring_id}, {when}"
@@ -180,7 +182,8 @@ def dates_text(row: RecurringRow) -> str:
 
 
 def in_words(row: RecurringRow) -> str:
-    """Return what a cron expression means; "" for an interval."""
+    """Describe the cron expression of a recurring job in words. Return "" if the job runs at an
+    interval instead."""
     try:
         return explain(row.cron)
     except BadSchedule:

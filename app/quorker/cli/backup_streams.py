@@ -1,4 +1,5 @@
-"""Where `backup` writes and `restore` reads: a file, a pipe, or a standard stream for `-`."""
+"""Opens the output of `quorker backup` and the input of `quorker restore`: a file, a pipe, or a
+standard stream for `-`."""
 
 from __future__ import annotations
 
@@ -63,7 +64,8 @@ def open_output(file: Path) -> Generator[Write]:
 
 @contextmanager
 def _stream(descriptor: int, name: str) -> Generator[Write]:
-    """Write without a buffer, so that nothing is left to fail when the program exits."""
+    """Yield a function that writes to a file descriptor. It uses no buffer, so that no write is
+    left to fail when the program exits."""
 
     def write(data: bytes) -> None:
         rest = memoryview(data)

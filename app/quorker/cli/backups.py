@@ -81,7 +81,8 @@ def _copy_directory(data: Path, cluster: str | None, write: Write) -> tuple[int,
 
 
 async def _copy_cluster(client: ClientOptions, write: Write, *, stale: bool) -> tuple[int, int]:
-    """Like `_copy`. If the cluster cannot make a backup, the error says what works instead."""
+    """Back up the running cluster, and return the last log index and the size in bytes. If the
+    cluster cannot make a backup, the error says what works instead."""
     async with client.connect() as connection:
         try:
             return await _copy(connection, write, stale=stale)

@@ -1,4 +1,5 @@
-"""The lines that `quorker doctor` prints, and how it compares a measurement with its limits."""
+"""Defines the results that `quorker doctor` prints, and compares measurements with their
+thresholds."""
 
 from __future__ import annotations
 
@@ -35,7 +36,8 @@ class CheckResult:
 def judged(
     check: str, found: str, value: float, warning: float, error: float, remedy: str, *, low: bool = False
 ) -> CheckResult:
-    """Compare a measurement with its limits. With `low`, small values are the bad ones."""
+    """Return an ok, warning or error result by comparing `value` with the thresholds `warning` and
+    `error`. High values are bad, unless `low` is set."""
     sign = -1 if low else 1
     if sign * value > sign * error:
         return CheckResult("error", check, found, remedy)
@@ -45,7 +47,7 @@ def judged(
 
 
 def print_results(output: Format, checks: Sequence[CheckResult]) -> bool:
-    """Print the lines and a summary. Return whether there is an error."""
+    """Print the results of the checks and a summary. Return whether any check found an error."""
     print_rows(output, [*map(asdict, checks)], COLUMNS)
     results = [each.result for each in checks]
     errors, warnings = results.count("error"), results.count("warning")

@@ -53,15 +53,17 @@ CHECK_OF_FINDING: Final = {
     "disk_slow": "fsync",
     "clock_skew": "clocks",
 }
-"""All other findings belong to the check `jobs`."""
+"""Maps the code of a finding to the check that shows it. Findings that are not listed belong to the
+check `jobs`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """The result of connecting to one member. `why` says why it did not answer, and `hosts` has the
-    IP addresses of its name.
+    """Holds the result of connecting to one member. `why` says why the member did not answer, and
+    `hosts` has the IP addresses of its name.
 
-    `ahead_ms`: its wall clock before that of this machine; None if it does not tell.
+    `ahead_ms` is how far the member's wall clock is ahead of this machine's clock, or None if the
+    member does not report its time.
     """
 
     node: int
@@ -133,8 +135,8 @@ async def _resolve(address: str) -> tuple[str, ...]:
 
 
 async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, Status]:
-    """Return the milliseconds that the answer took, and by which the member's clock is ahead of
-    ours."""
+    """Request a member's status once. Return the round trip time in milliseconds, the milliseconds
+    by which the member's clock is ahead of ours, and the status."""
     began, began_wt = time.perf_counter(), wall_ms()
     status = await ask()
     took_ms = 1000 * (time.perf_counter() - began)
@@ -188,7 +190,8 @@ def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
 
 
 def _merged(check: str, troubles: Iterable[CheckResult], fine: str) -> Iterator[CheckResult]:
-    """Return the troubles, or one line that all is well."""
+    """Yield the problems that a check found, or one passing result with the text `fine` if it found
+    none."""
     found = list(troubles)
     yield from found or [CheckResult("ok", check, fine)]
 

@@ -138,7 +138,7 @@ def _refuse_unknown(path: Path, what: str, given: Iterable[str], known: Iterable
 
 
 def _find_file() -> Path | None:
-    """Return the nearest file, in the working directory or above.
+    """Return the nearest quorker.toml in the working directory or its parents, or None.
 
     The file is optional, so a directory that is gone or that this user cannot read has none.
     """

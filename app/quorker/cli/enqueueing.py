@@ -126,7 +126,8 @@ def _task_of(app: str, name: str) -> RegisteredTask:
 
 
 def _note_unknown_options(name: str, task: DeclaredTask | None, job: EnqueueOptions) -> None:
-    """Say which options of the task the job may lack, because its code is not at hand."""
+    """Print a note about the options of the task that the job may lack because the app's code was
+    not loaded."""
     chosen = {
         f"queue {DEFAULT_QUEUE}": job.queue,
         "no timeout": job.job_timeout,

@@ -10,7 +10,8 @@ PASSED_ON: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1
 
 
 def continue_in_child() -> None:
-    """If this is process 1, return in a child process, and exit like it when it ends.
+    """If this is process 1, fork and return only in the child. The parent forwards signals, reaps
+    orphans, and exits with the child's exit code.
 
     Processes that tasks leave behind become children of process 1, and stay as zombies until it
     waits for them. Call this before any thread starts.

@@ -169,7 +169,8 @@ def print_details(found: JobDetailRow) -> None:
 
 
 def _state_detail(name: str, value: object) -> str:
-    """Return a value of a history entry for people, or "" for the store's own bookkeeping."""
+    """Format one field of a job's history entry for display. Return "" for the traceback and for
+    the store's internal fields."""
     label, _, unit = name.rpartition("_")
     if name in ("trace", "token", "session") or unit == "lt":
         return ""

@@ -67,7 +67,7 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
 
 
 async def show_dashboard(listen: str, members: Sequence[str], report: Callable[[str], None]) -> None:
-    """Serve the dashboard of these members, on a free port if this one is taken."""
+    """Serve the dashboard of these members at `listen`, or on a free port if that port is taken."""
     from quorker.members.loopback_addresses import is_free
 
     listen = listen if is_free(parse_endpoint(listen, listening=True).port) else "127.0.0.1:0"
@@ -82,8 +82,8 @@ async def show_dashboard(listen: str, members: Sequence[str], report: Callable[[
 
 @contextmanager
 def _directory(options: DevOptions) -> Generator[Path]:
-    """Yield the data directory. Each number of members has its own, because it is another
-    cluster."""
+    """Yield the data directory of `quorker dev`. Each number of members has its own directory,
+    because each is a different cluster."""
     if options.fresh:
         with tempfile.TemporaryDirectory(prefix="quorker-dev-") as temporary:
             yield Path(temporary)

@@ -64,7 +64,8 @@ def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
 
 
 def _member(data: Path) -> tuple[int | None, Mapping[str, Any]]:
-    """Return the process that has the directory, if it runs, and the settings of the last one."""
+    """Return the process id of the member that uses a data directory (None if it is not running),
+    and the settings with which that member last started."""
     try:
         holder, line = read_lock(str(data))
     except OSError:
@@ -105,8 +106,8 @@ def judge_syncs(seconds: list[float], directory: Path) -> CheckResult:
 
 
 def check_files(process: int | None) -> CheckResult:
-    """Check the limit of open files. A member raises its soft limit at the start, so the hard limit
-    counts if none runs."""
+    """Check the limit of open files. A member raises its soft limit when it starts, so the hard
+    limit is checked if no member is running."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     files = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
     with suppress(OSError):
@@ -126,7 +127,8 @@ def check_space(directory: Path) -> CheckResult:
 
 
 def check_processor(process: int | None, cgroups: Path = CGROUPS) -> CheckResult:
-    """Check the quota of a container or service, and whether it has been reached."""
+    """Check the CPU quota of a container or service, and whether the quota has caused
+    throttling."""
     groups = Path(f"/proc/{process or 'self'}/cgroup")
     quota, throttled = _cpu_limits(groups.read_text() if groups.exists() else "", cgroups)
     text = "no quota" if quota is None else f"a quota of {quota:g} CPUs"

@@ -1,4 +1,4 @@
-"""The command `member`: lists, adds and removes the members of the cluster."""
+"""`quorker member` lists, adds and removes the members of the cluster."""
 
 from __future__ import annotations
 

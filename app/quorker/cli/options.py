@@ -35,7 +35,8 @@ VARIABLE_PREFIX: Final = "QUORKER_"
 
 
 def shared(name: str, text: str, *names: str) -> Parameter:
-    """Return an option that QUORKER_<name> can also set. `names` are as in `option`."""
+    """Return a command line option that the variable QUORKER_<name> can also set. `text` is its
+    help, and `names` are its flags if they differ from its parameter."""
     return Parameter(name=names or None, help=text, env_var=VARIABLE_PREFIX + name)
 
 
@@ -57,8 +58,8 @@ ConfigFile: TypeAlias = Annotated[
 
 # Of members and workers
 VARIABLE_IS_KNOWN: Final = Parameter(env_var=())
-"""Shared options need this in commands that read all options from the environment. Without it, the
-help names the variable twice."""
+"""This marker removes an option's own environment variable in commands that read all options from
+the environment. Without the marker, the help names the variable twice."""
 ClusterNameOption: TypeAlias = Annotated[str | None, option("Name of the cluster. Default: the app's name.")]
 QueuesOption: TypeAlias = Annotated[
     tuple[str, ...],
@@ -184,7 +185,8 @@ class PageOptions:
     after: Annotated[str, option("Where to continue. The previous page prints this value.")] = ""
 
     def rows(self, output: Format) -> int | None:
-        """Return the size of the page. Scripts that read JSON get every row unless they set one."""
+        """Return the number of rows to print, or None for all rows. JSON output has all rows unless
+        the user sets a limit."""
         if self.limit is not None and self.limit < 1:
             raise InvalidInput(f"--limit is {self.limit}: give at least 1")
         return self.limit or (TABLE_ROWS if output == "table" else None)

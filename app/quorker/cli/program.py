@@ -149,7 +149,8 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def exit_code_of(act: Callable[[], Any]) -> int:
-    """Return the exit code that `act` returns. Errors for people become a line on stderr."""
+    """Run a command and return its exit code. An expected error becomes one line on stderr, and any
+    other exception is raised again."""
     try:
         code = act()
         sys.stdout.flush()
@@ -164,7 +165,8 @@ def exit_code_of(act: Callable[[], Any]) -> int:
 
 
 def failure_code(raised: BaseException) -> int | None:
-    """Return the exit code of an error, which is printed if it is for people; None for a bug."""
+    """Return the exit code for an expected error, and print its message if the user needs it.
+    Return None for an unexpected exception, which indicates a bug."""
     error = sole_member(raised)  # nurseries wrap errors, also Ctrl-C
     match error:
         case KeyboardInterrupt():

@@ -70,7 +70,8 @@ def _state(row: RecurringRow) -> str:
 
 
 def _read_current() -> Operation[Page[RecurringRow]]:
-    """Read through the leader, because what is changed must not be chosen from old data."""
+    """Return all recurring jobs with a linearizable read, so that a change does not select its
+    targets from outdated data."""
     return reads.recurring_jobs(consistency="linearizable")
 
 
@@ -227,7 +228,8 @@ async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
 
 
 async def _triggered(connection: Connection, actor: str, name: str) -> str | None:
-    """Return the id of the job; None when there is no such recurring job."""
+    """Trigger a recurring job. Return the id of the new job, or None if the recurring job does not
+    exist."""
     try:
         job_id: str = await run(connection, changes.trigger_recurring(actor, name))
     except RecurringNotFound:
@@ -270,8 +272,8 @@ async def _remove(client: ClientOptions, ids: Sequence[str]) -> None:
 
 
 async def _report_waiting_jobs(client: ClientOptions, tasks: set[str]) -> None:
-    """Name the jobs that are left of tasks that the code no longer has. They are not deleted,
-    because another service may be able to run them."""
+    """Print how many waiting jobs remain of each task that was removed from the code. The jobs are
+    not deleted, because another service may be able to run them."""
     if not tasks:
         return
     async with client.connect() as connection:

@@ -1,4 +1,5 @@
-"""The steps that all groups of commands share: paging, confirming, changing and reporting."""
+"""Implements the steps that all groups of commands share: paging, confirming, changing and
+reporting."""
 
 from __future__ import annotations
 
@@ -37,7 +38,8 @@ READ_BACK_SECONDS: Final = 2.0
 
 @dataclass(frozen=True)
 class Resource(Generic[T]):
-    """A kind of thing and the columns of its table. The first column is the name."""
+    """Pairs a kind of object, such as jobs or queues, with the columns of its table. The first
+    column is the object's name."""
 
     kind: Kind
     columns: Columns[T]
@@ -97,7 +99,8 @@ async def show_each(
     read_one: Callable[[str], Operation[T]],
     print_one: Callable[[T], None],
 ) -> None:
-    """Print the details of the named things, then raise an error if some are missing."""
+    """Print the details of each object in `ids`, then raise an error if any of them does not
+    exist."""
     names, found = resource.kind.checked(ids), dict[str, T]()
     async with client.connect() as connection:
         await note_staleness(connection)
@@ -156,13 +159,14 @@ def is_confirmed(
 
 
 Apply: TypeAlias = Callable[[Connection, Callable[[ChangeResult], None]], Awaitable[object]]
-"""Makes changes on a connection, and calls the function with each outcome."""
+"""This function makes changes over a connection, and passes each outcome to the callback that it is
+given."""
 
 
 async def change_each(
     client: ClientOptions, resource: Resource[T], done: str, change: Change, ids: Sequence[str]
 ) -> None:
-    """Make the same change to each of the named things, and print the outcomes."""
+    """Apply `change` to each object in `ids`, and print the outcomes."""
     await change_and_report(
         client, resource, done, ids, lambda connection, note: change_all(connection, change, ids, note)
     )
@@ -182,8 +186,8 @@ async def change_and_report(
     *,
     are_named: bool = True,
 ) -> None:
-    """Make changes and print their outcomes. For things that a filter found, a table shows only the
-    exceptions.
+    """Make changes and print their outcomes. If a filter selected the objects, the table lists only
+    the objects that were not changed.
 
     Raises `QuorkerError` if a change failed, or if a thing that the user named was skipped.
     """
@@ -240,7 +244,8 @@ async def choose(
     verb: str,
     names: Sequence[str],
 ) -> tuple[list[str], frozenset[str]] | None:
-    """Return what to change, and all known names. None after a dry run."""
+    """Expand names and patterns, and ask for confirmation if there is a pattern. Return the names
+    to change and all existing names, or None after a dry run."""
     exact = [name for name in names if not any(sign in name for sign in "*?[")]
     if exact or not names:
         exact = resource.kind.checked(exact)

@@ -32,8 +32,9 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
-    """Call `run`, which adds the connections that it opens to the list. If tasks ignore their
-    cancellation, end the process, because trio would wait forever."""
+    """Run a member or worker by calling `run` with a list, to which `run` adds the connections that
+    it opens. If tasks ignore their cancellation at the end, exit the process, because trio would
+    wait forever."""
     enter_internal_loop()
     opened: list[OpenConnection] = []
     failure: BaseException | None = None
@@ -71,9 +72,11 @@ async def until_stopped(who: str, *, at_eof: bool) -> AsyncGenerator[trio.Event]
 
 
 async def _stop_on_signal(who: str, stop: trio.Event) -> None:
-    """SIGHUP never counts as one of the two signals that end the process at once: a closed terminal
-    sends it twice, and systemd can send it together with SIGTERM. Under `nohup` it stays
-    ignored."""
+    """Set `stop` at the first signal, and exit the process at the second SIGTERM or SIGINT.
+
+    SIGHUP never counts toward these two signals: a closed terminal sends it twice, and systemd can
+    send it together with SIGTERM. Under `nohup` it stays ignored.
+    """
     hang_up = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
     is_second = is_announced = False
     with trio.open_signal_receiver(*_STOP_SIGNALS, *hang_up) as signals:
@@ -108,7 +111,7 @@ def notify_ready() -> None:
 
 
 def report_waiting(connection: OpenConnection, seconds: float) -> None:
-    """Report what the process waits for after the first signal."""
+    """Print how many running jobs the shutdown waits for, and for how long."""
     if jobs := len(connection.running_tasks):
         wait = f"waiting up to {seconds:g} s"
         print(f"{count_text(jobs, 'running job')}: {wait}; a second Ctrl-C stops now", flush=True)

@@ -1,4 +1,5 @@
-"""The command `status`: one member, its cluster, the jobs, and the findings of all members."""
+"""`quorker status` shows one member, its cluster, the stored jobs, and the problems that all
+members report."""
 
 from __future__ import annotations
 
@@ -69,7 +70,8 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
 
 
 def _require_restored_state(found: Status) -> None:
-    """Explain why a restored member answers no query before it has received the jobs."""
+    """Raise `NotApplied` with an explanation if the member was restored from a backup and has not
+    received the jobs yet, because it cannot answer queries until then."""
     if found.applied_index == PLACEHOLDER_INDEX and found.node_id in found.learners:
         raise NotApplied(
             f"member {found.node_id} was restored and waits for the jobs, which member {min(found.members)} "
@@ -84,7 +86,8 @@ def jobs_text(stored: Mapping[str, int]) -> str:
 
 
 def raise_text(found: Status) -> str:
-    """Return when the leader raises the level, or what that waits for; "" at the newest one."""
+    """Describe when the leader will raise the cluster's level, or what the upgrade waits for.
+    Return "" if the cluster is at the newest level."""
     if found.raise_in_ms is not None:
         return found.raise_waits_for or f"in {found.raise_in_ms // 1000} s"
     supports = dict(found.supports).get(found.node_id, found.level)

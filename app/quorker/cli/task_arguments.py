@@ -31,8 +31,8 @@ _SCALARS: Final[Mapping[Any, tuple[type, ...]]] = {
 def read_call(
     words: Sequence[str], keywords: Sequence[str], function: Callable[..., Any] | None
 ) -> tuple[list[Any], dict[str, Any]]:
-    """Return the positional and keyword arguments. `function` is that of the task, or None if its
-    code is not at hand. Raises `InvalidInput`."""
+    """Parse command line words into a task's positional and keyword arguments. `function` is the
+    task's function, or None if the app was not loaded. Raises `InvalidInput`."""
     named = _split_keywords(keywords)
     signature = inspect.Signature() if function is None else inspect.signature(function)
     by_kind = {each.kind: each for each in signature.parameters.values()}
@@ -129,7 +129,8 @@ def _python_container(word: str) -> Any:
 
 
 def _options(wanted: Any) -> list[Any]:
-    """Return the members of a union, without what only renames a type."""
+    """Return the types that an annotation allows. Unions are flattened, and `Annotated`, `NewType`
+    and type aliases are unwrapped."""
     if get_origin(wanted) in UNIONS:
         return [option for part in get_args(wanted) for option in _options(part)]
     if get_origin(wanted) is Annotated:

@@ -62,7 +62,8 @@ def _no_duration(text: str) -> InvalidInput:
 
 DurationOption: TypeAlias = Annotated[Duration | None, Parameter(converter=duration)]
 AS_DURATION: Final = Parameter(converter=_any_duration)
-"""Lets an option that counts seconds take 10m too. Its command checks the range."""
+"""This converter lets an option in seconds also accept a duration such as 10m. The command must
+check the range itself."""
 
 
 def instant(kind: object, tokens: Sequence[Token]) -> datetime:
@@ -119,7 +120,8 @@ LogFormatOption: TypeAlias = Annotated[
 
 
 def read_members(given: Sequence[str]) -> dict[int, str]:
-    """Parse 1=host:port, repeated or separated by commas. Raises `InvalidInput`."""
+    """Return the address of each member by id, from values such as 1=host:port that are repeated or
+    separated by commas. Raises `InvalidInput`."""
     members: dict[int, str] = {}
     for entry in ",".join(given).split(",") if given else ():
         number, equals, address = entry.strip().partition("=")
@@ -132,7 +134,8 @@ def read_members(given: Sequence[str]) -> dict[int, str]:
 
 
 def read_workers(given: str | None) -> WorkerSlots | None:
-    """Parse 8, or mail=4,default=16. Raises `InvalidInput`."""
+    """Parse the number of jobs that run at a time, either in total (8) or for each queue
+    (mail=4,default=16). Raises `InvalidInput`."""
     if given is None:
         return None
     if given.strip().removeprefix("-").isdecimal():
@@ -141,7 +144,8 @@ def read_workers(given: str | None) -> WorkerSlots | None:
 
 
 def read_queues(given: Sequence[str]) -> QueueChoice | None:
-    """Parse mail,default or mail=3,default=1, also repeated. Raises `InvalidInput`."""
+    """Parse a worker's queues, either in order of urgency (mail,default) or with weights
+    (mail=3,default=1). The option may be repeated. Raises `InvalidInput`."""
     if not given:
         return None
     parts = ",".join(given).split(",")

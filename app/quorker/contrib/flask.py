@@ -49,8 +49,8 @@ def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:
     """Return a blueprint with the dashboard: `web.register_blueprint(dashboard(app),
     url_prefix="/quorker")`.
 
-    `allow` gets the request of Flask and returns what that of `quorker.dashboard.asgi` returns.
-    Raises `ConfigurationError` without the extra `dashboard`.
+    `allow` is a function that gets Flask's request and returns a role, as for
+    `quorker.dashboard.asgi`. Raises `ConfigurationError` without the extra `dashboard`.
     """
     with needing_extra():
         from quorker.dashboard.sync_views import METHODS, SyncDashboard, SyncRequest
@@ -59,8 +59,8 @@ def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:
 
     @blueprint.url_value_preprocessor
     def cache_body(endpoint: str | None, values: object) -> None:
-        """Werkzeug discards the body when it parses a form, unless the body was cached first. Flask
-        calls this function before any `before_request` function can read `request.form`."""
+        """Cache the request body, because Werkzeug otherwise discards it when it parses a form.
+        Flask calls this function before any `before_request` function can read `request.form`."""
         if _is_body_cached():
             request.get_data()
 
@@ -85,5 +85,6 @@ def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:
 
 
 def _is_body_cached() -> bool:
-    """Large bodies are not cached, because `allow` has not yet decided about the request."""
+    """Return whether the request has a body that is small enough to cache. Large bodies are not
+    cached, because `allow` has not yet decided about the request."""
     return 0 < (request.content_length or 0) <= CACHED_BODY_BYTES_MAX

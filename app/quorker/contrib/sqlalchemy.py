@@ -107,7 +107,8 @@ class _SessionJobs:
         self._is_committing = True
 
     def _after_commit(self, session: Session) -> None:
-        """SQLAlchemy also sends this event when a savepoint is released."""
+        """Mark the waiting callbacks as committed if the outermost transaction has committed.
+        SQLAlchemy also sends this event when a savepoint is released."""
         if not session.in_nested_transaction():
             self._committed += [callback for _, callback in self._waiting]
             self._waiting = []
@@ -117,8 +118,12 @@ class _SessionJobs:
         self._waiting = [each for each in self._waiting if ended not in _with_outer(each[0])]
 
     def _after_end(self, session: Session, ended: SessionTransaction) -> None:
-        """Enqueue here and not in `_after_commit`, where the session still holds its connection to
-        the database. Closing a session ends its transaction without a commit or rollback."""
+        """Enqueue the committed jobs when the outermost transaction ends. `_after_commit` is too
+        early, because the session still holds its connection to the database there.
+
+        Jobs that still wait are dropped, because closing a session ends its transaction without a
+        commit or rollback.
+        """
         if ended.nested:
             self._is_committing = False
         if ended.parent is None:

@@ -63,7 +63,8 @@ def read_token(path: Path) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The token that browsers log in with; "" lets in everybody on this machine."""
+    """Checks the dashboard's token and login cookies. An empty token admits everybody on this
+    machine."""
 
     token: str = ""
 
@@ -92,7 +93,8 @@ class Access:
 
 
 class Guard:
-    """Passes on what `access` allows, and adds the headers that restrict what a page may load."""
+    """This ASGI middleware refuses unauthorized requests, and adds the security headers that
+    restrict what a page may load."""
 
     def __init__(self, app: ASGIApp, access: Access) -> None:
         self._app = app

@@ -50,7 +50,8 @@ RESULTS: Final = {
     "edit-requeue": "The job has its new arguments, and was requeued.",
     "unchanged": "Nothing was changed: the job had left the state that the page showed.",
 }
-"""What the page of a job says after a change, by the parameter `done`."""
+"""Maps each value of the query parameter `done` to the message that a job's page shows after a
+change."""
 
 
 def actions_for(*states: str | None) -> Mapping[str, Action]:

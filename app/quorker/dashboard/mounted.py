@@ -28,7 +28,8 @@ from quorker_core.errors import InvalidInput
 
 Role: TypeAlias = Literal["read", "act", "administer"]
 Allowed: TypeAlias = Role | tuple[Role, str] | None
-"""A role, perhaps with the name of the user."""
+"""An `allow` function returns a role, a pair of role and user name, or None to refuse the
+request."""
 Allow: TypeAlias = Callable[[Request], Allowed | Awaitable[Allowed]]
 
 ALLOW_REMEDY: Final = (
@@ -123,7 +124,8 @@ def admit(scope: Scope, allowed: Allowed, user: str) -> Response | None:
 
 
 def refuse_strangers(scope: Scope) -> Response | None:
-    """Return the refusal of a dashboard without `allow`, unless the request is local."""
+    """Return a 403 response for a request that was not made on this machine, and None for a local
+    request. This rule applies to a dashboard without `allow`."""
     return refuse_unless_local(Request(scope), ALLOW_REMEDY)
 
 

@@ -60,7 +60,8 @@ class BehindProxy:
         await app(scope, receive, send)
 
     def _restore_address(self, scope: Scope) -> ASGIApp | None:
-        """Update the scope, or return the response that says how the proxy is set up wrongly."""
+        """Set the scheme and path in the ASGI scope to what the browser used. Return an error
+        response if the proxy is misconfigured, and None otherwise."""
         headers = Request(scope).headers
         if any(headers.get(name, "").startswith("https") for name in ("x-forwarded-proto", "origin")):
             scope["scheme"] = "https"
@@ -104,7 +105,8 @@ def root_of(request: Request) -> str:
 
 
 def why_not_local(request: Request) -> str:
-    """Return the sign that the request was not made on this machine, or "" if there is none."""
+    """Return the reason to believe that the request was not made on this machine, or "" if the
+    request is local."""
     for name in map(str.lower, request.headers):
         if name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIXES):
             return f"it has the header {name!r}, which proxies add"

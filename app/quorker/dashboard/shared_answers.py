@@ -32,7 +32,8 @@ class _Answer:
 
 
 class SharedAnswers:
-    """ASGI middleware that shares refreshed pages. It must run after the guard."""
+    """This ASGI middleware renders an automatically refreshed page once for all its viewers. It
+    must run after `Guard` has checked access."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -86,7 +87,8 @@ def _with_pause(message: Message, seconds: float) -> Message:
 
 
 def _key_of(scope: Scope) -> Key | None:
-    """Return everything that a page depends on, or None if the response cannot be shared."""
+    """Return the cache key of a page refresh, which has everything that the page depends on. Return
+    None if the response cannot be shared."""
     if scope["type"] != "http" or scope["method"] != "GET":
         return None
     request, root = Request(scope), scope.get("root_path", "")

@@ -80,8 +80,9 @@ async def _require_majority(connection: Connection) -> None:
 
 
 def _gives_up_early(request: Request) -> bool:
-    """Return whether a request needs a majority, and is not worth a long wait for it. New jobs are
-    worth it: they wait as long as those that an app enqueues."""
+    """Return whether a request should fail quickly if the cluster has no majority. That applies to
+    linearizable reads and single commands, except enqueueing, which waits as long as it does in an
+    app."""
     if isinstance(request, Submit):
         return not isinstance(request.command, EnqueueJobs)
     return isinstance(request, QueryRequest) and request.consistency == "linearizable"
@@ -100,8 +101,9 @@ class _Gateway(ConnectionHost):
 
 
 class Sources:
-    """Reads over one connection, which moves to another member when its own member stops. `clients`
-    opens connections to particular members."""
+    """Gives the dashboard's views cached access to the cluster. All views share one connection,
+    which moves to another member when its own member stops. `clients` opens connections to
+    particular members."""
 
     def __init__(self, clients: OpensClients, connection: Connection) -> None:
         self.clients = clients
@@ -151,7 +153,8 @@ class Sources:
         return await trio.to_thread.run_sync(function, limiter=self._computing)
 
     async def run_in_thread(self, operation: Operation[T]) -> T:
-        """Run an operation that computes a lot between its requests."""
+        """Run a CPU-heavy operation in a thread, so that it does not block the event loop, and
+        return its result."""
         call = partial(run_operation_sync, operation, _Gateway(self.connection))
         return await trio.to_thread.run_sync(call, limiter=self._operating)
 

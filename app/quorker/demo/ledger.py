@@ -21,7 +21,7 @@ _NODE_VARIABLE: Final = "QUORKER_DEMO_NODE"
 
 
 class WhoRuns(Protocol):
-    """What the ledger records of the running job."""
+    """Describes the attributes of the running job that the ledger records."""
 
     @property
     def id(self) -> str: ...
@@ -44,7 +44,7 @@ class Execution(NamedTuple):
 
 
 class Ledger:
-    """The file of this process."""
+    """Appends the start and end of each job's run to this process's ledger file."""
 
     def __init__(self, directory: str, node: int) -> None:
         self._path = Path(directory) / f"{node}-{os.getpid()}.jsonl"
@@ -75,12 +75,12 @@ class Ledger:
 
 
 def ledger_environment(directory: Path, node: int) -> dict[str, str]:
-    """Return the environment variables that tell a member where to write."""
+    """Return the environment variables that tell a member where to write its ledger file."""
     return {_LEDGER_VARIABLE: str(directory), _NODE_VARIABLE: str(node)}
 
 
 def own_ledger() -> Ledger:
-    """Return the file of this process, from its environment."""
+    """Return the ledger of this process, whose location comes from environment variables."""
     return Ledger(os.environ[_LEDGER_VARIABLE], int(os.environ[_NODE_VARIABLE]))
 
 

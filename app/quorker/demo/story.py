@@ -1,4 +1,4 @@
-"""The course of the demo: clients enqueue, members are killed, every job is checked.
+"""Runs the demo, in which clients enqueue jobs, members are killed, and every job is checked.
 
 Jobs record their runs in a ledger outside the cluster. At the end, acknowledged jobs are compared
 with what the store says and with what ran.
@@ -43,8 +43,8 @@ _MIX: Final = (
     ("compute", 0.02),
     ("deliver", 1.0),
 )
-"""Task and seconds of work by the last digit of a job's number: a few run long enough to be
-killed."""
+"""The last digit of a job's number selects its task and its seconds of work from this list. A few
+jobs run long enough to be interrupted by a kill."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,8 @@ class Script:
 
 
 class Members(LocalMembers):
-    """Members that write the ledger. Times are wall times in seconds."""
+    """Runs the demo's members, whose jobs write to the ledger, and records when each member is
+    started and killed. Times are wall times in seconds."""
 
     def __init__(self, directory: Path, count: int, workers: int) -> None:
         super().__init__(directory, count, "quorker.demo.tasks:app", options=("--workers", str(workers)))
@@ -94,8 +95,8 @@ class Members(LocalMembers):
 
 
 class Workload:
-    """Numbered jobs that clients enqueue at a steady pace. `acknowledged`: their numbers by job
-    id."""
+    """Enqueues the demo's numbered jobs at a steady pace. `acknowledged` maps the id of each
+    acknowledged job to its number."""
 
     def __init__(self, jobs: int, seconds: float) -> None:
         self.jobs = jobs
@@ -134,7 +135,8 @@ class Workload:
             await trio.sleep_until(self._started + number * self._interval)
 
     async def _enqueue(self, app: App, number: int) -> None:
-        """Repeats the call until it is acknowledged. The unique key makes that safe."""
+        """Enqueue one job, and retry until the cluster acknowledges it. The job's unique key makes
+        retrying safe."""
         name, seconds = _MIX[number % len(_MIX)]
         task = app.tasks[name].using(unique=f"demo-{number}", unique_for=_UNIQUE_SECONDS)
         while True:
@@ -155,7 +157,7 @@ class Workload:
 
 
 class Story:
-    """One run of the demo. `say` gets each line that it prints."""
+    """Runs the demo once, and passes each line of output to `say`."""
 
     def __init__(self, script: Script, say: Callable[[str], None]) -> None:
         self.script = script
@@ -207,7 +209,8 @@ class Story:
             nursery.start_soon(self.workload.run_client, addresses[first:] + addresses[:first])
 
     async def _break_things(self, members: Members, watch: OpenConnection) -> None:
-        """Kills leaders, then all members, each during its own share of the jobs."""
+        """Kill the leader several times and then all members, as the settings request. The kills
+        are spread evenly over the jobs."""
         kills = [self._kill_leader] * self.script.kills + [self._kill_everything] * self.script.blackout
         shares = len(kills) + 1
         self.workload.allow(self.script.jobs // shares)
@@ -255,10 +258,11 @@ class Story:
     async def _freeze_busy(
         self, members: Members, watch: OpenConnection, *, everybody: bool
     ) -> tuple[int, int]:
-        """Freezes the leader or all members while jobs run there. Returns (leader, jobs).
+        """Freeze the leader, or all members, at a moment when they run jobs. Return the leader's id
+        and the number of frozen jobs.
 
-        A frozen member cannot finish its jobs before it is killed. Raises `QuorkerError` when none
-        runs.
+        A frozen member cannot finish its jobs before it is killed. Raises `QuorkerError` if no job
+        runs there in time.
         """
         with trio.move_on_after(_BUSY_SECONDS):
             while True:
@@ -301,8 +305,8 @@ async def state_counts(connection: Connection) -> dict[str, int] | None:
 
 
 async def wait_settled(connection: Connection, seconds: float = SETTLE_SECONDS) -> None:
-    """Returns when no job is unfinished, or the time is up: then the verdict counts what is
-    stuck."""
+    """Wait until all jobs have finished, for at most `seconds`. The verdict counts any remaining
+    jobs as stuck."""
     with trio.move_on_after(seconds):
         while True:
             counts = await state_counts(connection)
@@ -312,7 +316,8 @@ async def wait_settled(connection: Connection, seconds: float = SETTLE_SECONDS) 
 
 
 async def read_jobs(connection: Connection, ids: Iterable[str]) -> dict[str, JobRecord | None]:
-    """Return what the store knows of each job, None for an unknown one."""
+    """Return the stored details of each job by id, with None for a job that the store does not
+    have."""
     await connection.query("clock", {}, consistency="linearizable")
     limiter = trio.CapacityLimiter(READS_AT_ONCE)
     records: dict[str, JobRecord | None] = {}

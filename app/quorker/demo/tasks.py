@@ -14,14 +14,14 @@ from quorker.retry import Retry
 
 
 async def deliver(number: int, seconds: float) -> int:
-    """Runs on the event loop of the member."""
+    """Sleep on the member's event loop, and return the job's number."""
     with own_ledger().execution(current_job):
         await trio.sleep(seconds)
     return number
 
 
 async def stumble(number: int, seconds: float) -> int:
-    """Always fails its first attempt."""
+    """Sleep and return the job's number, but fail on purpose in the first attempt."""
     with own_ledger().execution(current_job):
         await trio.sleep(seconds)
         if current_job.attempt == 1:
@@ -30,7 +30,7 @@ async def stumble(number: int, seconds: float) -> int:
 
 
 def compute(number: int, seconds: float) -> int:
-    """Runs in a worker process, on one busy core."""
+    """Keep one core busy in a worker process, and return the job's number."""
     with own_ledger().execution(current_job):
         end = time.monotonic() + seconds
         while time.monotonic() < end:
@@ -39,7 +39,8 @@ def compute(number: int, seconds: float) -> int:
 
 
 def register_tasks(on: App) -> App:
-    """Register the tasks; members and clients have an App each."""
+    """Register the demo's tasks with an App and return the App. Each member and each client has its
+    own App."""
     retry = Retry(max=5, delays=[0.2])
     on.task(retry=retry, timeout=20, runs_in="trio")(deliver)
     on.task(retry=retry, timeout=20, runs_in="trio")(stumble)

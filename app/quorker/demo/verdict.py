@@ -17,7 +17,7 @@ JobRecord: TypeAlias = Mapping[str, Any]
 
 
 class Kill(NamedTuple):
-    """A killed member, with the wall time in seconds."""
+    """Records which member was killed, and the wall time of the kill in seconds."""
 
     node: int
     at: float
@@ -30,7 +30,8 @@ def counted(meaning: str, *, wrong: bool = False) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The outcome of a run, as counts."""
+    """This base class holds the outcome of a run as counts, which subclasses declare with
+    `counted`."""
 
     @property
     def wrong(self) -> dict[str, int]:
@@ -46,7 +47,8 @@ class Verdict:
         return not self.wrong
 
     def lines(self) -> list[str]:
-        """Return all counts as a table. One that is split by reasons shows each of them."""
+        """Return the lines of a table with all counts. A count that is split by reason has one line
+        for each reason."""
         rows: dict[str, Any] = {}
         for each in fields(self):
             value = getattr(self, each.name)

@@ -39,8 +39,8 @@ Say = Callable[[str], None]
 
 
 class DevMembers(LocalMembers):
-    """Members that run without cached bytecode. After two saves within a second, Python would use
-    the older code."""
+    """Runs the members of `quorker dev` without writing cached bytecode. With the cache, Python
+    would use the older code after two saves within a second."""
 
     def __init__(self, directory: Path, app: str, addresses: Sequence[str], log_level: str) -> None:
         options = ("--shutdown-timeout", str(SHUTDOWN_SECONDS))
@@ -76,8 +76,9 @@ class DevMembers(LocalMembers):
 
 
 class DevServer:
-    """Runs until SIGINT or SIGTERM. `say` gets every line that it prints. `show` serves the
-    dashboard of the members at these addresses, also while they restart."""
+    """Runs the members of `quorker dev` and restarts them after code changes, until SIGINT or
+    SIGTERM. `say` gets each line of output. `show` gets the members' addresses and serves their
+    dashboard, also while they restart."""
 
     def __init__(
         self,
@@ -137,7 +138,8 @@ class DevServer:
             self._say(f"dev: {', '.join(sorted(changed)[:FILES_NAMED])} changed")
 
     async def _can_import(self) -> bool:
-        """Tries the import in another process, so that an error leaves the members running."""
+        """Return whether the app can be imported. The import runs in another process, so that an
+        error leaves the members running."""
         command = [sys.executable, "-B", "-c", _CHECK, self._app]
         tried = await trio.run_process(command, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
         lines = tried.stdout.decode(errors="replace").splitlines()
@@ -152,7 +154,8 @@ class DevServer:
     # ------------------------------------------------------------------ the members
 
     async def _restart_all(self) -> None:
-        """Restarts all members one after the other. Checks newer code before each restart."""
+        """Restart the members one after the other, or start all at once if none is running. If the
+        code changes again meanwhile, continue only if it can be imported."""
         addresses, running = self._members.addresses, self._members.running
         if not running:
             async with trio.open_nursery() as nursery:
@@ -208,7 +211,7 @@ class DevServer:
 
 
 async def _wait_leader(address: str) -> None:
-    """Returns when this member knows a leader, or after `LEADER_SECONDS`."""
+    """Wait until the member at `address` knows a leader, for at most `LEADER_SECONDS`."""
     with trio.move_on_after(LEADER_SECONDS):
         async with open_client([address], observer=True) as client:
             while (await client.status()).leader == NOBODY:  # noqa: ASYNC110  # in another process
@@ -220,11 +223,11 @@ async def _wait_leader(address: str) -> None:
 _SKIPPED: Final = frozenset({"__pycache__", "node_modules", "site-packages"})
 
 State: TypeAlias = dict[str, tuple[int, int]]
-"""Modification time and size by path."""
+"""Maps the path of each source file to its modification time and size."""
 
 
 def source_changes(root: Path) -> AsyncGenerator[set[str]]:
-    """Yields the Python files below `root` that changed since the last time."""
+    """Yield the set of changed Python files below `root` whenever files change."""
     return _reported_changes(root) if importlib.util.find_spec("watchfiles") else polled_changes(root)
 
 
@@ -244,7 +247,8 @@ def _relative(root: Path, paths: Iterable[str]) -> set[str]:
 
 
 async def polled_changes(root: Path) -> AsyncGenerator[set[str]]:
-    """Checks every file twice a second."""
+    """Yield each set of changed Python files below `root`, by checking every file twice a
+    second."""
     known = source_state(root)
     while True:
         await trio.sleep(CHECK_SECONDS)

@@ -31,8 +31,8 @@ _STOP_SECONDS: Final = 2.0  # the last member has no majority to close its sessi
 
 
 class MemberNotStarted(ConfigurationError):
-    """The process exited before it listened. `code`: its exit code. The message ends with its
-    log."""
+    """This error means that a member's process exited before it listened. `code` is its exit code,
+    and the message ends with its log."""
 
     def __init__(self, code: int, log: str) -> None:
         super().__init__(f"a member ended with exit code {code} before it listened\n{log}")
@@ -40,7 +40,8 @@ class MemberNotStarted(ConfigurationError):
 
 
 class MemberProcess:
-    """One member, started by `start`. Only `wait_ended` and `destroy` wait."""
+    """Controls the process of one member, which `start` creates. Methods that send a signal return
+    at once; only `wait_ended` and `destroy` wait for the process to end."""
 
     def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
         assert process.stdout is not None
@@ -59,10 +60,11 @@ class MemberProcess:
         environment: Mapping[str, str] | None = None,
         program: Sequence[str] = _PROGRAM,
     ) -> MemberProcess:
-        """Runs `quorker node`, and returns when it listens. Appends its log to `log`.
+        """Run `quorker node` in a new process, and return when the member listens. Its log is
+        appended to `log`. Raises `MemberNotStarted`.
 
-        It inherits the environment without QUORKER_ variables, plus `environment`. It dies with the
-        calling thread. `program`: calls `run_member`. Raises `MemberNotStarted`.
+        The process inherits the environment without QUORKER_ variables, plus `environment`, and
+        dies with the calling thread. `program` is a command that calls `run_member`.
         """
         command = [*program, str(os.getpid()), "node", *arguments, "--stop-at-eof"]
         process = _popen(command, log, environment or {})
@@ -110,7 +112,8 @@ class MemberProcess:
         return self._process.wait()
 
     async def destroy(self) -> int:
-        """Kills the process group if it still runs. Returns the exit code. Not cancellable."""
+        """Kill the process group if the member still runs, and return the exit code. This call
+        cannot be cancelled."""
         with trio.CancelScope(shield=True):
             if self._process.poll() is None:
                 os.killpg(self.pid, signal.SIGKILL)
@@ -124,8 +127,8 @@ class MemberProcess:
 class LocalMembers:
     """Runs `count` member processes for `app` (MODULE:app), with data and logs in `directory`.
 
-    `options` are added to the command line of each. `addresses`: where they listen, by default free
-    ones.
+    `options` are added to the command line of each member. The members listen at `addresses`, or by
+    default on free loopback ports.
     """
 
     def __init__(
@@ -157,7 +160,7 @@ class LocalMembers:
         return self.directory / f"n{node}"
 
     async def start(self, node: int) -> None:
-        """Starts or restarts a member. Returns when it listens. Raises `MemberNotStarted`."""
+        """Start or restart a member, and return when it listens. Raises `MemberNotStarted`."""
         self._processes[node] = await MemberProcess.start(
             self.arguments(node), self.log_path(node), self.environment(node), self.program(node)
         )
@@ -168,20 +171,21 @@ class LocalMembers:
                 nursery.start_soon(self.start, node)
 
     async def kill(self, *nodes: int) -> None:
-        """Sends SIGKILL to all of them at once."""
+        """Send SIGKILL to the given members at once, and wait until they have ended."""
         for node in nodes:
             self._processes[node].kill()
         for node in nodes:
             await self._reap(node)
 
     async def stop(self, node: int) -> int:
-        """Sends SIGTERM and returns the exit code."""
+        """Stop a member with SIGTERM, and return its exit code."""
         self._processes[node].terminate()
         await self._processes[node].wait_ended()
         return await self._reap(node)
 
     async def stop_all(self) -> None:
-        """Stops all members, and kills those that do not stop in time. Cannot be cancelled."""
+        """Stop all members, and kill any member that does not stop in time. This call cannot be
+        cancelled."""
         with trio.CancelScope(shield=True):
             for node in self.running:
                 self._processes[node].terminate()
@@ -204,7 +208,7 @@ class LocalMembers:
         return self.directory / f"n{node}.log"
 
     def seen_by(self, node: int) -> Mapping[int, str]:
-        """Return the addresses of the members for this node."""
+        """Return the addresses at which the member `node` reaches all members, by id."""
         return self.addresses
 
     def arguments(self, node: int) -> list[str]:
@@ -244,7 +248,8 @@ def last_lines(log: Path) -> str:
 
 
 def run_member() -> int:
-    """Runs in the new process: ties its life to that of its starter, then runs `quorker`."""
+    """Run `quorker` in a new member process, after arranging that the process dies with its parent.
+    Return the exit code."""
     from quorker.cli import main
 
     starter, *arguments = sys.argv[1:]
@@ -255,7 +260,8 @@ def run_member() -> int:
 
 
 class _UntilReady(io.TextIOWrapper):
-    """Standard output until the member listens. Nothing reads the pipe after that."""
+    """Writes the member's first line, which says that it listens, to stdout. Later output goes to
+    stderr, because nothing reads the pipe after that line."""
 
     def write(self, text: str, /) -> int:
         written = super().write(text)

@@ -1,4 +1,4 @@
-"""Loopback addresses that stay free while their member restarts.
+"""Finds loopback addresses that stay free while their member restarts.
 
 They are below the range from which the system picks ports for outgoing connections. Each process
 starts at another port.
@@ -26,7 +26,7 @@ _next_ports: Final = _ports()
 
 
 def free_addresses(number: int, host: str = "127.0.0.1") -> list[str]:
-    """Return `number` unused "host:port". A process never gets the same port twice."""
+    """Return `number` unused addresses as "host:port". A process never gets the same port twice."""
     return [f"{host}:{_free_port()}" for _ in range(number)]
 
 
@@ -35,7 +35,8 @@ def _free_port() -> int:
 
 
 def _take(port: int) -> bool:
-    """Reserves the port, unless it is in use or another process has reserved it.
+    """Reserve a port and return True, or return False if it is in use or another process has
+    reserved it.
 
     A process keeps the unused UDP port of the same number as its mark, until it exits.
     """

@@ -1,1 +1,1 @@
-"""What operators see of a process: health, metrics and traces."""
+"""Provides the health checks, metrics, traces and error reports of a process."""

@@ -45,8 +45,8 @@ Pages: TypeAlias = Mapping[str, Callable[[], Page]]
 async def serve_http(
     address: str, pages: Pages, *beside: Callable[[], Awaitable[object]]
 ) -> AsyncGenerator[str]:
-    """Answer while the block runs. Returns the "host:port", in which port 0 is replaced. `beside`:
-    tasks that run as long.
+    """Serve `pages` over HTTP while the block runs, and yield the "host:port" with the port that
+    was actually bound. The functions in `beside` run as background tasks until the block ends.
 
     Raises `InvalidInput` and `ConfigurationError` for an address where it cannot listen.
     """

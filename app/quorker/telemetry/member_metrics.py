@@ -25,7 +25,8 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import VERSION, Node
 
 ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", "low_disk": "disk_full"}
-"""The codes of the findings that `quorker_member_alarm` repeats, by its label."""
+"""Maps each label value of the metric `quorker_member_alarm` to the code of the finding that sets
+it."""
 REFUSALS = {
     "too many unauthenticated": "too_many",
     "ConnectionRefused": "refused",

@@ -34,7 +34,8 @@ class Sample(NamedTuple):
 
 
 Source: TypeAlias = Callable[[], Iterable[Sample]]
-"""Reads what was counted. It runs on the event loop, at each scrape."""
+"""A source is a function that returns current metric samples. It runs on the event loop at each
+scrape."""
 
 
 class Registry:

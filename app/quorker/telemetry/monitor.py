@@ -32,7 +32,8 @@ TAKE_OVER_SECONDS: Final = 1.0
 
 
 class Monitor:
-    """What this process shows at `address`. It may answer before there is a member or a client."""
+    """Serves the health checks and metrics of this process at `address`. It can answer before the
+    member or client has started."""
 
     def __init__(self, address: str) -> None:
         self.address = address
@@ -44,7 +45,8 @@ class Monitor:
 
     @asynccontextmanager
     async def serve(self) -> AsyncGenerator[Monitor]:
-        """Answer while the block runs, on this event loop. Raises like `serve_http`."""
+        """Serve /livez, /readyz and /metrics on this event loop while the block runs. Raises
+        `InvalidInput` or `ConfigurationError` if the address cannot be used."""
         pages = {"/livez": self._livez, "/readyz": self._readyz, "/metrics": self._metrics}
         async with serve_http(self.address, pages, self._measure_loop) as bound:
             log.info("health and metrics at http://%s", bound)
@@ -55,8 +57,9 @@ class Monitor:
 
     @asynccontextmanager
     async def serve_when_free(self) -> AsyncGenerator[Monitor]:
-        """Like `serve`, for the processes of a web server, which all have the same address. One of
-        them answers, and another one takes over when it exits."""
+        """Serve the health checks and metrics as soon as the address is free. The processes of a
+        web server all have the same address, so one process answers, and another takes over when it
+        exits."""
         async with trio.open_nursery() as nursery:
             if not await nursery.start(self._serve_unless_taken):
                 log.warning(

@@ -39,9 +39,10 @@ EVERY_METRIC: Final = [
 
 
 def export_metrics(connection: OpenConnection, provider: MeterProvider | None = None) -> None:
-    """Export what /metrics shows, as long as this node or client is open. It needs `http=`.
+    """Export the metrics of /metrics to OpenTelemetry for as long as this member or client is open.
+    The connection must have been opened with `http=`.
 
-    `provider`: by default the global one.
+    `provider` is the meter provider to use. The default is the global provider.
     """
     if connection.monitor is None:
         raise ConfigurationError('open the node or client with http="127.0.0.1:7780" to export its metrics')
@@ -84,8 +85,8 @@ class _Reader:
             self._fresh.wait(WAIT_SECONDS)
 
     def _collect(self) -> None:
-        """Read the registry on the event loop that changes the counts. An error would end that
-        loop."""
+        """Read the registry on the event loop that changes the counts. Errors are only logged,
+        because an exception would end that loop."""
         try:
             self._found = self._registry.collect()
         except Exception:

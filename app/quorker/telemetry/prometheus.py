@@ -23,7 +23,7 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 def exposition(registry: Registry) -> str:
-    """Return all metrics in the text format."""
+    """Return all metrics in the text format of Prometheus."""
     collectors = CollectorRegistry(auto_describe=False)
     collectors.register(_Collector(registry))
     return generate_latest(collectors).decode()

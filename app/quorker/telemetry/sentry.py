@@ -30,7 +30,8 @@ def active_sdk() -> Any:
 
 
 def job_scope(grant: JobGrant) -> AbstractContextManager[None]:
-    """Return a scope in which Sentry's events name the job. Tags set in it end with it."""
+    """Return a context manager in which Sentry's events are tagged with this job. Tags that are set
+    in the block are discarded when the block ends."""
     sdk = active_sdk()
     return nullcontext() if sdk is None else _job_scope(sdk, grant)
 
@@ -62,7 +63,8 @@ def _clean_event(has_hidden_arguments: bool, event: dict[str, Any], hint: object
 
 
 def report(failure: Failure) -> bool:
-    """Send the failure, unless that was done. Call it in `job_scope`. False without Sentry."""
+    """Send a failure to Sentry unless it was already sent. Return False if the failure stays
+    unreported because Sentry is not active. Call this function inside `job_scope`."""
     if isinstance(failure, RaisedFailure) and failure.is_reported:
         return True
     if (sdk := active_sdk()) is None:
@@ -79,7 +81,8 @@ def report(failure: Failure) -> bool:
 
 
 def _options(sdk: Any) -> dict[str, Any]:
-    """Version 2 of the SDK must be given the options of its client; later ones look them up."""
+    """Return the extra arguments for the SDK's `event_from_exception`. Version 2 must be given the
+    options of its client, and later versions look them up."""
     return {"client_options": sdk.get_client().options} if sdk.VERSION.startswith("2.") else {}
 
 

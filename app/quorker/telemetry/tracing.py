@@ -16,14 +16,16 @@ from quorker_core.errors import InvalidInput
 logger = logging.getLogger("quorker.filters")
 
 LATER: Final = "trace-begins"
-"""A header of jobs that begin a trace of their own."""
+"""This header marks a job whose attempts begin a new trace instead of continuing the caller's
+trace."""
 TRACESTATE_CHARS_MAX: Final = 1_000  # of any header of a job
 LARGE_ENTRY_CHARS: Final = 128
 _headers: Final = TraceContextTextMapPropagator()
 
 
 class Tracing(Filter):
-    """A span for each enqueued job, and one for each of its attempts: `app.add_filter(Tracing())`.
+    """Creates an OpenTelemetry span for each enqueued job, and one for each of its attempts:
+    `app.add_filter(Tracing())`.
 
     The job carries `traceparent` and `tracestate` as headers. The first attempt of a job that runs
     at once belongs to the trace of its caller. Delayed, repeated and recurring work begins a new
@@ -110,8 +112,8 @@ class Tracing(Filter):
 
 
 def _shortened(tracestate: str) -> str:
-    """Drop whole entries until the rest fits a header. As W3C Trace Context asks, large entries go
-    first, and then those at the end."""
+    """Drop whole entries from a `tracestate` value until it fits into a job's header. As W3C Trace
+    Context asks, large entries go first, and then the entries at the end."""
     entries = tracestate.split(",")
     while len(",".join(entries)) > TRACESTATE_CHARS_MAX:
         large = [entry for entry in entries if len(entry) > LARGE_ENTRY_CHARS]

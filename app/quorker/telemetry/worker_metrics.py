@@ -12,7 +12,8 @@ from quorker_transport.client.client import Client
 from quorker_transport.member.node import VERSION
 
 PROCESS_ENDS = ("died", "timeout", "stopped", "renewed", "idle")
-"""All are shown from the start, because Prometheus sees no increase where a counter begins."""
+"""These are the reasons why a worker process ends. Each reason is exported from the start, because
+Prometheus sees no increase in a counter's first sample."""
 
 
 def client_samples(client: Client) -> Iterator[Sample]:

@@ -42,7 +42,7 @@ __all__ = [
 if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
 
     def __getattr__(name: str) -> Any:
-        """Loads `faults` when it is used, as it needs another package."""
+        """Import the names of `faults` on first use, because they need an optional package."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}", name=name)
         try:

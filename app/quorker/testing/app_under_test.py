@@ -35,7 +35,7 @@ def open_memory(start_wt: int | None) -> MemoryStore:
 
 
 class Span(TypedDict, total=False):
-    """Keyword arguments for a duration, which is their sum."""
+    """Lists the keyword arguments that describe a duration. The given parts are added up."""
 
     days: float
     hours: float
@@ -101,8 +101,8 @@ class AppUnderTest:
         return self._drain_here(limit)
 
     async def adrain(self, *, limit: int | None = None) -> int:
-        """Like `drain`, for async code. On trio, jobs run in the loop of the test and sleep by its
-        clock."""
+        """Run jobs from async code until no more can run, like `drain`. On trio, jobs run in the
+        event loop of the test and sleep by its clock."""
         return await self._drain_anywhere(limit)
 
     def run(self, duration: Duration = 0, *, limit: int | None = None, **span: Unpack[Span]) -> int:
@@ -117,7 +117,7 @@ class AppUnderTest:
         return self._drain_here(limit, span_ms("AppUnderTest.run", duration, span))
 
     async def arun(self, duration: Duration = 0, *, limit: int | None = None, **span: Unpack[Span]) -> int:
-        """Like `run`, for async code."""
+        """Let time pass and run every job when it is due, like `run`, but from async code."""
         return await self._drain_anywhere(limit, span_ms("AppUnderTest.arun", duration, span))
 
     def _drain_here(self, limit: int | None, ms: int | None = None) -> int:
@@ -131,8 +131,8 @@ class AppUnderTest:
             self._is_draining = False
 
     async def _drain_anywhere(self, limit: int | None, ms: int | None = None) -> int:
-        """Drain from any context. A test's asyncio loop is blocked meanwhile, because a drain has
-        its own loop."""
+        """Run the jobs from a trio or asyncio test, and return the number of attempts. A test's
+        asyncio loop is blocked meanwhile, because the jobs get their own event loop."""
         if async_library() != "trio":
             return self._drain_here(limit, ms)
         draining = self._draining(limit, ms, None)
@@ -205,7 +205,8 @@ def job_rows(
 
 
 def declare(app: AppHost, connection: MemoryConnection, stored: dict[str, SetRecurring]) -> None:
-    """Store the recurring jobs that the code declares, like a member, unless they are `stored`."""
+    """Store the recurring jobs that the app's code declares, as a member does. `stored` remembers
+    earlier declarations, so unchanged ones are skipped."""
     for recurring_id, declaration in app.declared.items():
         if stored.get(recurring_id) != declaration.command:
             stored[recurring_id] = declaration.command
@@ -219,12 +220,12 @@ def span_ms(method: str, duration: Duration, span: Span) -> int:
 
 @record
 class JobRow:
-    """A job as it was when `jobs()` was called. `state`: as `job.state()` returns it. `history`:
-    its states, oldest first.
+    """Describes a job as it was when `jobs()` was called. `state` is what `job.state()` returns,
+    and `history` lists the job's states, oldest first.
 
-    `failures`: failed attempts. `error_type`, `message`, `trace`: of the newest failure, or "".
-    `result`: None unless the job succeeded. `due`: when it is enqueued, None unless it is
-    scheduled.
+    `failures` counts the failed attempts. `error_type`, `message` and `trace` describe the newest
+    failure, and are "" if there is none. `result` is None unless the job succeeded. `due` is when a
+    scheduled job will be enqueued, and None for other jobs.
     """
 
     id: str
@@ -248,7 +249,7 @@ class JobRow:
 
 
 def _job_row(details: dict[str, Any]) -> JobRow:
-    """Return the record from a reply to `job_details`."""
+    """Convert the store's reply to the query `job_details` to a `JobRow`."""
     args, kwargs = decode_call(details["args"]) if details["args"] else ([], {})
     # The failure that caused a retry is in the history, before the next state.
     failures = [state["data"] for state in details["history"] if "error_type" in state["data"]]

@@ -56,8 +56,8 @@ class DrainPlan:
 
 
 class Draining:
-    """One drain. `clock`: that of the event loop if it is manual. It is None in the event loop of
-    the test, which has its own time."""
+    """Runs the jobs for one call of `drain` or `run`. `clock` is the manual clock of the event
+    loop. It is None if the jobs run in the test's own event loop, which keeps its own time."""
 
     def __init__(
         self, memory: MemoryStore, gateway: MemoryGateway, plan: DrainPlan, clock: MockClock | None
@@ -166,8 +166,9 @@ class Draining:
         self._memory.advance(ms)
 
     def _ms_to_next_alarm(self) -> int | None:
-        """Return the time until the next alarm of the event loop or the store. If only the store
-        has one, it counts within a day: sessions always have alarms."""
+        """Return the milliseconds until the next timer of the event loop or the store, or None if
+        there is none. Sessions always have timers in the store, so without a timer in the event
+        loop, the store's timers count only for one day."""
         seconds = trio.lowlevel.current_statistics().seconds_to_next_deadline
         due = self._memory.next_due_lt()
         if math.isinf(seconds) and (due is None or due > self._patient_lt):
@@ -190,8 +191,8 @@ class TestingStopped(QuorkerError):
 
 
 class InlineExecutor:
-    """Runs attempts in the event loop of the drain, at most `attempts_max` without a change of the
-    clock; then `stop` ends the drain."""
+    """Runs a test's attempts in the current thread. It calls `stop` if more than `attempts_max`
+    attempts would run while the clock stands still."""
 
     def __init__(
         self,
@@ -208,7 +209,8 @@ class InlineExecutor:
         self._attempts: Counter[str] = Counter()
 
     def start_anew(self) -> None:
-        """Reset the count of attempts. The clock has moved, so they are not an endless loop."""
+        """Reset the count of attempts after the clock has moved. Only attempts at one instant
+        indicate an endless loop."""
         self._attempts.clear()
 
     async def run(self, task: RegisteredTask, job: GrantedJob, _run: Run | None) -> Done:

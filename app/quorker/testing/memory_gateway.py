@@ -39,7 +39,8 @@ def enter_worker_process() -> None:
 
 
 def as_received(request: Request) -> Request:
-    """Return the request as the store gets it. Raises what the pipe of a worker process refuses."""
+    """Return the request as the store would receive it in production. A request from a worker
+    process is serialized first, so it raises the errors that the real pipe would raise."""
     return request_from_wire(request_to_wire(request)) if _is_in_process.get() else request
 
 
@@ -61,7 +62,8 @@ class Drains(Protocol):
 
 
 class MemoryGateway:
-    """The `Gateway` of a test. Async jobs can wait for each other, as they share a thread."""
+    """Sends the requests of a test to the in-memory store. Async jobs share a thread, and can wait
+    for each other."""
 
     def __init__(self, memory: MemoryStore, connection: MemoryConnection, drains: Drains) -> None:
         self.cluster = f"test store at {id(memory):#x}"
@@ -158,7 +160,8 @@ class MemoryGateway:
         return Held(token, NO_SESSION)
 
     async def _wait_for_lock(self, lock: LockRequest) -> Held:
-        """Jobs queue for the lock. If the caller stops waiting, it leaves the queue."""
+        """Wait in the lock's queue until the lock is granted, or raise `LockTimeout`. A caller that
+        stops waiting leaves the queue."""
         if lock.timeout == 0:
             return self._take_lock(lock)
         kind, number = self.connection.submit_now(AcquireLock(lock.resource, lock.ttl_ms, wait=True))

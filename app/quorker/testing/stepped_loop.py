@@ -49,7 +49,8 @@ def outside_of_loops() -> Generator[None]:
 
 
 class _PollingSelector(selectors.DefaultSelector):
-    """While `on_poll` is set, it never waits, and reports how long the loop wanted to wait."""
+    """This selector never blocks while `on_poll` is set. Instead, it passes the time that the loop
+    wanted to wait to `on_poll`."""
 
     on_poll: Callable[[float], None] | None = None
 
@@ -143,7 +144,8 @@ class SteppedLoop(asyncio.SelectorEventLoop):
 
 
 class SteppedAsyncioLoop(AsyncioLoop):
-    """Runs tasks on a `SteppedLoop`, although that does not count as running between its steps."""
+    """Runs asyncio tasks on a `SteppedLoop`, even though asyncio reports that loop as not running
+    between its steps."""
 
     def __init__(self, loop: SteppedLoop) -> None:
         super().__init__(loop)

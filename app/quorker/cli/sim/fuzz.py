@@ -117,7 +117,8 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
 
 @dataclass(slots=True)
 class ResultKeeper:
-    """Writes what a campaign finds. A full disk does not stop it."""
+    """Writes the failing cases and the progress of a fuzzing campaign to files. A full disk does
+    not stop the campaign."""
 
     options: FuzzOptions
     progress: ProgressLine

@@ -86,8 +86,8 @@ class WhichRun:
 
 
 def read_token(token: str) -> Case:
-    """Return the case in a replay token; warns when other sources made it. Raises
-    `InvalidInput`."""
+    """Return the simulator case in a replay token, and warn if another version of the source code
+    made the token. Raises `InvalidInput`."""
     case, warning = case_of(token)
     if warning:
         print_note(warning)
@@ -136,7 +136,8 @@ def writing(target: str, remedy: str) -> Generator[None]:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """A run with its problem, or "" if it has none. `mutant` names the planted bug."""
+    """Pairs the report of a simulated run with its verdict. `wrong` describes the problem, and is
+    "" if the run went as expected. `mutant` names the planted bug."""
 
     report: Report
     wrong: str

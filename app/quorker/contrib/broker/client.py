@@ -104,8 +104,9 @@ class ClusterClient:
         return self._gateway.request_blocking(Submit(command, timeout))
 
     def submit_patiently(self, command: Command) -> Any:
-        """Submit what a running task has produced. The work is done, so this waits up to a minute
-        for a majority, and for capacity in a full store."""
+        """Submit a command that stores the output of a running task. Failing would waste the task's
+        work, so this method waits up to a minute for a majority, and for capacity in a full store.
+        """
         deadline, level = time.monotonic() + PATIENT_SECONDS, logging.WARNING
         while True:
             try:
@@ -129,7 +130,9 @@ class ClusterClient:
         return None
 
     def enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
-        """Enqueue follow-ups into the reserve of a full store. Below level 5, they only wait."""
+        """Enqueue jobs that continue a running task, using the capacity that a full store reserves
+        for them. A cluster below level 5 has no reserve, so the call waits for ordinary capacity
+        there."""
         try:
             self.submit_patiently(EnqueueFollowUps(jobs))
         except Rejected as error:

@@ -227,8 +227,9 @@ class _Session:
                 on_lost()
 
     def add_acknowledgement(self, grant: JobGrant) -> None:
-        """Add a slot for a running task. The slot is kept for the next task that acknowledges
-        early, and a task that ends within `COALESCE_SECONDS` needs no record."""
+        """Note that a running task has acknowledged its message early, and add a slot so that the
+        message no longer counts as prefetched. The slot is kept for the next such task. The
+        acknowledgement is stored only if the task runs longer than `COALESCE_SECONDS`."""
         self._acknowledged.add(grant.token)
         self._unrecorded[grant.token] = trio.current_time() + COALESCE_SECONDS
         self._has_pending.set()
@@ -237,7 +238,8 @@ class _Session:
             self._subscribe()
 
     def add_report(self, report: _Report) -> None:
-        """Queue a report. Completions wait for others unless they occupy half of the slots."""
+        """Queue a job's outcome for sending. Successes are held briefly to be sent together, unless
+        they occupy half of the slots. Other outcomes are sent at once."""
         token = report.lease.grant.token
         self._leases.pop(token, None)
         self._unrecorded.pop(token, None)
@@ -292,7 +294,8 @@ class _Session:
             self._client.send_deferrable()
 
     def _on_reported(self, lease: Lease, _: object, error: Exception | None) -> None:
-        """End the lease in another way if the report was refused, so that no slot stays taken."""
+        """Release or fail a job whose outcome the cluster did not store, so that the job does not
+        keep its slot."""
         if error is None:
             return
         grant, reason = lease.grant, error.reason if isinstance(error, Rejected) else ""

@@ -92,7 +92,8 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         return text
 
     def _set_with_state(self, key: str, value: str | bytes, state: str) -> None:
-        """Store a state of a task, or without a state a saved group, which is never evicted."""
+        """Store a task's result with its state. An empty state marks a saved group, which a full
+        store never evicts."""
         fields = {VALUE: self.text_of(value), "state": str(state)}
         if state not in READY_STATES:
             fields["version"] = token_hex(4)  # tells two reports of progress apart

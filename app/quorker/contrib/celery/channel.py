@@ -231,7 +231,8 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
             self._subscribe()
 
     def _subscribe(self, *, at_once: bool = True) -> None:
-        """Read the queues that are consumed now. A prefetch count of 0 means no limit."""
+        """Subscribe to the queues that currently have consumers. A prefetch count of 0 means no
+        limit."""
         consumers = [each for each in self._consuming.values() if each.queue not in (self._mailboxes or ())]
         self._by_queue = {self._stored(each.queue): each for each in consumers}
         if self._reader is None and consumers:

@@ -53,7 +53,8 @@ _by_task: Final[WeakValueDictionary[tuple[str, int], Delivery]] = WeakValueDicti
 
 
 class Delivery:
-    """Reports one received message once. Pool threads and the consumer's thread both call it.
+    """Tracks one received message, and reports its outcome to the cluster exactly once. Pool
+    threads and the consumer's thread both call its methods.
 
     A message from `basic_get` has no `lease`, and its report waits for the reply.
     """
@@ -77,7 +78,8 @@ class Delivery:
 
     @contextmanager
     def holding_report(self) -> Generator[None]:
-        """Postpone the report, as Celery acknowledges a revoked task first and says why later."""
+        """Postpone reporting the job's outcome until the block ends, because Celery acknowledges a
+        revoked task first and says why later."""
         with self._lock:
             self._holds += 1
         try:
@@ -177,7 +179,8 @@ class Message(_virtual.Message):  # type: ignore[misc]
 
 
 class _RequestObserver:
-    """Stands between Celery's pool and one request, until the task ends."""
+    """Wraps the callbacks of one Celery `Request` until its task ends, to learn the task's outcome
+    and to stop the task if its job is cancelled."""
 
     WRAPPED: Final = ("revoked", "on_accepted", "on_success", "on_failure")
 
@@ -199,7 +202,8 @@ class _RequestObserver:
             return self._original["revoked"]() or self._skip_if_lost()
 
     def _skip_if_lost(self) -> bool:
-        """Drop a prefetched task whose job the cluster has taken back. Return whether it has."""
+        """Drop a prefetched task if the cluster has taken back its job. Return whether the task was
+        dropped."""
         if not self._lease.lost_reason:
             return False
         self._detach()
@@ -216,7 +220,8 @@ class _RequestObserver:
             self._request.terminate(self._pool)
 
     def on_accepted(self, pid: int, time_accepted: float) -> None:
-        """Note the start. Tasks wait inside the thread pool, so this is their last check."""
+        """Record that the task starts. A task may have waited inside the thread pool, so check once
+        more that the worker still holds its job."""
         in_pool_thread = pid == os.getpid() and threading.get_ident() != self._consumer_thread
         if in_pool_thread and self._skip_if_lost():
             raise _errors.TaskRevokedError(self._request.id)
@@ -225,7 +230,8 @@ class _RequestObserver:
         self._terminate_if_cancelled()
 
     def on_success(self, returned: Any, **kwargs: Any) -> Any:
-        """Note the end. The pool also calls this for a task that raised an exception."""
+        """Record the outcome of a finished task. Despite the name, the pool also calls this method
+        for a task that raised an exception."""
         self._detach()
         has_failed, value, _ = (True, returned, 0) if hasattr(returned, "exception") else returned
         if has_failed:

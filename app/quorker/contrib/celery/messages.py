@@ -35,7 +35,8 @@ NO_TASK: Final = "celery.message"
 REPLY_TASK: Final = "celery.reply"
 PREFIX: Final = "quorker-prefix"
 REVOKED: Final = "quorker-revoked"
-"""These two keys of a stored message name the sender's prefix, and mark the task as revoked."""
+"""`PREFIX` and `REVOKED` are keys of a stored message. The first holds the sender's queue prefix,
+and the second marks the task as revoked."""
 REPLIES_PER_EVICTION: Final = 100
 _REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LABELS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}

@@ -27,7 +27,8 @@ APPLIED_BY_KOMBU: Final = frozenset(
         "interval_start", "interval_step", "interval_max", "max_retries", "retry_errors",
     }
 )  # fmt: skip
-"""kombu also copies the retry policy of each publish into the transport options."""
+"""kombu applies these transport options itself. They include the retry policy of each publish,
+which kombu copies into the transport options."""
 QUEUE_ORDERS: Final = ("round_robin", "priority", "sorted")
 NOT_NEEDED: Final = frozenset(
     {

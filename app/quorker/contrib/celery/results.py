@@ -64,12 +64,14 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
         self.consume_from(initial_task_id)
 
     def consume_from(self, task_id: str) -> None:
-        """Note a task without contacting the cluster, because most results are never waited for."""
+        """Remember that a task's result is wanted. The cluster is not contacted yet, because most
+        results are never waited for."""
         self._notice_fork()
         self._wanted[task_id] = self._wanted.pop(task_id, None)
 
     def on_wait_for_pending(self, result: Any, **_: Any) -> None:
-        """Prefer the results that a caller is about to wait for."""
+        """Mark the results that a caller is about to wait for as the most recently requested, so
+        that they are watched instead of polled."""
         if hasattr(result, "results"):
             self._sweep_at = 0.0
             for each in result.results:

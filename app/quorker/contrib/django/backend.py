@@ -89,7 +89,8 @@ class QuorkerBackend(BaseTaskBackend):
     # ---------------------------------------- the connection
 
     def new_connection(self) -> ConnectionContext | None:
-        """Return what the option `open` returns, or None without that option."""
+        """Return a new, unopened connection from the function in the option `open`, or None if that
+        option is not set."""
         opens = self.options.get("open")
         connection = None if opens is None else opens(self.app)
         if opens is not None and not isinstance(connection, ConnectionContext):

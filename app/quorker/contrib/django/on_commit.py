@@ -52,7 +52,8 @@ def enqueue_on_commit_of(database: str, task: Call[Any], /) -> None: ...
 def enqueue_on_commit_of(
     database: str, task: Task[P, Any] | AppTask[P, Any] | Call[Any], /, *args: P.args, **kwargs: P.kwargs
 ) -> None:
-    """Like `enqueue_on_commit`, but follow only the transaction of the database with this alias.
+    """Enqueue the job when the transaction of the database with this alias commits. Unlike
+    `enqueue_on_commit`, this function ignores the transactions of other databases.
 
     Raises `InvalidInput` for an alias that is not in the setting DATABASES.
     """

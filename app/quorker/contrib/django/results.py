@@ -96,8 +96,8 @@ def change(result: AnyResult, **fields: Any) -> None:
 
 
 def error_of(error_type: str, trace: str) -> TaskError:
-    """Return an error as Django's `TaskError`. If its class cannot be imported, a class of quorker
-    replaces it."""
+    """Return an error as Django's `TaskError`. If the error's type is neither a dotted path nor a
+    built-in exception, `QuorkerError` replaces the type."""
     path = error_type
     if "." not in error_type:
         path = f"builtins.{error_type}" if hasattr(builtins, error_type) else OTHER_ERRORS

@@ -126,7 +126,8 @@ class QuorkerBroker(Broker):
         return message.set_running(True)
 
     def emit_after(self, signal: str, *args: Any, **kwargs: Any) -> None:
-        """Call the middleware, and note on a finished message what it could not store."""
+        """Call the middleware. If the middleware cannot store the result or the follow-up messages
+        of a finished message, the error is recorded on that message."""
         message = args[0] if signal in ("process_message", "skip_message") else None
         if not isinstance(message, HeldMessage):
             return super().emit_after(signal, *args, **kwargs)

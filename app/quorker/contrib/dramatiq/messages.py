@@ -172,8 +172,9 @@ finishing: Final[ContextVar[HeldMessage | None]] = ContextVar("finishing", defau
 
 @contextmanager
 def noting_failure() -> Generator[None]:
-    """Note an error on the finishing message. Dramatiq only logs the errors of middleware, so the
-    job would succeed although its pipeline ends there."""
+    """Record an error from the block on the message whose actor has just ended, so that its job
+    fails. Dramatiq only logs the errors of middleware, so the job would otherwise succeed although
+    its pipeline ends there."""
     try:
         yield
     except Exception as error:

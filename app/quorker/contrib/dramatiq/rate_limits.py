@@ -85,7 +85,8 @@ class QuorkerRateLimits(RateLimiterBackend):
         return [each[VALUE] if each else None for each in found]
 
     def _swap(self, guard: str, before: str | None, values: Mapping[str, int], ttl: int) -> bool:
-        """Store the values, unless `guard` has changed."""
+        """Store the values if the key `guard` still has the value `before`. Return whether they
+        were stored."""
         store = [
             each
             for key, value in values.items()

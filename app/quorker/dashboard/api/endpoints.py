@@ -198,7 +198,7 @@ API_NAMES: Final = frozenset(
         *(name for each in ENDPOINTS for name in each.query_names),
     }
 )
-"""The names that mean something somewhere in the API."""
+"""These names are search terms, body fields or query parameters somewhere in the API."""
 
 
 def _by_path() -> dict[str, dict[str, Endpoint]]:

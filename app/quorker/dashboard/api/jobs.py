@@ -50,7 +50,8 @@ VALUES_MAX: Final = 20
 BULK_BYTES_MAX: Final = 2 << 20
 ENDINGS: Final = {JobPending: "pending", JobFailed: "failed", JobCancelled: "deleted"}
 WAITING_CALLERS: Final = Quota("callers that wait for a result", 800)
-"""Each caller uses one of the 1,024 requests that a member allows a connection to have open."""
+"""This quota limits the requests that wait for a result. Each uses one of the 1,024 requests that a
+member allows a connection to have open."""
 
 
 # Enqueueing -------------------------------------------------------------------------------------

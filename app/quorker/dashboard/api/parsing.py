@@ -20,7 +20,8 @@ BODY_BYTES_MAX: Final = 4 * PAYLOAD_BYTES_MAX  # arguments are longer in JSON th
 async def read_object(
     request: SiteRequest, schema: Schema, what: str, bytes_max: int = BODY_BYTES_MAX
 ) -> Mapping[str, Any]:
-    """Return the fields of the JSON object in the body, as `fields_of` does."""
+    """Parse the request body as a JSON object, and return its fields that are not null. Raises
+    `InvalidInput` for a field that `schema` does not have."""
     body = await read_body(request, bytes_max, "body")
     try:
         found = await request.sources.compute(partial(exact_json, body))

@@ -37,7 +37,8 @@ def _paging(request: SiteRequest) -> tuple[int, str]:
 
 
 def _optional_paging(request: SiteRequest) -> tuple[int | None, str]:
-    """Return the size and the cursor for a list that is whole unless the caller sets a limit."""
+    """Return the size and the cursor of the requested page. The size is None, which means all rows,
+    unless the request sets a limit."""
     return read_limit(request), request.parameter("after")
 
 

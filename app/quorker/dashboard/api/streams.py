@@ -40,7 +40,8 @@ COLUMNS: Final = (
 BYTE_ORDER_MARK: Final = "\ufeff"
 """Excel reads a file as UTF-8 only if it begins with this mark."""
 COMPUTED: Final = re.compile(r"[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20]|[\d.,]+(E\d+)?\Z", re.IGNORECASE)
-"""What a spreadsheet takes for a formula or a number, such as the id 000000000E053."""
+"""This pattern matches text that a spreadsheet takes for a formula or a number, such as the id
+000000000E053."""
 INNER_FORMULA: Final = re.compile(r';(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
 """A formula would begin after this semicolon in a spreadsheet that splits cells at semicolons."""
 
@@ -77,8 +78,9 @@ async def events(request: SiteRequest) -> Response:
 
 
 async def _events(sources: Sources, changes: JobChanges, wanted: JobSearch) -> AsyncGenerator[str]:
-    """Yield the events of each read. Only the last event of a read has an id, so a client whose
-    connection breaks gets that read again, and misses nothing."""
+    """Poll for changed jobs, and yield them as server-sent events. Only the last event of each poll
+    has an id, so a client whose connection breaks gets that whole poll again, and misses nothing.
+    """
     yield f"retry: {INTERVAL_SECONDS * 1000:.0f}\nid: {changes.cursor}\n\n"
     sent_at = trio.current_time()
     while True:

@@ -73,7 +73,8 @@ def _attempt(entry: HistoryRow, after: HistoryRow | None, number: int, lasted_ms
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of a traceback: so many `frames` of libraries, or text that is always shown."""
+    """Holds a part of a traceback. If `frames` is above 0, the part has that many library frames
+    and can be folded. Otherwise it is always shown."""
 
     text: str
     frames: int = 0

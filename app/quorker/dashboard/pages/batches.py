@@ -25,7 +25,7 @@ LINE: Final = 28
 MARK: Final = 26
 LETTER: Final = 7.3
 GAP: Final = 48
-"""These four sizes are in pixels."""
+"""`LINE`, `MARK`, `LETTER` and `GAP` are sizes in the graph of a batch, in pixels."""
 TEXT_MAX: Final = 40
 
 

@@ -44,7 +44,7 @@ RECENT: Final = {"minute": BY_MINUTE, "hour": BY_HOUR}
 
 @dataclass(frozen=True)
 class Chart:
-    """A series with its scale."""
+    """Holds the time series of one bar chart, and computes the chart's scale."""
 
     period: Period
     series: Series
@@ -76,7 +76,8 @@ class Charts:
 
 
 async def read_chart(request: SiteRequest, period: Period, subject: Subject) -> Chart | None:
-    """Return the chart of the stored jobs of a subject, or None if the member is too old."""
+    """Return the chart of the finished jobs that are still stored, for a task, a queue or all jobs.
+    Return None if the member's version cannot count them."""
     activity = await request.sources.activity.get(period.window)
     return None if activity is None else Chart(period, activity.series(subject))
 

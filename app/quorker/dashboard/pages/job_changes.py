@@ -138,7 +138,8 @@ def _parse(text: str | None, kind: type[Any]) -> Any:
 
 
 async def confirm_many(request: SiteRequest) -> Response:
-    """Say how many jobs the button changes, or ask in which state they are meant."""
+    """Show the confirmation page of a bulk change, with the number of affected jobs. If the action
+    needs a state and the search has none, the page asks for the state."""
     action, text = _action(request), request.parameter("q").strip()
     await request.sources.require_majority()
     at = await current_moment(request.connection, "linearizable")

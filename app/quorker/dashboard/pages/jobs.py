@@ -90,7 +90,8 @@ async def _facet(request: SiteRequest, text: str, name: str) -> Facet:
 
 
 def _only_term(text: str, name: str, value: str) -> str:
-    """Stand in for `with_term` on the page of a search that cannot be parsed."""
+    """Return a search that has only this term. This function replaces `with_term` in the links of a
+    page whose search cannot be parsed."""
     return f"{name}:{value}" if value else ""
 
 

@@ -29,7 +29,8 @@ class Leadership:
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """A leadership in a chart. `start` and `width` are percentages."""
+    """Places one leader's time in office as a bar in a chart. `start` and `width` are percentages
+    of the chart's width."""
 
     led: Leadership
     start: float

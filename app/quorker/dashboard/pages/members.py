@@ -65,7 +65,8 @@ async def show(request: SiteRequest) -> Response:
 
 
 async def confirm(request: SiteRequest) -> Response:
-    """Show the quorum before and after a change."""
+    """Show the confirmation page of a membership change, with the quorum before and after the
+    change."""
     name = _step_name(request)
     seen = leaders_status(await request.sources.reports.get(None), await request.connection.status())
     node = read_node(request.parameter("member", str(next_id(seen)) if name == "add" else ""))

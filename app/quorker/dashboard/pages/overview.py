@@ -1,5 +1,5 @@
-"""Serves the overview and the pages of queues and tasks, which show the same things for fewer
-jobs."""
+"""Serves the overview of all jobs, and the similar pages that show the jobs of one queue or one
+task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The buttons Pause and Resume of queues, workers and recurring jobs."""
+"""Implements the buttons Pause and Resume of queues, workers and recurring jobs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from quorker.dashboard.routing import SiteRequest, route
 
 @dataclass(frozen=True, slots=True)
 class Pausing:
-    """The views for one kind of thing. `note` explains what a pause does."""
+    """Provides the pause and resume views for queues, workers or recurring jobs. `note` explains on
+    the confirmation page what a pause does."""
 
     kind: Kind
     note: str

@@ -12,7 +12,7 @@ from quorker_transport.connection import Status
 from quorker_transport.member.membership import check_change
 
 STEPS: Final = {"add": Action.ADD, "remove": Action.REMOVE, "lead": Action.LEAD}
-"""The changes that the dashboard offers, by their names in addresses."""
+"""Maps the name of each membership change in the dashboard's URLs to its action."""
 
 
 @dataclass(frozen=True, slots=True)

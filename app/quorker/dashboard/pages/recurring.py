@@ -41,7 +41,8 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Details:
-    """What the page shows about the selected recurring job, besides its row."""
+    """Holds the details that the page shows for the selected recurring job: warnings about its
+    schedule, its next runs and its recent jobs."""
 
     mistakes: Sequence[str]
     next_runs_wt: Sequence[int]

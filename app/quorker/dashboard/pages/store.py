@@ -1,4 +1,4 @@
-"""The page that shows and changes the limits of the store."""
+"""Serves the page that shows and changes the limits of the store."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ class LimitField:
         return f"{value / MIB:g}" if self.unit == "MiB" else str(value)
 
     def parse(self, text: str) -> int:
-        """Return the value for the store. Raises `InvalidInput`."""
+        """Convert the text of the form field to the store's unit: milliseconds, bytes or a count.
+        Raises `InvalidInput`."""
         if self.unit == "duration":
             return milliseconds(text, repr(self.label))
         if not (number := whole_number(text, 9)):

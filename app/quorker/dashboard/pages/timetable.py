@@ -32,7 +32,8 @@ def axis_start(now_wt: int) -> int:
 
 
 def day_ticks(row: RecurringRow, now_wt: int) -> list[int]:
-    """Return the minutes from the start of the axis to each coming run, ten or more apart."""
+    """Return the positions of a recurring job's coming runs on the 24-hour axis, in minutes from
+    its start. Runs less than ten minutes apart share one position."""
     start = axis_start(now_wt)
     if row.paused or row.error:
         return []

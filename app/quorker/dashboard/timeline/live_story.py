@@ -1,4 +1,5 @@
-"""Converts the recent events of running members into a story of the simulator."""
+"""Converts the recent events of running members into a `Story`, which is the simulator's list of
+events."""
 
 from __future__ import annotations
 
@@ -81,7 +82,8 @@ def _absences(reports: Mapping[int, Report], now_wt: int) -> Iterator[_Entry]:
 
 
 def _losses(report: Report, now_wt: int) -> Iterator[tuple[int, int, int]]:
-    """Yield the peer, the start and the end of each time in which a member had lost a peer."""
+    """Yield the peer's id, the start and the end of each period in which a member had no connection
+    to that peer."""
     lost: dict[int, int] = {}
     for event in report.events:
         if event["kind"] == "lost":

@@ -51,7 +51,8 @@ class Bar:
 
 @dataclass(slots=True)
 class Lane:
-    """The bars of a member (`node`), a client or the faults. `marks` has positions and texts."""
+    """Holds one lane of the timeline, which belongs to a member (`node`), a client or the faults.
+    `marks` has the position and text of each single event."""
 
     name: str
     node: int = 0
@@ -65,8 +66,8 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """A story that is ready to be drawn. `events` are the notable events, or the causes of the
-    failed check at the position `violation`. `is_cut` says that lanes or bars were left out."""
+    """Holds a timeline that is ready to be drawn. `events` are the notable events, or the causes of
+    the failed check at the position `violation`. `is_cut` says that lanes or bars were left out."""
 
     from_ns: int
     to_ns: int

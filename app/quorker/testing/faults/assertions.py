@@ -40,7 +40,7 @@ def in_order(seen: Iterable[Any]) -> None:
 
 
 def _require(what: str, wrong: Iterable[Hashable]) -> None:
-    """Raises `AssertionError` unless there is nothing wrong."""
+    """Raise an `AssertionError` that lists the first items in `wrong`, if there are any."""
     __tracebackhide__ = True
     found = sorted(map(repr, wrong))
     if found:

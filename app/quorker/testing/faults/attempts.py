@@ -1,4 +1,4 @@
-"""Runs attempts of jobs where faults can strike."""
+"""Runs the attempts of jobs in a fault test, so that faults can be injected into them."""
 
 from __future__ import annotations
 
@@ -20,13 +20,15 @@ from quorker.worker.children import Done
 
 
 class AttemptObserver(Strikes, Protocol):
-    """The run that the attempts belong to."""
+    """Describes what an executor needs from the simulation: injecting faults, and recording when an
+    attempt starts and ends."""
 
     def running(self, caller: Caller, again: str = "") -> AbstractContextManager[None]: ...
 
 
 class GreenletExecutor:
-    """Runs attempts where faults can strike."""
+    """Runs the attempts of a simulated worker in greenlets, so that a fault can interrupt sync code
+    too."""
 
     run_on_asyncio = None
 

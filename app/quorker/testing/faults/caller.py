@@ -1,4 +1,4 @@
-"""Runs user code that runs in a simulated process, and the faults that strike it."""
+"""Runs user code in a simulated process, and injects faults into it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 class Died(BaseException):
-    """Ends the code of a process that has died."""
+    """This exception stops the user code of a simulated process that has died."""
 
 
 class LostProcess(BaseException):
@@ -47,8 +47,8 @@ class LostProcess(BaseException):
 
 
 class Process:
-    """A worker or a web server. `scope`: cancelled when it dies. `ahead_ms`: how wrong its wall
-    clock is."""
+    """Represents a simulated worker or web server. `scope` is cancelled when the process dies, and
+    `ahead_ms` is how far its wall clock is ahead."""
 
     def __init__(self, name: str, connection: MemoryConnection, gateway: MemoryGateway) -> None:
         self.name = name
@@ -66,7 +66,8 @@ class Process:
 
 
 class Strikes(Protocol):
-    """The run that a caller belongs to."""
+    """Describes what a `Caller` needs from the simulation: choosing faults, recording events and
+    stopping the run."""
 
     story: Story
 
@@ -80,8 +81,8 @@ here: Final[ContextVar[Caller]] = ContextVar("quorker_simulated_caller")
 
 
 class Caller:
-    """One attempt of a job, or one web request. `label`: its call, such as `charge(7, 20)`.
-    `job`: the id of the job, or ""."""
+    """Runs the user code of one attempt or one web request, and injects faults into it. `label`
+    shows the call, such as `charge(7, 20)`. `job` is the id of the job, or "" for a web request."""
 
     def __init__(self, run: Strikes, process: Process, label: str, task: str, job: str = "") -> None:
         self.run = run
@@ -104,7 +105,8 @@ class Caller:
 
     @contextmanager
     def observed(self, what: str, subject: Subject) -> Generator[Event]:
-        """Record a call to the outside or the store, and let faults strike before and after it."""
+        """Record a call to an external service or the store, and inject the planned faults before
+        and after the call."""
         self.reach("before", what, subject)
         event = self.run.story.record(self.who, subject, what, user_line())
         try:
@@ -185,7 +187,7 @@ class Caller:
             raise Died from None
 
     def sleep(self, seconds: float) -> None:
-        """Replace `time.sleep` in this caller's code."""
+        """Sleep in simulated time. This method replaces `time.sleep` in user code."""
         self.wait(partial(trio.sleep, seconds))
 
     # ------------------------------------------------------------------ running it
@@ -193,7 +195,8 @@ class Caller:
     async def call(
         self, function: Callable[..., Any], runs_in: str, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
-        """Run the code. Raises what it raises, but never returns once it is dead."""
+        """Call the user's function, and return its result or raise its exception. If the simulated
+        process dies, this method never returns a result."""
         here.set(self)
         self._on_trio = current_state()
         self._is_sync = not inspect.iscoroutinefunction(function)
@@ -213,7 +216,8 @@ class Caller:
         return value
 
     async def _end(self) -> None:
-        """End the code of a dead job, with its worker's cancellation or with `LostProcess`."""
+        """Keep a killed job from reporting an outcome. Raise `LostProcess` if only its worker
+        process died, and otherwise wait to be cancelled. Do nothing for a job that is alive."""
         if self._has_lost_process:
             raise LostProcess
         if self.is_dead:

@@ -25,7 +25,8 @@ T = TypeVar("T")
 
 
 class LoopState(NamedTuple):
-    """The event loop that this thread seems to run."""
+    """Holds the thread-local state by which asyncio and sniffio recognize the running event
+    loop."""
 
     library: str | None = None
     loop: asyncio.AbstractEventLoop | None = None
@@ -45,7 +46,8 @@ def current_state() -> LoopState:
 
 @contextmanager
 def seeming(new: LoopState) -> Generator[None]:
-    """In the block, this thread seems to run another event loop."""
+    """Make asyncio and sniffio see the event loop of `new` as the running loop until the block
+    ends."""
     before = current_state()
     _change(before, new)
     try:
@@ -87,7 +89,8 @@ class VirtualSelector(selectors.DefaultSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An asyncio loop without threads, whose time is that of the run."""
+    """This asyncio loop runs in simulated time, and calls executor functions directly instead of
+    starting threads."""
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         future: asyncio.Future[T] = self.create_future()
@@ -110,7 +113,8 @@ def call_without_loop(function: Callable[..., T], *args: Any) -> T:
 def virtual_time(
     now_lt: Callable[[], int], now_wt: Callable[[], int], sleep: Callable[[float], object]
 ) -> Generator[None]:
-    """In the block, this thread reads and waits for the clock of the run, and starts no threads."""
+    """Make `time.time`, `time.monotonic` and `time.sleep` use the simulated clock in this thread
+    until the block ends. Work that trio or anyio would hand to a thread is called directly."""
     thread = threading.get_ident()
 
     def here(virtual: Callable[..., Any], real: Callable[..., Any]) -> Callable[..., Any]:
@@ -134,7 +138,8 @@ def virtual_time(
 
 @contextmanager
 def replaced(changes: list[tuple[Any, str, Any]]) -> Generator[None]:
-    """Set attributes while the block runs: (owner, name, value)."""
+    """Set attributes while the block runs, and restore them afterwards. Each change is a tuple of
+    owner, name and value."""
     before = [getattr(owner, name) for owner, name, _ in changes]
     for owner, name, value in changes:
         setattr(owner, name, value)

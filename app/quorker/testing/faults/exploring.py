@@ -86,7 +86,7 @@ def try_faults(
 
 
 class Explorer:
-    """Runs one scenario under one plan after the other."""
+    """Runs one scenario repeatedly, each time with a different plan of faults."""
 
     def __init__(self, app: AppHost, scenario: Scenario, workers: int) -> None:
         if workers < 1:
@@ -155,8 +155,8 @@ class Explorer:
         return Ran(plan, simulation, error)
 
     def require(self, ran: Ran) -> None:
-        """Raise the error of a run, which is repeated with its logs and as few faults as
-        possible."""
+        """Raise the error of a failed run, after repeating the run with logs and with as few faults
+        as possible. Raises `ConfigurationError` if a passing run never reached a planned fault."""
         __tracebackhide__ = True
         if ran.error is None:
             for name in ran.simulation.unstruck:
@@ -181,7 +181,7 @@ class Explorer:
 
 
 def report(ran: Ran, number: int, *, is_steady: bool) -> str:
-    """Return the story of a run, and how to repeat it."""
+    """Return the failure report of a run: its events, the usual fix, and how to replay it."""
     events = ran.simulation.story.events
     struck = sum(event.kind == "fault" for event in events)
     text = {0: "It fails without any fault", 1: "One fault is enough"}
@@ -219,7 +219,7 @@ def few_of_each_group(points: Sequence[Point]) -> list[Point]:
 
 @contextmanager
 def quiet() -> Generator[None]:
-    """Hide logs and output."""
+    """Suppress logging, stdout and stderr while the block runs."""
     before = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:

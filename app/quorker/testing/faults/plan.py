@@ -13,7 +13,7 @@ Subject: TypeAlias = Literal["call", "enqueue", "request", "clock"]
 a read of the wall clock."""
 When: TypeAlias = Literal["at the start", "before", "after", "at the end"]
 Plan: TypeAlias = Mapping[str, str]
-"""The name of a fault by the name of its point."""
+"""A plan maps the name of a point in user code to the fault that is injected there."""
 
 SLOW_SECONDS: Final = 1.0
 LEASE_SECONDS: Final = 10.0
@@ -38,11 +38,12 @@ FAULTS: Final[dict[str, set[str]]] = {
     LOST_PROCESS: {*_AROUND_CALLS, *_AROUND_ENQUEUES},
     **{key: {"before clock"} for key in CLOCK_JUMPS},
 }
-"""Lists the faults that can strike at each kind of point, the simplest first."""
+"""Maps each fault to the kinds of points at which it can be injected. The simplest faults come
+first."""
 
 
 def fault_text(fault: str, when: When, what: str, subject: Subject | None) -> str:
-    """Return what the report says of a fault that strikes there."""
+    """Return the line that describes an injected fault in the failure report."""
     if fault == "raises":
         name = type(error_at(when, what, subject)).__name__
         lost = {"enqueue": ("request to", "reply to"), "call": ("call of", "answer of")}
@@ -62,8 +63,9 @@ def error_at(when: When, what: str, subject: Subject | None) -> Exception:
 
 
 class Point(NamedTuple):
-    """A point in user code where a fault can strike. Its `name` is unique in the run, and its
-    `group` is the same for all iterations of a loop. `place` is a key of `FAULTS`."""
+    """Describes a point in user code where a fault can be injected. Its `name` is unique in the
+    run, and its `group` is the same for all iterations of a loop. `place` is the kind of point, as
+    listed in the values of `FAULTS`."""
 
     name: str
     group: str
@@ -76,7 +78,7 @@ def place_of(when: When, subject: Subject | None) -> str:
 
 
 def to_replay(plan: Plan) -> str | list[str]:
-    """Return the value of `replay=` that strikes with the same faults."""
+    """Return the value of `replay=` that repeats the faults of this plan."""
     steps = [f"{point} | {fault}" for point, fault in plan.items()]
     return steps[0] if len(steps) == 1 else steps
 

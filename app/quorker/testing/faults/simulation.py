@@ -1,4 +1,5 @@
-"""One run of a scenario: workers and web requests on a store in memory, in virtual time."""
+"""Simulates one run of a scenario, in which workers and web requests use an in-memory store in
+virtual time."""
 
 from __future__ import annotations
 
@@ -38,7 +39,8 @@ ARGUMENTS: Final = re.compile(r"\(.*|\[.*\]|(?<= = ).*")
 
 
 class InOrder(random.Random):
-    """Lets trio run tasks in the order in which they became ready: it takes them from the end."""
+    """Replaces the random generator of trio's scheduler, so that tasks run in the order in which
+    they became ready. It reverses the list, because trio takes tasks from the end."""
 
     def shuffle(self, x: Any) -> None:
         x.reverse()
@@ -60,8 +62,9 @@ class RunsJobs:
 
 
 class Request:
-    """A web request of a simulated run. `answered`: the client got `answer`. `error`: what it got
-    instead; None if the process died."""
+    """Represents a web request in a simulated run. If `answered` is true, the client received
+    `answer`. Otherwise `error` is the exception that the client received, or None if the process
+    died."""
 
     def __init__(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         self.answered = False
@@ -73,7 +76,8 @@ class Request:
 
 
 class Simulation:
-    """Runs jobs and requests. `plan`: the faults; `workers`: how many processes run jobs."""
+    """Runs jobs and web requests with the faults in `plan`. `workers` is the number of simulated
+    processes that run jobs."""
 
     def __init__(self, app: AppHost, plan: Plan, workers: int) -> None:
         self.memory = MemoryStore()
@@ -124,7 +128,8 @@ class Simulation:
         raise Died
 
     def check(self) -> None:
-        """Ends the run with the first error of `checks`."""
+        """Call the checks that `World.always` registered, and end the run with the first error that
+        one of them raises."""
         try:
             for each in self.checks:
                 each()
@@ -200,8 +205,8 @@ class Simulation:
             self.memory.advance(step)
 
     def _skip(self, clock: MockClock, least_ms: int) -> int:
-        """Advance the clock to the next slot of a recurring job, or to the end. Return the new
-        time."""
+        """Advance the clock to the next run of a recurring job, but no further than `least_ms`.
+        Return the new time."""
         _, due_wt = self.memory.store.next_due()
         step = least_ms - self._ms
         if due_wt is not None:
@@ -212,8 +217,9 @@ class Simulation:
         return self._ms
 
     def _next_step(self) -> tuple[int, bool]:
-        """Return the time until the next alarm of the event loop or the store, and whether code
-        waits for it: sessions always have alarms."""
+        """Return the milliseconds until the next timer of the event loop or the store, and whether
+        the event loop has a timer. The store's timers do not show that code is waiting, because
+        sessions always have them."""
         seconds = trio.lowlevel.current_statistics().seconds_to_next_deadline
         due = self.memory.next_due_lt()
         alarms = [] if math.isinf(seconds) else [math.ceil(seconds * 1000)]
@@ -268,7 +274,8 @@ class Simulation:
 
 
 def _read_clock(now_ms: int) -> int:
-    """Replace `time.time` in user code. A fault can strike here."""
+    """Return the milliseconds on the calling process's simulated clock, for the replacement of
+    `time.time`. A clock fault can be injected here."""
     caller = here.get(None)
     if caller is None:
         return now_ms
@@ -278,7 +285,8 @@ def _read_clock(now_ms: int) -> int:
 
 
 def _sleep(seconds: float) -> None:
-    """Replace `time.sleep` in user code."""
+    """Sleep in simulated time, as the replacement of `time.sleep`. Return at once outside of a job
+    or web request."""
     caller = here.get(None)
     if caller is not None:
         caller.sleep(seconds)

@@ -22,8 +22,8 @@ Kind: TypeAlias = Literal["start", "call", "enqueue", "request", "clock", "fault
 
 
 class Who(NamedTuple):
-    """Identifies an attempt or a web request. `job` is the job's id, or "" for a request, and
-    `attempt` counts all that have started."""
+    """Identifies an attempt or a web request. `job` is the job's id, or "" for a request. `attempt`
+    is the number of events before its start, so a later attempt has a higher number."""
 
     process: str
     job: str
@@ -32,7 +32,8 @@ class Who(NamedTuple):
 
 @dataclass(slots=True)
 class Event:
-    """One line of a story. `place` is the line of user code that caused it, or ""."""
+    """Holds one line of a simulated run's report. `place` is the line of user code that caused the
+    event, or ""."""
 
     ms: int
     who: Who
@@ -63,7 +64,8 @@ class Story:
         return event
 
     def __str__(self) -> str:
-        """Return at most a screen: the first events, those around each fault, and the last ones."""
+        """Format about one screen of events: the first events, the events around each fault, and
+        the last events."""
         count = len(self.events)
         struck = [number for number, event in enumerate(self.events) if event.kind == "fault"]
         wanted = [*struck, *(near for fault in struck for near in (fault - 1, fault - 2, fault + 1))]

@@ -20,8 +20,8 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock
 
 CLEAN_UPS: Final = frozenset({"close", "aclose", "rollback", "__exit__", "__aexit__"})
-"""No fault strikes at these methods. Dead processes call them too, because their locks end with
-them."""
+"""No faults are injected into these cleanup methods. Dead simulated processes call them too,
+because a real process releases its locks when it dies."""
 
 
 def _by_name(method: str) -> Callable[..., Any]:
@@ -89,7 +89,8 @@ class Target(NamedTuple):
     thread: int
 
     def observe(self, text: str, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call the function. `text`: what the report says."""
+        """Call the function with the planned faults before and after it. `text` describes the call
+        in the failure report."""
         require_thread(self.thread, text)
         caller = here.get(None)
         if caller is None:
@@ -110,7 +111,8 @@ async def _observe_async(caller: Caller, text: str, call: Awaitable[Any]) -> Any
 
 
 class PerProcess:
-    """Behaves like what `make` returned in the process whose code uses it."""
+    """This proxy forwards to a separate object for each simulated process. `make` creates that
+    object on first use."""
 
     __class__: Any = property(_class_of)
 
@@ -128,7 +130,8 @@ class PerProcess:
 
 
 class OneEach:
-    """One object for each process. The test itself counts as one."""
+    """Keeps one object for each simulated process. The test's own code counts as another
+    process."""
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make
@@ -160,8 +163,8 @@ for _method, _function in _SPECIAL.items():
 
 
 class WorldGateway:
-    """Passes each request to the process whose code makes it. `of_test`: for the code of the test,
-    which no fault strikes."""
+    """Passes each request to the gateway of the simulated process that makes it. The test's own
+    code uses the gateway `of_test`, which gets no faults."""
 
     def __init__(self, of_test: MemoryGateway) -> None:
         self.cluster = of_test.cluster
@@ -196,7 +199,8 @@ class WorldGateway:
 
 
 def require_thread(thread: int, what: str) -> None:
-    """Raises `ConfigurationError` in other threads, which a simulated run could not stop."""
+    """Raise `ConfigurationError` unless this is the simulation's thread, because the simulation
+    could not stop any other thread."""
     if threading.get_ident() != thread:
         raise ConfigurationError(
             f"{threading.current_thread().name} calls {what} from another thread, where no fault can strike: call it "

@@ -74,8 +74,8 @@ class World:
         return fake
 
     def per_process(self, owner: Any, name: str, make: Callable[[], object]) -> None:
-        """Give each process its own global variable, as in production: `per_process(shop, "cache",
-        dict)`. Others are shared by all.
+        """Give each process its own copy of a global variable, as in production: `per_process(shop,
+        "cache", dict)`. All simulated processes share any other global variable.
 
         Args:
             owner: The module or object that has the variable.
@@ -85,8 +85,8 @@ class World:
         self._places.enter_context(replaced([(owner, name, PerProcess(make))]))
 
     def watch(self, target: T, name: str) -> T:
-        """Let faults strike at the calls to an object that the app gets as an argument. Returns
-        what to pass instead."""
+        """Return a proxy that injects faults into the calls to `target`. Use it for an object that
+        the app gets as an argument, and pass the proxy instead."""
         watched: Any = Watched(target, name)
         return watched  # type: ignore[no-any-return]
 

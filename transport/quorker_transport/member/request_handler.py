@@ -68,17 +68,25 @@ Copy = tuple[int, Iterator[bytes]]  # a log index, and the chunks that were not 
 class RequestHandler:
     """Handles the events of all connections of a node. `mover` is set before anything runs."""
 
-    def __init__(self, node: Node, start: Start, on_refused: Callable[[NodeId, Refusal], None]) -> None:
+    def __init__(
+        self,
+        node: Node,
+        start: Start,
+        on_refused: Callable[[NodeId, Refusal], None],
+        on_accepted: Callable[[NodeId], None],
+    ) -> None:
         self.mover: SnapshotMover
         self._node = node
         self._start = start
         self._on_refused = on_refused
+        self._on_accepted = on_accepted
         self._clients: dict[ClientLink, ConnectedClient] = {}
         self._broadcasts = Broadcasts()
 
     # ------------------------------------------------------------------ members
 
     def on_peer_up(self, peer: NodeId) -> None:
+        self._on_accepted(peer)
         self._node.member.peer_connected(peer, self._node.links.supports(peer))
         self._node.driver.history.add("connected", node=peer)
         self._node.wake()

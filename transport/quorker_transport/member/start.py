@@ -312,7 +312,7 @@ class _Prepared:
         node, config = self.node, self.config
         tls = Tls(config.tls) if config.tls is not None else None
         self.credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
-        self.handler = RequestHandler(node, self.start, self.on_refused)
+        self.handler = RequestHandler(node, self.start, self.on_refused, self.refusals.on_up)
         self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.handler)
         node.disk = self.disk
         self.handler.mover = node.snapshots = SnapshotMover(

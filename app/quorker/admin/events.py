@@ -57,12 +57,13 @@ class JobChanges:
         if index == self._index:
             return None
         rows: list[JobRow] = []
+        seen: dict[str, int] = {}  # adopted at the end, so that a failed read skips no change
         is_whole = True
         for state, after in self._seen.items():
-            found, self._seen[state], is_last = await _since(self._connection, state, after)
+            found, seen[state], is_last = await _since(self._connection, state, after)
             rows += found
             is_whole &= is_last
-        self._index = index if is_whole else 0
+        self._seen, self._index = seen, index if is_whole else 0
         return sorted(rows, key=lambda row: row.state_wt)
 
 

@@ -107,9 +107,9 @@ class Enqueuing:
         fixed = [name for name in options if name in _FIXED]
         if fixed:
             raise InvalidInput(f"a filter cannot change {', '.join(fixed)}: set it where the job is enqueued")
-        if "retry" in options:
-            require_own(options["retry"].function, None)
         found = read_options(options)
+        if options.get("retry") is not None:
+            require_own(options["retry"].function, None)
         found.pop("unique_of", None)  # the job has its key already
         found.pop("is_key_removed", None)
         batch = found.pop("batch", None)

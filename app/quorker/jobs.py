@@ -449,22 +449,24 @@ class Call(Generic[R_co]):
         """Enqueue this call and the calls before it in its chain, all or none. Returns the handle
         of the last job. Raises what `task.enqueue` raises."""
         host = self._own_host()
-        return JobHandle(run_sync(host, "call.aenqueue()", self._enqueueing(host))[-1], host)
+        return run_sync(host, "call.aenqueue()", self._enqueueing(host))
 
     async def aenqueue(self) -> JobHandle[R_co]:
         """Like `enqueue`, for async code."""
         host = self._own_host()
-        return JobHandle((await run_async(host, self._enqueueing(host)))[-1], host)
+        return await run_async(host, self._enqueueing(host))
 
     def _own_host(self) -> Host:
         if self.host is None:
             raise InvalidInput(f"this call of {self.job.task} belongs to no app: make it with task.call(...)")
         return self.host
 
-    def _enqueueing(self, host: Host) -> Operation[list[str]]:
+    def _enqueueing(self, host: Host) -> Operation[JobHandle[R_co]]:
         jobs = jobs_of([self], host).jobs
         require_whole_chain(jobs)
-        return make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds)
+        existed: list[bool | None] = []
+        ids = yield from make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds, existed)
+        return JobHandle(ids[-1], host, existed[-1])
 
     if not TYPE_CHECKING:  # type checkers refuse the operator only if they do not see this
 

@@ -306,6 +306,11 @@ def test_bad_changes_are_refused(app: App, quorker: AppUnderTest) -> None:
         noop.enqueue()
 
 
+def test_filter_cannot_set_a_number_as_retry():
+    with pytest.raises(InvalidInput, match="Retry"):
+        Enqueuing(NewJob("noop")).change(retry=3)
+
+
 def test_filter_can_drop_timeout_and_unique_key() -> None:
     call = Enqueuing(NewJob("noop", timeout_ms=5, unique_key="k"))
     call.change(timeout=None, unique=None)

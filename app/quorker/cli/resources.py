@@ -251,7 +251,7 @@ async def choose(
         exact = resource.kind.checked(exact)
     rows = list(await read(client, read_all))
     known = frozenset(resource.name_of(row) for row in rows)
-    if len(exact) == len(names) and not client.dry_run:
+    if set(exact) == set(names) and not client.dry_run:
         return exact, known
     if missing := sorted(set(exact) - known):
         raise resource.kind.not_found(missing)

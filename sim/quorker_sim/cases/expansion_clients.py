@@ -149,8 +149,8 @@ def with_every_operation(case: Case) -> Case:
     for _ in range(SAME_KEY):
         at_ns, number = draw.below(chaos_ns), draw.below(2 * WORD)
         for later_ns in (0, draw.below(50 * MS)):
-            lock_request = op_from_number(at_ns + later_ns, K.ENQUEUE, draw.between(1, clients), number)
-            ops.append(replace(lock_request, unique=True))
+            enqueue = op_from_number(at_ns + later_ns, K.ENQUEUE, draw.between(1, clients), number)
+            ops.append(replace(enqueue, unique=True))
     killer = op_from_number(draw.below(chaos_ns), K.ENQUEUE, draw.between(1, clients))
     paused_ns, queue = draw.below(chaos_ns // 2), ("default", "other")[draw.below(2)]
     resumed_ns = paused_ns + draw.below(chaos_ns // 2)

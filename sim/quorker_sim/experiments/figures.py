@@ -159,7 +159,9 @@ def sizes(steps: Sequence[Any]) -> Any:
     """Plot how a failing case shrank: what was left after each number of runs."""
     _, axes = _plot.subplots(figsize=(8, 3.2))
     runs = [step.runs for step in steps]
-    for position, name in enumerate(("faults and traps", "operations", "members", "changed settings")):
+    for position, name in enumerate(
+        ("faults and traps", "operations", "members", "clients", "changed settings")
+    ):
         axes.step(runs, [step.size[position] for step in steps], where="post", label=name)
     axes.set(xlabel="runs tried", ylabel="number remaining")
     axes.legend()

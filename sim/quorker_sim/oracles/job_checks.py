@@ -252,7 +252,7 @@ class JobOracles:
                 self._on_enqueued(jobs, value)
             case c.EnqueueBatch() if value:
                 self._on_enqueued(command.jobs + command.callbacks, value[1] + value[2])
-            case c.RequeueJob() | c.RescheduleJob() | c.DeleteJob() if value:
+            case c.RequeueJob() | c.RescheduleJob() | c.DeleteJob() | c.RestoreJob() if value:
                 self._ended.discard(command.job_id)
             case c.FetchJobs() if value:
                 for wire in value:

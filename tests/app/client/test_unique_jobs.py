@@ -20,6 +20,7 @@ def test_handle_tells_whether_the_job_existed(app, quorker, refresh):
     assert (first.existed, again.existed) == (False, True)
     assert len({first, again, app.job(first.id)}) == 1
     assert app.job(first.id).existed is None
+    assert refresh.call(1).enqueue().existed is True
     assert refresh.using(unique=None).enqueue(1).existed is False
     quorker.run()
     assert refresh.enqueue(1).existed is False

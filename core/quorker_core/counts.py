@@ -33,7 +33,8 @@ class Histogram:
 
 
 class Labels(dict[str, str]):
-    """The values of one label: `labels[name]` is the name, or `OTHER` once there are too many."""
+    """Limits how many values a metric label has. `labels[name]` returns the name, or `OTHER` for a
+    new name once there are too many."""
 
     def __missing__(self, name: str) -> str:
         if len(self) >= LABELS_MAX:

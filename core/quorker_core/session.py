@@ -1,5 +1,5 @@
-"""The client side of a session: numbers commands, repeats them until they are answered, and renews
-the session.
+"""Implements the client side of a session, which numbers commands, repeats them until they are
+answered, and renews the session.
 
 It has no socket and no clock. Its driver passes in the time, sends its groups of commands to the
 leader and passes in the replies. The simulator and the real node run this class.
@@ -45,13 +45,13 @@ class SessionState(Enum):
     CLOSED = "closed"
     OPENING = "opening"
     OPEN = "open"
-    LOST = "lost"  # expired or refused; `reopen` starts a new one
+    LOST = "lost"  # expired or refused; `open` starts a new one
 
 
 @dataclass(slots=True, eq=False)
 class Pending:
-    """A command that waits for its reply. `op` is its kind. `unsure`: how often it was sent without
-    being answered or refused."""
+    """Tracks a command that waits for its reply. `op` is its wire number, and `unsure` counts how
+    often it was sent without being answered or refused."""
 
     seq: int
     body: bytes  # packed [seq, command]
@@ -83,7 +83,8 @@ class SessionConfig:
 
 @dataclass(slots=True)
 class ClientSession:
-    """One session of one process. `nonce` (62 random bits) makes opening it safe to repeat."""
+    """Manages one session of a client process. `nonce` is 62 random bits, which make the request
+    that opens the session safe to repeat."""
 
     config: SessionConfig
     nonce: int
@@ -108,8 +109,8 @@ class ClientSession:
     # ------------------------------------------------------------------ callers
 
     def open(self, now_ms: int, nonce: int | None = None) -> None:
-        """Start opening a new session. It keeps commands that were never sent; the others must be
-        settled."""
+        """Start to open a new session. Commands that were never sent are kept for the new session.
+        All other commands must already have their outcome."""
         self.now_ms = now_ms
         self.nonce = self.nonce if nonce is None else nonce
         self.state, self.session_id = SessionState.OPENING, 0
@@ -200,7 +201,8 @@ class ClientSession:
         return self._send(known)
 
     def _outranks(self, pending: Pending) -> bool:
-        """Return whether it may be sent while new jobs are refused for the last reason."""
+        """Return whether a command is urgent enough to be sent while the session backs off after a
+        refusal."""
         return may_overtake(pending.op) or (needs_no_space(pending.op) and self._refused == DISK_FULL)
 
     def _send(self, commands: list[Pending]) -> bytes | None:
@@ -229,8 +231,8 @@ class ClientSession:
         return bytes(self._packer.pack([0, 0, [[self.nonce, encode(command)]]]))
 
     def on_route_changed(self) -> None:
-        """The new leader or connection may not have the commands in flight, so they are sent again.
-        Repeated ones apply once."""
+        """Resend all unanswered commands, which a new leader or connection may not have received. A
+        repeated command still takes effect only once."""
         if self._refused == NO_LEADER:  # there may be a leader now
             self._retry_at_ms = 0
         self._opened_sent_ms = -1
@@ -288,8 +290,9 @@ class ClientSession:
             pending.resolve(None, Rejected(reply[1], reply[2]))
 
     def on_lost(self, reason: str) -> None:
-        """The cluster no longer knows this session. Commands without a reply or refusal are
-        unknown. `CloseSession` is settled, because it must not end the next session."""
+        """Record that the cluster no longer knows this session. Commands that were sent but neither
+        answered nor refused fail with `Unknown`. A pending `CloseSession` counts as done, because
+        it must not end the next session."""
         if self.state is SessionState.LOST:
             return
         self.state, self.lost_reason = SessionState.LOST, reason

@@ -9,8 +9,9 @@ from typing import Any, Final, TypeAlias
 from quorker_core.errors import QuorkerError
 
 LEASE_SHARE: Final = 0.8
-"""Share of the ttl after which jobs and locks are given up, counted from sending (guarantee T3)."""
+"""A client gives up its jobs and locks after this share of the session's ttl, counted from when it
+sent its last answered command (guarantee T3)."""
 GROUP_BYTES_MAX: Final = 768 * 1024  # a larger command is a group of its own
 
 Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
-"""Called once with (value, None) or (None, error)."""
+"""This callback gets the outcome of a command once, as (value, None) or (None, error)."""

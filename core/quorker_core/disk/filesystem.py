@@ -44,7 +44,8 @@ TEMPORARY: Final = ".tmp"  # ends the names of unfinished files; the next start 
 
 
 class FileSystem(Protocol):
-    """The files of one directory. Different threads may use different handles at the same time."""
+    """Gives access to the files of one data directory. Different threads may use different handles
+    at the same time."""
 
     def listdir(self, directory: str) -> list[str]:
         """Return the sorted names in a directory. Raises FileNotFoundError."""
@@ -111,7 +112,8 @@ T = TypeVar("T")
 
 
 class GuardedFileSystem:
-    """A FileSystem that raises StorageFailed for an OSError, and then for every later call.
+    """Wraps a `FileSystem`, and raises StorageFailed for its first OSError and for every later
+    call.
 
     A failed call is never retried (guarantee D4). `DiskFull` passes through.
     """

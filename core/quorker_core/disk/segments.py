@@ -22,7 +22,7 @@ _PAGE_BYTES: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A durable, zero-filled file that is not part of the log yet."""
+    """Describes a durable, zero-filled file that is not part of the log yet."""
 
     handle: int
     path: str

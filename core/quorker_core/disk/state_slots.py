@@ -98,7 +98,8 @@ def newest_slot(slots: tuple[Slot | None, Slot | None]) -> Slot:
 
 
 class StateSlots:
-    """The two slot files. `newest` was written last; the next write goes to the other file."""
+    """Reads and writes the two slot files. `newest` is the slot that was written last, and the next
+    write goes to the other file."""
 
     def __init__(self, fs: GuardedFileSystem, dir_uuid: bytes) -> None:
         self._fs = fs

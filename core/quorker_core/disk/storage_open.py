@@ -56,7 +56,7 @@ _DIRECTORIES: Final = (WAL_DIRECTORY, SNAPSHOT_DIRECTORY)
 
 @dataclass(slots=True)
 class Found:
-    """The checked contents of a directory. `notes` are for the operator."""
+    """Holds the checked contents of a directory. `notes` are for the operator."""
 
     identity: Identity
     slots: StateSlots

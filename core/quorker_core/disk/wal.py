@@ -270,7 +270,8 @@ class WalBatch:
 
 @dataclass(slots=True)
 class Scan:
-    """The batches of a segment. `end` is after the last complete batch and its SEAL.
+    """Holds the batches that were read from a segment. `end` is the position after the last
+    complete batch and its SEAL.
 
     `bad_offset` is where the first invalid record begins, or the size of the file. It is after
     `end` if a batch is incomplete.

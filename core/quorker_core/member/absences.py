@@ -1,8 +1,8 @@
-"""Stops grants to sessions whose connection is gone. What they hold stays theirs for its time to
-live, as the process may only be cut off.
+"""Stops granting jobs to sessions whose connection is gone. Such a session keeps its jobs and locks
+until it expires, because its process may still be running.
 
-A member knows its own clients. The leader knows which member passes on the commands of a session;
-a new leader stops grants to each session until it has sent one.
+Each member knows its own clients, and the leader knows which member forwards the commands of each
+session. A new leader grants nothing to a session until that session has sent a command.
 """
 
 from __future__ import annotations

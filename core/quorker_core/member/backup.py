@@ -40,14 +40,15 @@ CLUSTER_CHARS_MAX: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The name of the cluster, and when the backup was made (ms since the epoch)."""
+    """Holds the name of the cluster, and when the backup was made (ms since the epoch)."""
 
     cluster: str
     made_wt: int
 
 
 class BackupEncoder:
-    """Makes the bytes of one file, in this order: `header`, any number of `chunk`, `footer`.
+    """Encodes a backup file. Write `header` first, then the result of each `chunk` call, and
+    finally the result of `footer`.
 
     With `has_log_tail`, `end_of_store` and the chunks of the log tail come before the footer.
     """

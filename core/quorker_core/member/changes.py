@@ -37,8 +37,8 @@ class Action(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """A requested change of one member. `stays_learner` applies to ADD. With `force`, a member is
-    removed even if no majority is left."""
+    """Describes a requested change of one member. `stays_learner` applies to ADD. With `force`, a
+    member is removed even if no majority is left."""
 
     action: Action
     node_id: NodeId
@@ -49,7 +49,8 @@ class MemberChange:
 
 @dataclass(frozen=True, slots=True)
 class MemberEntry:
-    """A row of the table. `votes`: a voter, or a learner that gets a vote once it has caught up."""
+    """Describes one member in the member table. `votes` is true for a voter, and for a learner that
+    gets a vote once it has caught up."""
 
     address: str
     votes: bool
@@ -57,7 +58,7 @@ class MemberEntry:
 
 @dataclass(frozen=True, slots=True)
 class MemberTable:
-    """The members, and the ids of removed ones, which are never reused."""
+    """Lists the members of the cluster, and the ids of removed members, which are never reused."""
 
     places: Mapping[NodeId, MemberEntry] = field(default_factory=dict[NodeId, MemberEntry])
     removed: frozenset[NodeId] = frozenset()
@@ -65,10 +66,11 @@ class MemberTable:
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """What the leader knows. `addresses` includes members that the table lacks.
+    """Holds what the leader needs to know to check a membership change.
 
-    `connected`: the members that the leader reaches, and itself. `lacks`: by follower, how many
-    entries it is not known to hold.
+    `addresses` includes members that the member table lacks. `connected` has the leader and the
+    members that it can reach. `lacks` says, for each follower, how many entries the follower is not
+    known to hold.
     """
 
     configuration: Configuration
@@ -87,14 +89,14 @@ class ClusterView:
 
 @dataclass(frozen=True, slots=True)
 class MemberPlan:
-    """The change to propose, and a group of commands that writes the table."""
+    """Holds a Raft configuration change, and the commands that update the member table with it."""
 
     change: ConfigChange
     group: bytes
 
 
 def table_in(store: JobStore) -> MemberTable:
-    """Return this member's copy of the table, without malformed rows."""
+    """Return the member table that is in the store, without malformed rows."""
     places, removed = dict[NodeId, MemberEntry](), set[NodeId]()
     for name, value in (store.collections.hashes.entries(ADDRESSES_KEY) or {}).items():
         aim, _, address = (value or "").partition(" ")
@@ -122,7 +124,7 @@ def plan(view: ClusterView, asked: MemberChange) -> MemberPlan:
 
 
 def check_successor(view: ClusterView, node: NodeId) -> None:
-    """Raises `Rejected` with the reason if this member cannot take over from the leader."""
+    """Raise `Rejected` with the reason if member `node` cannot take over from the leader."""
     _check_member(view, node)
     if node not in view.voters:
         raise Rejected("no_vote", f"node {node} has no vote, so it cannot lead: promote it first")
@@ -225,8 +227,8 @@ def _has_majority(view: ClusterView, voters: Collection[NodeId]) -> bool:
 
 
 def _planned(view: ClusterView, kind: ChangeKind, node: NodeId, place: MemberEntry | None) -> MemberPlan:
-    """Return the step, with rows for `node` (None: removed) and for members that the table
-    lacks."""
+    """Return the plan for a change of `node`, whose new row is `place`, or None for a removal. The
+    plan also adds rows for the members that the member table lacks."""
     rows: dict[NodeId, MemberEntry | None] = {node: place}
     for member in view.configuration.members():
         if member not in view.table.places and member not in rows:
@@ -235,7 +237,7 @@ def _planned(view: ClusterView, kind: ChangeKind, node: NodeId, place: MemberEnt
 
 
 def rows_group(rows: Mapping[NodeId, MemberEntry | None]) -> bytes:
-    """Return the commands that write these rows; None: removed."""
+    """Return the commands that write rows of the member table. None marks a member as removed."""
     fields = tuple((str(node), _row(place)) for node, place in sorted(rows.items()))
     return encode_group(0, 0, [(0, encode(SetRangeInHash(ADDRESSES_KEY, fields)))])
 

@@ -1,8 +1,8 @@
 """Compares the wall clocks of members with the leader's.
 
-The entry of a client's command has the leader's wall time. If clocks agree, it is between sending
-and answer by the clock here. A member whose clock differs says so in the replicated state, so that
-every member can name it.
+The log entry of a client's command carries the leader's wall time. If the clocks agree, that time
+lies between when this member sent the command and when it got the reply. A member whose clock
+differs records the difference in the replicated state, so that every member can report it.
 """
 
 from __future__ import annotations
@@ -20,19 +20,20 @@ from quorker_core.raft.messages import NodeId
 from quorker_core.wire.records import group_names
 
 CLOCKS_KEY: Final = "quorker:clocks"
-"""A hash: by how many ms the clock of a member is ahead of the leader's, "" if they agree."""
+"""This hash says by how many ms each member's clock is ahead of the leader's, or "" if they
+agree."""
 CHECK_MS: Final = 5_000
 
 
 def clock_differences(tables: Tables) -> dict[NodeId, int]:
-    """Return members whose clocks differ from the leader's by more than a second, in ms; above 0 if
-    ahead."""
+    """Return by how many ms each member's clock is ahead of the leader's, negative if it is behind.
+    Members whose clocks differ by at most a second are left out."""
     stored = tables.collections.hashes.entries(CLOCKS_KEY) or {}
     return {int(node): int(ms) for node, ms in stored.items() if ms and _is_number(ms) and _is_number(node)}
 
 
 def _is_number(text: str) -> bool:
-    """Check a stored value, because any client may write to the hash."""
+    """Return whether a stored text is a short integer. Any client may write to the hash."""
     digits = text.removeprefix("-")
     return digits.isascii() and digits.isdecimal() and len(digits) < 16
 

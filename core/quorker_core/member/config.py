@@ -9,7 +9,7 @@ from quorker_core.raft.config import RaftConfig
 
 @dataclass(frozen=True, slots=True)
 class ReplicaConfig:
-    """The settings of a replica. Sizes are in bytes, times in milliseconds."""
+    """Holds the settings of a replica. Sizes are in bytes, times in milliseconds."""
 
     raft: RaftConfig
     rounds_in_flight_max: int = 2
@@ -29,5 +29,6 @@ class ReplicaConfig:
 
     @property
     def leader_silent_ms(self) -> int:
-        """Return the time after which a voter would have campaigned."""
+        """Return after how many ms of silence a leader counts as unreachable. By then, any voter
+        would have started an election."""
         return 2 * self.raft.election_timeout

@@ -20,7 +20,8 @@ DISPUTES_MAX: Final = 16  # indices whose claims are kept
 
 @dataclass(frozen=True, slots=True)
 class Contradicted:
-    """An alarm: members differ at `index`. `claims`: the (node, digest) pairs known so far."""
+    """Warns that the states of members differ at `index`. `claims` has the (node, digest) pairs
+    that are known so far."""
 
     index: int
     claims: tuple[tuple[NodeId, bytes], ...]
@@ -32,7 +33,8 @@ class Contradicted:
 
 @dataclass(frozen=True, slots=True)
 class Diverged:
-    """This member must stop: a majority has digest `theirs`, or (b"") no majority can agree."""
+    """Tells this member to stop, because a majority has the digest `theirs` at `index` instead of
+    `own`. `theirs` is empty if no majority can agree on any digest."""
 
     index: int
     own: bytes
@@ -45,7 +47,8 @@ class Diverged:
 
 @dataclass(slots=True)
 class ClaimResult:
-    """What this member does about a claim. `report`: the claim that it must make itself."""
+    """Says how this member reacts to a published digest. `report` is its own digest, if it must
+    publish that too."""
 
     alarm: Contradicted | None = None
     verdict: Diverged | None = None
@@ -54,7 +57,8 @@ class ClaimResult:
 
 @dataclass(slots=True)
 class DivergenceDetector:
-    """One member's own digests by index, and the claims of all members."""
+    """Remembers this member's recent digests, and compares them with the digests that members
+    publish in the log."""
 
     node_id: NodeId
     _own: OrderedDict[int, bytes] = field(default_factory=OrderedDict[int, bytes])
@@ -88,7 +92,8 @@ class DivergenceDetector:
         return reaction
 
     def _alarm(self, index: int, own: bytes | None) -> Contradicted | None:
-        """Return an alarm, unless this index or a later one has caused one."""
+        """Return an alarm about differing digests, or None if this or a later index has caused an
+        alarm."""
         if index <= self._alarmed_index:
             return None
         self._alarmed_index = index

@@ -63,8 +63,8 @@ class SaveSnapshot:
 class LoadSnapshot:
     """Rebuild a job store from the durable snapshot `meta`, then call `snapshot_loaded`.
 
-    Nothing is applied meanwhile. A newer one may follow first: it replaces this one, whose bytes
-    may already be gone.
+    No entry is applied meanwhile. A newer `LoadSnapshot` may arrive first and replace this request,
+    whose snapshot may already be deleted.
     """
 
     meta: SnapshotMeta
@@ -72,7 +72,8 @@ class LoadSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class LevelNeeded:
-    """The log will need this level: first store it, announce it, disconnect members without it."""
+    """Tells the driver that the log is about to need `level`. The driver must first store and
+    announce the level, and disconnect the members that do not support it."""
 
     level: int
 

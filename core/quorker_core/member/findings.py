@@ -22,7 +22,7 @@ FINDINGS_QUERY: Final = "findings"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One problem that needs an operator.
+    """Describes one problem that needs an operator.
 
     `code` is the stable name of its kind. `subject` is the member id, queue, task, schedule or
     limit that it concerns, or "" for the whole cluster. `summary` and `remedy` are for people.
@@ -45,7 +45,8 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class FindingKind:
-    """A kind of finding. In `remedy`, `{}` stands for the subject as an argument of a command.
+    """Describes a kind of finding. In `remedy`, `{}` stands for the subject as an argument of a
+    command.
 
     A finding is logged when it has lasted for `log_after_seconds`, so that a restart or a
     deployment causes no warnings.
@@ -145,7 +146,7 @@ SCHEDULE_BROKEN: Final = FindingKind(
 )
 
 KINDS: Final = {kind.code: kind for kind in list(globals().values()) if isinstance(kind, FindingKind)}
-"""All kinds by code, the most urgent first."""
+"""Maps each code to its kind of finding, the most urgent first."""
 
 
 def merge_findings(findings: Iterable[Finding]) -> list[Finding]:

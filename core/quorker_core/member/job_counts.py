@@ -1,7 +1,7 @@
 """Counts what happens to jobs, for metrics.
 
-The member that appended an entry counts it, so each is counted once, whoever leads later. What a
-restarted member reads from its log again is not counted again.
+Only the member that appended an entry as the leader counts its jobs, so no job is counted twice
+when the leader changes. A restarted member does not count the entries that it replays.
 """
 
 from __future__ import annotations

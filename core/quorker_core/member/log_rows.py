@@ -22,7 +22,7 @@ COMMANDS_MAX: Final = 8  # of one entry
 DECODED_BYTES_MAX: Final = 1 << 18  # of one answer, so that the member is not delayed
 CHARS_MAX: Final = 120
 ABOUT: Final = ("job_id", "batch_id", "recurring_id", "queue", "resource", "key", "name", "token")
-"""Fields that say what a command is about: the first one that it has."""
+"""A command's description includes the first of these fields that the command has."""
 
 
 def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[Row]:

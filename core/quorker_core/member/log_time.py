@@ -19,7 +19,8 @@ _codec: Any = msgpack
 
 @dataclass(slots=True)
 class LogClock:
-    """The largest log time at takeover, plus this leader's monotonic milliseconds since."""
+    """Computes the leader's log time: the largest log time at its election, plus the milliseconds
+    that have since passed on its monotonic clock."""
 
     base_lt: int = 0
     since_ms: int = 0
@@ -32,7 +33,7 @@ class LogClock:
         return self.base_lt + max(0, now_ms - self.since_ms)
 
     def stamp(self, now_ms: int, wall_ms: int, rules: Rules) -> tuple[int, int]:
-        """Return (lt, wt) for a batch."""
+        """Return the (log time, wall time) for a new log entry."""
         self.wt = rules.wall_time(self.wt, wall_ms)
         return self.lt(now_ms), self.wt
 
@@ -51,7 +52,7 @@ def level_in(entry: Entry) -> int:
 
 
 def stamp_of(entry: Entry) -> tuple[int, int] | None:
-    """Return (lt, wt) of the batch in this entry, if any."""
+    """Return the (log time, wall time) of an entry, or None if it has no batch of commands."""
     data = batch_in(entry)
     if not data:
         return None

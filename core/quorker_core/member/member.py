@@ -36,8 +36,8 @@ _SESSION: Final = itemgetter(0)
 
 @record
 class Replies:
-    """Replies to one client, as (session, sequence number, reply). The reply that opens a session
-    is (0, nonce, reply)."""
+    """Carries replies to one client, as (session, sequence number, reply). The reply that opens a
+    session is (0, nonce, reply)."""
 
     replies: list[tuple[int, int, Reply]]
 
@@ -49,7 +49,8 @@ class Notices:
 
 @record
 class RouteChanged:
-    """Unanswered commands may be lost: send them again."""
+    """Tells a client to resend its unanswered commands, because the leader or the connection to the
+    leader has changed."""
 
 
 ROUTE_CHANGED: Final = RouteChanged()
@@ -58,7 +59,8 @@ ClientMessage: TypeAlias = Replies | Notices | ProposeRefused | RouteChanged
 
 @record
 class SendToClient(Generic[ClientT]):
-    """Send this to a client, in the order of these effects."""
+    """Tells the driver to send a message to a client. Messages must be sent in the order of
+    effects."""
 
     client: ClientT
     message: ClientMessage
@@ -81,7 +83,7 @@ class WaitOver:
 
 MemberEffect: TypeAlias = ReplicaEffect | SendToClient[ClientT] | RefuseForwarded | WaitOver
 HANDLED: Final = (Applied, Refused, ReadReady, ReadFailed)
-"""Effects that the member has handled itself. Drivers get them only to observe."""
+"""The member handles these effects itself. Drivers receive them only for observation."""
 
 
 class Member(Generic[ClientT]):
@@ -127,7 +129,8 @@ class Member(Generic[ClientT]):
         self.replica.submit(group, self.replica.node_id)
 
     def attach(self, client: ClientT, session_id: int) -> None:
-        """A client resumes its session: repeat what may not have reached it."""
+        """Attach a client to its existing session, and resend the replies and grants it may have
+        missed."""
         self._by_session[session_id] = client
         self._repeat_missed(session_id)
 
@@ -174,7 +177,8 @@ class Member(Generic[ClientT]):
         return trouble == DropReason.DISK_FULL.name and replica.has_space
 
     def on_slow_write(self, took_ms: int, now_ms: int) -> None:
-        """Report a write of `SLOW_WRITE_MS` or more. A leader with many looks for a successor."""
+        """Report a write that took `SLOW_WRITE_MS` or more. A leader with too many slow writes
+        offers the leadership to another voter."""
         self.disk_speed.add(took_ms, now_ms)
         if self.disk_speed.is_slow(now_ms) and self._wants_successor():
             self._offer_leadership(DISK_SLOW)
@@ -184,7 +188,8 @@ class Member(Generic[ClientT]):
         self.upgrade.on_connected(peer, supports)
 
     def peer_unreachable(self, peer: NodeId) -> None:
-        """The connection to this member ended. If it leads, forwarded groups may be lost."""
+        """Report that the connection to `peer` has ended. If `peer` is the leader, clients are told
+        to resend their commands, which may be lost."""
         self.replica.peer_unreachable(peer)
         self.upgrade.on_disconnected(peer)
         self.absences.on_member_gone(peer)
@@ -192,7 +197,8 @@ class Member(Generic[ClientT]):
             self._notify_route_changed()
 
     def hand_over(self, connected: Collection[NodeId]) -> bool:
-        """Transfer leadership to the most up-to-date connected voter; False if there is none."""
+        """Start to transfer the leadership to the most up-to-date connected voter. Return False if
+        no other voter is connected."""
         raft = self.replica.raft
         voters = [node for node in connected if node in raft.conf_state.voters and node != raft.node_id]
         if voters:
@@ -230,7 +236,8 @@ class Member(Generic[ClientT]):
         return ClusterView(raft.configuration, table, addresses, (raft.node_id, *reached), self.lacks)
 
     def promote_if_due(self, view: ClusterView) -> bool:
-        """Promote a learner that was to get a vote and has caught up."""
+        """Propose to promote a learner that awaits a vote and has caught up. Return whether a
+        promotion was appended to the log."""
         due = None if self.replica.is_changing_members else due_promotion(view)
         return due is not None and self.replica.change_members(due.change, due.group) > 0
 
@@ -240,7 +247,8 @@ class Member(Generic[ClientT]):
         return joint_vote_result(self.replica.raft.configuration.voters, votes) is VoteResult.WON
 
     def on_state_replaced(self) -> None:
-        """A snapshot replaced the state: repeat what clients may have missed."""
+        """Recheck all waits and resend what clients may have missed, after a snapshot replaced the
+        store."""
         self.waits.on_state_replaced()
         for session_id in list(self._by_session):
             self._repeat_missed(session_id)

@@ -20,10 +20,11 @@ NEVER: Final = 1 << 62
 
 @dataclass(slots=True)
 class Freshness:
-    """Bounds the age of answers by the time since the newest confirmed read was requested.
+    """Computes an upper bound on how stale this member's answers are.
 
-    Its index covers everything acknowledged before. Contact with a leader proves less: it may be
-    deposed, or its messages late. `refresh_ms`: request another read after this time.
+    The bound is the time since the newest confirmed read was requested, because that read's index
+    covers everything that was acknowledged before the request. Recent contact with a leader proves
+    less: the leader may be deposed, or its messages late. Another read is due after `refresh_ms`.
     """
 
     refresh_ms: int
@@ -74,8 +75,9 @@ def _do_nothing() -> None: ...
 class Wait:
     """Waits until `index` is applied, then until job `job_id`, if given, is finished or unknown.
 
-    `is_linearizable`: also until everything acknowledged before the call is applied here. The
-    driver calls `done` at the end. `refused`: why the last read was not confirmed.
+    With `is_linearizable`, it also waits until this member has applied everything that was
+    acknowledged before the call. The driver calls `done` at the end. `refused` says why Raft did
+    not confirm the last read.
     """
 
     index: int = 0
@@ -86,7 +88,7 @@ class Wait:
 
 
 class Waits:
-    """All callers that wait at one member, grouped by what they wait for."""
+    """Tracks all callers that wait at one member, grouped by what they wait for."""
 
     def __init__(self, replica: Replica) -> None:
         self.request_at_ms = NEVER  # when to call `ask`
@@ -100,7 +102,7 @@ class Waits:
         self._by_job: dict[str, dict[Wait, None]] = {}
 
     def begin(self, wait: Wait) -> bool:
-        """Start a wait. True if there is nothing to wait for."""
+        """Start a wait, and return True if there is nothing to wait for."""
         if is_placeholder(self._replica.store):  # it would answer that there are no jobs
             wait.index = max(wait.index, PLACEHOLDER_INDEX + 1)
         if wait.is_linearizable:
@@ -172,7 +174,8 @@ class Waits:
                 self.over += self._by_job.pop(job_id, ())
 
     def on_state_replaced(self) -> None:
-        """A snapshot replaced the state: check all jobs again, as some may have finished."""
+        """Recheck all awaited jobs after a snapshot replaced the store, because some may have
+        finished."""
         for waiting in self._by_job.values():
             self.behind |= waiting
         self._by_job.clear()

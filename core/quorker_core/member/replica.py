@@ -76,7 +76,8 @@ class PendingGroup:
 
 @dataclass(slots=True)
 class Replica:
-    """One member. Inputs return None and only add effects, which `drain` returns."""
+    """Connects one member's Raft with its job store. Its methods do no I/O: they queue effects,
+    which `drain` returns."""
 
     config: ReplicaConfig
     raft: Raft
@@ -99,7 +100,7 @@ class Replica:
     _groups: deque[PendingGroup] = field(default_factory=deque[PendingGroup])
     _groups_bytes: int = 0
     _rounds: dict[int, list[PendingGroup]] = field(default_factory=dict[int, list[PendingGroup]])
-    """The groups of each proposal, by its context."""
+    """Maps the context number of each proposal in flight to its groups of commands."""
     _round_index: dict[int, int] = field(default_factory=dict[int, int])  # proposal context -> log index
     _next_context: int = 1
     _postponed: deque[Entry] = field(default_factory=deque[Entry])  # committed, not applied yet
@@ -151,10 +152,11 @@ class Replica:
         received[session_id] = origin
 
     def _has_leader_contact(self) -> bool:
-        """Return whether to forward to the leader: a silent one may get our groups, but its replies
-        fail.
+        """Return whether the leader was heard from recently enough to forward commands to it.
 
-        Then the sessions of our clients would live on, and their grants would be stuck.
+        A silent leader may still receive our commands although its replies do not arrive.
+        Forwarding would then keep our clients' sessions alive while their granted jobs never reach
+        them.
         """
         silent_ms = self.raft.now - self.raft.last_leader_contact
         return self.raft.leader not in (NOBODY, self.node_id) and silent_ms < self.config.leader_silent_ms
@@ -170,7 +172,7 @@ class Replica:
         self.raft.announce_commit(peer)
 
     def transfer(self, to: NodeId) -> None:
-        """Transfer leadership to this member once it is up to date."""
+        """Transfer the leadership to member `to` once its log is up to date."""
         self.raft.transfer(to)
 
     @property
@@ -195,7 +197,8 @@ class Replica:
         return self.raft.last_index if self.raft.last_index > before else 0
 
     def raise_level(self, level: int) -> bool:
-        """As the leader, raise the level for later entries. False if nothing was appended."""
+        """Append an entry that raises the level for all later entries. Return False if nothing was
+        appended, for example because this member is not the leader."""
         leader, before = self.raft.acting_as, self.raft.last_index
         if isinstance(leader, Leader) and leader.transfer_to == NOBODY:
             self._need_level(level)
@@ -216,7 +219,7 @@ class Replica:
         self.raft.peer_unreachable(peer)
 
     def snapshot_status(self, peer: NodeId, *, ok: bool) -> None:
-        """Report how the transfer of a snapshot to this member ended."""
+        """Report whether the transfer of a snapshot to `peer` succeeded."""
         self.raft.snapshot_status(peer, ok=ok)
 
     def disk_latency(self, oldest_ms: int) -> None:
@@ -246,7 +249,8 @@ class Replica:
         self.raft.persisted(seq)
 
     def snapshot_saved(self, meta: SnapshotMeta) -> int:
-        """The snapshot is durable: trim the log, except for a tail that slow members need.
+        """Report that a snapshot is durable. The log is trimmed, except for a tail that slow
+        members need.
 
         Returns the first index that the disk must keep.
         """
@@ -260,7 +264,8 @@ class Replica:
         self.snapshots.on_failed()
 
     def space_snapshots(self, log_bytes: int) -> None:
-        """Let at least so much log pass between two snapshots, as these are large."""
+        """Require at least `log_bytes` of log between two snapshots, because snapshots can be
+        large."""
         self.snapshots.log_bytes_min = log_bytes
 
     def snapshot_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:
@@ -352,7 +357,8 @@ class Replica:
             self._effects.append(Refused(group.bytes, group.origin, reason, retry_ms))
 
     def _propose(self) -> bool:
-        """Group commit: everything that arrived during the last rounds goes into the next one."""
+        """Propose the waiting groups of commands as one entry (group commit), up to the size limit.
+        Return False if this member does not lead, or too many proposals are in flight."""
         if not self.is_leader or len(self._rounds) >= self.config.rounds_in_flight_max:
             return False
         batch: list[PendingGroup] = []
@@ -376,8 +382,11 @@ class Replica:
         return context
 
     def _maintain(self) -> bool:
-        """As the leader, propose what is due: one group at a time, once this term is applied. Call
-        it from `_maintenance_at_ms` on."""
+        """Propose the maintenance commands that are due, and return whether any were proposed.
+
+        Only a leader that has applied an entry of its own term does so, with one proposal in flight
+        at a time. Do not call this method before `_maintenance_at_ms`.
+        """
         if not self._can_maintain():
             return False
         lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.rules)
@@ -471,8 +480,8 @@ class Replica:
             self.clock.take_over(*self._latest_stamp(), self.now_ms)
 
     def _latest_stamp(self) -> tuple[int, int]:
-        """Return (lt, wt) of the newest batch in the log, committed or not, else of the job
-        store."""
+        """Return the highest (log time, wall time) of the job store and the newest batch in the
+        log, whether or not that batch is committed."""
         log = self.raft.log
         for index in range(self.raft.last_index, max(self.store_index, self.raft.first_index - 1), -1):
             (entry,) = log.entries(index, index + 1)
@@ -489,7 +498,8 @@ class Replica:
         return max(self.store.applied_index, self.raft.applied_index)
 
     def _apply_postponed(self) -> bool:
-        """Apply the committed entries. Return False if there were none."""
+        """Apply the committed entries. Return False if there are none, or a snapshot is being
+        loaded."""
         if not self.waits_to_apply:
             return False
         entries, self._postponed = self._postponed, deque()
@@ -527,7 +537,8 @@ class Replica:
     # ------------------------------------------------------------------ comparing digests
 
     def _claim(self) -> list[PendingGroup]:
-        """Return the leader's own digest, added to some batches. It never causes a batch."""
+        """Return a group that publishes the leader's digest, or an empty list if that is not due.
+        The group is only added to a batch that is proposed anyway."""
         index = self.store.applied_index
         is_early = index - self._claimed_index < self.config.claim_every_entries
         if is_early or self.raft.configuration.voters.is_single:
@@ -557,7 +568,8 @@ class Replica:
     def request_snapshot(self) -> None:
         """Start a snapshot of the applied state, unless one is under way or nothing is new.
 
-        Also not if the log begins later: then a newer snapshot from the leader is being installed.
+        No snapshot is started if the log begins after the applied index, because a newer snapshot
+        from the leader is then being installed.
         """
         index = self.raft.applied_index
         if self.saving is not None or self.loading is not None or index <= self.snapshots.index:

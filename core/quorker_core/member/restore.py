@@ -51,7 +51,8 @@ _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 
 class Position(NamedTuple):
-    """A position in the log. Ids and tokens that are created at a later position are larger."""
+    """Identifies a position in the log. Ids and tokens that are created at a later position are
+    larger."""
 
     epoch: int
     log_index: int
@@ -157,7 +158,8 @@ def first_configuration(store: JobStore, node_id: NodeId, members: Collection[No
 
 
 def mark_of(store: JobStore) -> RestoreMark:
-    """Read the mark. Any client can write to its key, so a value that is no number counts as 0."""
+    """Return the store's `RestoreMark`. Any client can write to its key, so a value that is not a
+    number counts as 0."""
     texts = (store.collections.hashes.field(RESTORE_KEY, name) or "" for name in RestoreMark._fields)
     return RestoreMark(*(int(text) if _NUMBER.fullmatch(text) else 0 for text in texts))
 
@@ -167,5 +169,6 @@ def _set_mark(store: JobStore, mark: RestoreMark) -> None:
 
 
 def _backup_id(backup: JobStore) -> int:
-    """Return a number that is never 0. The chain is a hash of all that the store has applied."""
+    """Return a non-zero id for a backup, derived from the hash of all entries that it has
+    applied."""
     return crc32(backup.chain) + 1

@@ -14,7 +14,7 @@ OPENING_MS: Final = 1_000  # wait for sessions that are being opened, or they wo
 
 
 class SessionOwner(Protocol):
-    """Has a session in the member's process."""
+    """Describes an object that owns a client session in the member's process."""
 
     session: ClientSession
 

@@ -21,7 +21,7 @@ MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is down
 
 
 class ReplicaState(Protocol):
-    """The parts of a replica that are needed to plan snapshots."""
+    """Describes the parts of a replica that are needed to plan snapshots."""
 
     config: ReplicaConfig
     raft: Raft
@@ -111,8 +111,11 @@ class SnapshotPlan:
         self._retry_at_ms = self._raft.now + self._replica.config.full_disk_retry_ms
 
     def on_saved(self, index: int) -> int:
-        """Return the first entry to keep: a tail stays, and what active followers lack. Otherwise
-        one under load would need the next snapshot right after this one."""
+        """Record a saved snapshot, and return the index of the first log entry to keep.
+
+        Recent entries are kept, as are the entries that active followers lack. Otherwise, under
+        load, a follower would need the next snapshot right after receiving this one.
+        """
         raft = self._raft
         self._saved.append(index)
         keep_entries = self._replica.config.keep_entries if self._replica.has_space else 0

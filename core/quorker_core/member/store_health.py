@@ -43,7 +43,7 @@ _REMEDIES: Final = {
 
 
 class Usage(NamedTuple):
-    """How much of a limit is `used` by records that the store cannot simply evict."""
+    """Says how much of a limit is `used` by records that the store cannot simply evict."""
 
     name: str
     used: int
@@ -102,7 +102,8 @@ def _remedy(store: JobStore, limit: str) -> str:
 
 
 def _job_usage(store: JobStore) -> Iterator[Usage]:
-    """Yield nothing for a store that is far from its limits, which saves the samples."""
+    """Yield the usage of the limits on jobs and bytes. To avoid sampling jobs, yield nothing if the
+    store is far from both limits."""
     jobs, size = len(store.jobs), store.state_bytes
     jobs_max, size_max = store.limits.max_jobs, store.limits.max_state_bytes
     if jobs <= NEARLY_FULL * jobs_max and size <= NEARLY_FULL * size_max:

@@ -15,8 +15,9 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 
 LEVEL_KEY: Final = "quorker:level"
-"""A hash for operators: `hold` has a reason, or "" to release it; `finish` has the level that
-needs no waiting time. Every version can apply such commands."""
+"""Operators control upgrades through this hash, which every version can write. The field `hold` has
+a reason to keep the current level, or "" to release the hold. The field `finish` has a level that
+may be reached without the waiting time."""
 HOLD: Final = "hold"
 FINISH: Final = "finish"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back
@@ -61,7 +62,8 @@ class Upgrade:
         self.others.pop(peer, None)
 
     def on_applied(self) -> None:
-        """Check at once, so that a new cluster is raised before its first job."""
+        """Schedule an immediate check while the store has no jobs, so that a new cluster's level is
+        raised before its first job."""
         if self.check_at_ms != NEVER and not self._replica.store.jobs:
             self.check_at_ms = 0
 
@@ -85,7 +87,7 @@ class Upgrade:
 
     @property
     def _known(self) -> dict[NodeId, int]:
-        """Return what each member supports; 0 if it is not connected."""
+        """Return the highest level that each member supports, or 0 for a disconnected member."""
         others = {node: self.others.get(node, 0) for node in self._replica.raft.configuration.members()}
         return {**others, self._replica.node_id: self.supports}
 

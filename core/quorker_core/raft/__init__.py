@@ -1,4 +1,5 @@
-"""Raft as a pure state machine. It does no I/O, reads no clock, and treats entries as opaque bytes.
+"""Implements Raft as a pure state machine. It does no I/O, reads no clock, and treats entries as
+opaque bytes.
 
 A driver owns one `core.Raft` for each member. It passes in the time, the messages of peers,
 proposals and finished disk writes. Each input changes the member's state and appends to an ordered

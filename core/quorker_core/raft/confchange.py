@@ -25,7 +25,8 @@ _codec: Any = msgpack
 
 
 class ChangeKind(IntEnum):
-    """What a step does to one node. The numbers are stored."""
+    """Says what one step of a configuration change does to a node. The numbers are stored in the
+    log."""
 
     ADD_VOTER = 0  # add as a voter, or promote a learner
     REMOVE = 1
@@ -34,7 +35,8 @@ class ChangeKind(IntEnum):
 
 
 class Transition(IntEnum):
-    """Whether a change uses a joint configuration, and how that is left. The numbers are stored."""
+    """Says whether a change uses a joint configuration, and how the joint configuration ends. The
+    numbers are stored in the log."""
 
     AUTO = 0  # joint only if there is more than one step; left by itself
     IMPLICIT = 1  # joint; left by itself
@@ -53,7 +55,8 @@ class ChangeStep:
 
 @dataclass(frozen=True, slots=True)
 class ConfigChange:
-    """A proposed change of the members. A change without steps leaves the joint configuration.
+    """Describes a proposed change of the members. A change without steps leaves the joint
+    configuration.
 
     An `entry_kind` of CONFIG carries exactly one step, and no joint configuration. Raises
     ValueError otherwise.
@@ -87,8 +90,8 @@ class ConfigChange:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voters and learners of a cluster. A voter that is demoted in a joint configuration waits
-    in `learners_next`."""
+    """Lists the voters and learners of a cluster. A voter that is demoted in a joint configuration
+    waits in `learners_next`."""
 
     voters: JointVoters = NO_VOTERS
     learners: tuple[NodeId, ...] = ()
@@ -106,7 +109,7 @@ class Configuration:
 
 
 class Refusal(Enum):
-    """Why a change cannot be made to a configuration."""
+    """Says why a change cannot be made to a configuration."""
 
     ALREADY_JOINT = "the configuration is already joint"
     NOT_JOINT = "the configuration is not joint"
@@ -239,7 +242,7 @@ def _with_steps(members: Members, steps: Sequence[ChangeStep], template: Progres
 
 
 class _Edit:
-    """A working copy of a configuration. Steps always change its incoming half."""
+    """Holds a working copy of a configuration. Steps always change its incoming half."""
 
     def __init__(self, members: Members, template: ProgressTemplate) -> None:
         config, progress = members

@@ -17,18 +17,27 @@ NO_SNAPSHOT: Final = SnapshotMeta()
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Settings of one member. Durations are in the units of `now`, sizes in bytes of entry data.
+    """Holds the Raft settings of one member. Durations are in the units of `now`, and sizes are in
+    bytes of entry data.
 
-    `incarnation`: different after each start (the driver counts them durably), so that responses to
-    an earlier one do not count. `lease_reads`: answer reads without asking a quorum, trusting that
-    all clocks run at the same speed; a partitioned leader may then answer with old data for an
-    election timeout. `join_appends`: appends that become due between two drains leave as one
-    message per peer. `persist_commit`: write the commit index whenever it moves, not only along
-    with other changes. `apply_unstable`, `early_vote_requests`: apply committed entries before they
-    are durable here; ask for votes before our own is durable. Both are unsafe with our drivers, and
-    exist only to run the transcripts of etcd, which does so. `lazy_commit`: a new commit index
-    travels with the next entries or heartbeat, or when the driver calls `announce_commit`; and
-    a drain with a write leaves what is to be applied to the next one.
+    `incarnation` must differ after each start, so that responses to an earlier process do not
+    count. The driver counts the starts durably.
+
+    With `lease_reads`, the leader answers reads without asking a quorum, trusting that all clocks
+    run at the same speed. A partitioned leader may then answer with old data for an election
+    timeout.
+
+    With `join_appends`, the appends that become due between two drains are sent as one message per
+    peer. With `persist_commit`, the commit index is written whenever it moves, not only along with
+    other changes.
+
+    With `lazy_commit`, a new commit index is sent only with the next entries or heartbeat, or when
+    the driver calls `announce_commit`. A drain that contains a write also leaves the applying of
+    entries to the next drain.
+
+    `apply_unstable` applies committed entries before they are durable on this member, and
+    `early_vote_requests` requests votes before our own vote is durable. Both are unsafe with our
+    drivers. They exist only to run the transcripts of etcd, which behaves this way.
     """
 
     node_id: NodeId
@@ -55,7 +64,7 @@ class RaftConfig:
     lazy_commit: bool = False
 
     def validate(self) -> None:
-        """Raise ConfigurationError, naming the setting, if this cannot work."""
+        """Raise ConfigurationError, with the name of the setting, if a setting is invalid."""
         _require(self.node_id >= 1, f"node_id {self.node_id}: node ids start at 1")
         for name in ("election_timeout", "heartbeat_interval", "disk_stall_timeout"):
             low = 0 if name == "disk_stall_timeout" else 1
@@ -92,9 +101,9 @@ class RaftConfig:
 
 @dataclass(frozen=True, slots=True)
 class DurableState:
-    """What recovery read from the disk. `entries` follow `snapshot.index` without a gap.
+    """Holds what recovery read from the disk. `entries` follow `snapshot.index` without a gap.
 
-    `applied_index`: up to where the state machine is restored; 0 means `snapshot.index`.
+    The state machine has been restored up to `applied_index`, where 0 means `snapshot.index`.
     """
 
     hard_state: HardState = NO_PROMISES

@@ -36,8 +36,8 @@ FROM_LEADER: Final = frozenset(election.FROM_LEADER)
 
 
 class Raft(RaftState):
-    """One Raft member. Its methods are the inputs, and the attributes of `RaftState` show its
-    state."""
+    """Implements one Raft member. Its methods are the inputs, and the attributes of `RaftState`
+    show its state."""
 
     __slots__ = ()
 
@@ -78,7 +78,8 @@ class Raft(RaftState):
         return False
 
     def observe_time(self, now: int) -> None:
-        """Set the time, without firing timers: messages that arrived come first."""
+        """Set the time without firing timers, so that messages that have arrived can be handled
+        first."""
         self.now = max(self.now, now)
 
     def tick(self, now: int) -> None:
@@ -94,14 +95,17 @@ class Raft(RaftState):
     # What the node wants
 
     def propose(self, items: Sequence[bytes], context: int, kind: EntryKind = NORMAL) -> None:
-        """Append one entry per item, or forward them: Accepted with the last index, or Dropped."""
+        """Append one entry per item, or forward the items to the leader. An append yields
+        `Accepted` with the last index, a refusal yields `Dropped`, and a forwarded proposal gets no
+        answer."""
         if self.is_silent:
             self.effects.append(Dropped(context, DropReason.DISK_FAILED, NOBODY))
         else:
             proposals.propose(self, items, context, kind)
 
     def propose_config(self, change: ConfigChange, context: int) -> None:
-        """Append a configuration change. Answered like `propose`."""
+        """Propose a configuration change. As with `propose`, `Accepted` or `Dropped` reports the
+        outcome."""
         if self.is_silent:
             self.effects.append(Dropped(context, DropReason.DISK_FAILED, NOBODY))
         else:
@@ -198,7 +202,7 @@ class Raft(RaftState):
 
     def trim(self, keep_from: int) -> None:
         """Drop applied entries before `keep_from` from memory, although no snapshot covers them.
-        `wants_snapshot` says when a follower needs one that does."""
+        `wants_snapshot` becomes true if a follower later needs such a snapshot."""
         if not self.is_silent and self.first_index < keep_from <= self.applied_index + 1:
             self.log.compact(keep_from)
             self.trimmed_index = keep_from - 1

@@ -28,7 +28,7 @@ class Role(Enum):
 
 
 class DropReason(Enum):
-    """Why a proposal or read was refused. It was definitely not appended."""
+    """Says why a proposal or read was refused. A refused proposal was definitely not appended."""
 
     NO_LEADER = "no leader"
     NOT_LEADER = "not leader"
@@ -49,12 +49,12 @@ class Send:
 
 @record
 class Persist:
-    """Make durable, in this order: truncation, snapshot, entries, hard state. Then send `then`.
+    """Tells the driver to make a truncation, a snapshot, entries and the hard state durable, in
+    this order, and afterwards to send the messages in `then`.
 
-    `truncate_from`: delete every stored entry from this index on. `snapshot`: this snapshot, whose
-    bytes the driver already holds, becomes the base of the log; delete everything before it, and
-    every entry that conflicts with it. `must_sync` is False only when nothing but `commit_index`
-    changed.
+    Every stored entry from index `truncate_from` on is deleted. `snapshot`, whose bytes the driver
+    already holds, becomes the base of the log: all entries that precede it or conflict with it are
+    deleted. `must_sync` is False only when nothing but `commit_index` changed.
     """
 
     seq: int
@@ -143,7 +143,8 @@ class ConfigChanged:
 
 @record
 class DiskWentBack:
-    """The log of `node`, maybe our own, went back from `remembered` to `found`. For operators."""
+    """Warns the operator that the log of `node`, which may be this member, has lost entries. The
+    log had reached index `remembered`, but now ends at `found`."""
 
     node: NodeId
     remembered: int

@@ -33,7 +33,7 @@ FROM_LEADER: Final = (AppendEntries, Heartbeat, InstallSnapshot)
 
 
 class Campaign(Enum):
-    """Why a member stands for election."""
+    """Says why a member stands for election."""
 
     PRE_ELECTION = "can an election be won"
     ELECTION = "the leader is gone"
@@ -96,7 +96,7 @@ def next_deadline(raft: RaftState) -> int | None:
 
 
 def start(raft: RaftState) -> None:
-    """Stand for election, first asking whether it could be won."""
+    """Stand for election, beginning with a pre-vote if that is enabled."""
     campaign(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
 
 
@@ -135,7 +135,7 @@ def _request_votes(raft: RaftState, kind: Campaign) -> None:
 
 
 def on_own_vote_durable(raft: RaftState) -> None:
-    """Our vote for ourselves counts once it is durable."""
+    """Count a candidate's vote for itself, if that vote has become durable."""
     candidate, durable = raft.acting_as, raft.lane.durable.hard_state
     if not isinstance(candidate, Candidate) or raft.node_id in candidate.votes:
         return
@@ -156,7 +156,8 @@ def _count_vote(raft: RaftState, acting: PreCandidate | Candidate, voter: NodeId
 
 
 def _take_the_lead(raft: RaftState) -> None:
-    """Begin with an empty entry: committing one of our term commits those before it (§5.4.2)."""
+    """Become the leader and append an empty entry, because committing an entry of our own term also
+    commits all earlier entries (§5.4.2)."""
     leader = raft.become_leader()
     replication.append(raft, leader, (Entry(raft.term, raft.log.last_index + 1),))
 
@@ -310,7 +311,8 @@ def transfer(raft: RaftState, target: NodeId) -> None:
 
 
 def on_timeout_now(raft: RaftState) -> None:
-    """The leader asks us to take over. We skip the pre-vote, as the leader is alive and agrees."""
+    """Campaign at the leader's request. The pre-vote is skipped, as the leader is alive and
+    agrees."""
     if isinstance(raft.acting_as, Follower):
         campaign(raft, Campaign.TRANSFER)
 

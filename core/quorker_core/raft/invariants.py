@@ -22,7 +22,7 @@ Violations: TypeAlias = list[str]
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """One member at one moment, for `check_step`."""
+    """Holds a copy of one member's state, which `check_step` compares with a later copy."""
 
     node_id: NodeId
     role: Role

@@ -28,7 +28,8 @@ def entries_bytes(entries: Sequence[Entry]) -> int:
 
 
 class RaftLog:
-    """Entries `first_index..last_index`, after a base at `first_index - 1` whose term is known."""
+    """Holds the entries from `first_index` to `last_index` in memory, and the term of the entry
+    just before them, which is called the base."""
 
     __slots__ = ("_base_term", "_entries", "first_index", "last_index")
 
@@ -55,8 +56,8 @@ class RaftLog:
         return self._entries[offset] if offset >= 0 and index <= self.last_index else None
 
     def entries(self, low: int, high: int, max_bytes: int | None = None) -> tuple[Entry, ...]:
-        """Return the entries of `[low, high)` in memory; with `max_bytes`, as many as fit, at least
-        1."""
+        """Return the entries in `[low, high)` that are in memory. With `max_bytes`, return only as
+        many as fit, but at least one."""
         first = self.first_index
         start = low - first if low > first else 0
         stop = high - first
@@ -98,11 +99,11 @@ class RaftLog:
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return where this log may agree with one that has `term` at `index`; skips whole terms
-        (§5.3).
+        """Return the last (index, term) at which this log may agree with a log that has `term` at
+        `index`. This lets a leader skip whole terms (§5.3).
 
-        The highest index <= `index` whose term is <= `term`, with that term; (index, 0) where ours
-        is unknown.
+        The result is the highest index up to `index` whose term is at most `term`. If the search
+        reaches an entry that is not in memory, the result is that entry's index with term 0.
         """
         while index > 0:
             ours = self.term_at(index)

@@ -19,7 +19,8 @@ from quorker_core.raft.state import RaftState
 
 
 def admit(raft: RaftState, leader: Leader, entry: Entry) -> Entry:
-    """Return the entry to append: for a configuration change that has to wait, an empty one."""
+    """Return the entry, or an empty entry in place of a configuration change that is invalid or
+    must wait."""
     if entry.kind is NORMAL:
         return entry
     change = decode(entry)
@@ -60,7 +61,8 @@ def would_take_effect(raft: RaftState, change: ConfigChange) -> bool:
 
 
 def on_applied(raft: RaftState, index: int) -> None:
-    """The state machine has applied everything up to `index`: configuration changes take effect."""
+    """Record that all entries up to `index` are applied, and let their configuration changes take
+    effect."""
     apply_changes(raft, index)
     before, raft.applied_index = raft.applied_index, index
     raft.applying_index = max(raft.applying_index, index)
@@ -95,7 +97,9 @@ def _apply(raft: RaftState, entry: Entry) -> None:
 
 
 def switch(raft: RaftState, members: confchange.Members, index: int) -> None:
-    """Use `members` as of the entry at `index`: step down if removed, else commit and send."""
+    """Switch to the configuration `members` as of entry `index`. A leader that is no longer a voter
+    steps down if so configured. Any other leader commits and sends what the new configuration
+    allows."""
     raft.use_members(members, index)
     leader = raft.acting_as
     if not isinstance(leader, Leader):

@@ -15,7 +15,7 @@ NOBODY: Final[NodeId] = 0
 
 
 class EntryKind(IntEnum):
-    """What the bytes of an entry mean to Raft."""
+    """Says what the bytes of an entry mean to Raft."""
 
     NORMAL = 0
     CONFIG = 1  # one change, applied without joint consensus (etcd's ConfChange v1)
@@ -30,7 +30,7 @@ NORMAL: Final = EntryKind.NORMAL  # used for every entry, and slow to look up on
 
 @record
 class Entry:
-    """One log record. `data` is opaque to Raft, except for changes of the members."""
+    """Holds one log record. `data` is opaque to Raft, except for changes of the members."""
 
     term: int
     index: int
@@ -39,7 +39,8 @@ class Entry:
 
 
 class DataLoss(IntEnum):
-    """What a disk may have lost of what its member promised. Unless NOTHING, the member rejoins."""
+    """Says which acknowledged data a member's disk may have lost. With any value but NOTHING, the
+    member must rejoin before it votes again."""
 
     NOTHING = 0
     ENTRIES = 1  # acknowledged entries; term and vote are intact
@@ -52,7 +53,8 @@ NOTHING: Final = DataLoss.NOTHING  # as with `NORMAL`
 
 @record
 class HardState:
-    """What must be durable before a vote or an acknowledgement that depends on it is sent."""
+    """Holds the term, vote and related state, which must be durable before a vote or an
+    acknowledgement that depends on them is sent."""
 
     term: int = 0
     voted_for: NodeId = NOBODY
@@ -62,7 +64,8 @@ class HardState:
 
 @record
 class ConfState:
-    """A cluster configuration. Joint while `voters_outgoing` is not empty. Tuples are sorted."""
+    """Lists the members of a cluster in sorted tuples. The configuration is joint while
+    `voters_outgoing` is not empty."""
 
     voters: tuple[NodeId, ...] = ()
     learners: tuple[NodeId, ...] = ()
@@ -82,7 +85,7 @@ class SnapshotMeta:
 
 @record
 class _Addressed:
-    """The fields of every message. `term` is 0 if the message belongs to no term, such as a
+    """Holds the fields of every message. `term` is 0 if the message belongs to no term, such as a
     forwarded proposal or read."""
 
     sender: NodeId
@@ -102,7 +105,7 @@ class AppendEntries(_Addressed):
 
 @record
 class AppendResponse(_Addressed):
-    """A follower's answer to an append. `index` is the last matching index, or the rejected
+    """Carries a follower's answer to an append. `index` is the last matching index, or the rejected
     `previous_index`."""
 
     index: int
@@ -141,8 +144,8 @@ class RequestVote(_Addressed):
 
 @record
 class VoteResponse(_Addressed):
-    """The answer to `RequestVote`. A rejection names the voter's last committed entry, which the
-    candidate may hold without knowing that it is committed."""
+    """Carries the answer to `RequestVote`. A rejection names the voter's last committed entry,
+    which the candidate may hold without knowing that it is committed."""
 
     granted: bool
     pre_vote: bool = False
@@ -187,7 +190,7 @@ class ForwardRead(_Addressed):
 
 @record
 class ReadResponse(_Addressed):
-    """The leader's answer to `ForwardRead`."""
+    """Carries the leader's answer to `ForwardRead`."""
 
     context: int
     index: int
@@ -206,7 +209,7 @@ class RejoinRequest(_Addressed):
 
 @record
 class RejoinResponse(_Addressed):
-    """The answer to `RejoinRequest`. `index` is the sender's commit index if a majority has
+    """Carries the answer to `RejoinRequest`. `index` is the sender's commit index if a majority has
     confirmed it as leader."""
 
     rejoin: int

@@ -20,7 +20,7 @@ NOTHING_CUT: Final = 0
 
 @dataclass(slots=True)
 class Write:
-    """A Persist that is not yet acknowledged. It makes the log durable up to `last_index`."""
+    """Tracks an unacknowledged `Persist`, which makes the log durable up to `last_index`."""
 
     seq: int
     last_index: int
@@ -30,17 +30,19 @@ class Write:
 
 @dataclass(slots=True)
 class Durable:
-    """What acknowledged writes made true: the hard state on disk, and a snapshot to install."""
+    """Holds the result of acknowledged writes: the hard state on disk, and any snapshot to
+    install."""
 
     hard_state: HardState
     snapshot: SnapshotMeta | None = None
 
 
 class PersistenceLane:
-    """The numbered writes of one member. `next_unwritten`: the first entry that no write has yet.
+    """Numbers the disk writes of one member, and tracks them until they are acknowledged.
 
-    `written`: the hard state in the newest write. `cut_from`, `snapshot`: what the next write has
-    to do first.
+    `next_unwritten` is the first entry that is not part of any write yet. `written` is the hard
+    state as of the newest write. `cut_from` and `snapshot` are the truncation and the snapshot with
+    which the next write must begin.
     """
 
     __slots__ = (
@@ -124,7 +126,8 @@ class PersistenceLane:
         return persist
 
     def acknowledge(self, seq: int) -> Durable:
-        """Writes up to `seq` are durable. Returns what is on disk; its snapshot, if new."""
+        """Record that the writes up to `seq` are durable. Return the hard state on disk, and the
+        newest snapshot that these writes contained, if any."""
         durable = self.durable
         durable.snapshot = None
         while self.in_flight and self.in_flight[0].seq <= seq:
@@ -136,7 +139,7 @@ class PersistenceLane:
 
 
 def _speaks_for(send: Send, index: int) -> bool:
-    """Return whether this acknowledges an entry >= `index`, and must not be sent once that is
-    gone."""
+    """Return whether a message acknowledges an entry at or after `index`. Such a message must not
+    be sent once that entry has been truncated."""
     message = send.message
     return isinstance(message, AppendResponse) and not message.rejected and message.index >= index

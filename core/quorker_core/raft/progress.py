@@ -16,7 +16,7 @@ from quorker_core.raft.quorum import JointVoters, VoteResult, joint_committed_in
 
 
 class ProgressState(Enum):
-    """How a leader talks to a follower."""
+    """Says how a leader currently sends its log to a follower."""
 
     PROBE = "probe"  # where the logs meet is unknown: one append at a time
     REPLICATE = "replicate"  # pipelined: next_index runs ahead of the acknowledgements
@@ -30,7 +30,7 @@ SNAPSHOT: Final = ProgressState.SNAPSHOT
 
 
 class InflightWindow:
-    """The appends sent and not yet acknowledged, limited by number and by bytes.
+    """Tracks the appends sent and not yet acknowledged, limited by number and by bytes.
 
     `max_bytes` 0 means no limit. The byte limit is soft: one append may cross it, or a large one
     could never go.
@@ -71,16 +71,20 @@ class InflightWindow:
 
 
 class Progress:
-    """One follower as its leader sees it. Invariant: 0 <= match_index < next_index.
+    """Holds what the leader knows about one follower. 0 <= match_index < next_index always holds.
 
-    `match_index`: the logs agree up to here. `next_index`: the next entry to send; in SNAPSHOT it
-    follows `pending_snapshot`, or match_index if that is more. `sent_commit`: the highest commit
-    index sent. `paused`: wait for a response before the next append; a heartbeat response also ends
-    this, as the append may be lost. `session`: of this membership; responses of another one never
-    count. `flight`: counts the falls into PROBE; a response to an earlier flight may confirm, but
-    not reject. `rejoin`: the follower's rejoin id while its responses do not count, else 0.
-    `remembered`: where the logs matched before it began to rejoin, until it reports where its log
-    ends.
+    The logs agree up to `match_index`. `next_index` is the next entry to send. In SNAPSHOT, it
+    follows the higher of `pending_snapshot` and `match_index`. `sent_commit` is the highest commit
+    index that was sent. While `paused`, the leader waits for a response before the next append. A
+    heartbeat response also ends the pause, because the append may be lost.
+
+    `session` identifies this period of the follower's membership, and responses from another
+    session never count. `flight` counts the returns to PROBE. A response from an earlier flight may
+    confirm entries, but its rejection is ignored.
+
+    `rejoin` is the follower's rejoin id while its responses do not count, and otherwise 0.
+    `remembered` keeps the `match_index` from before the rejoin, until the follower reports where
+    its log ends.
     """
 
     __slots__ = (
@@ -146,7 +150,8 @@ class Progress:
         return twin
 
     def become_probe(self) -> None:
-        """Search where the logs match, from match_index on; after a snapshot, from its end on."""
+        """Start to probe for the point where the logs match, after `match_index` or a pending
+        snapshot."""
         base = max(self.match_index, self.pending_snapshot)  # 0 outside SNAPSHOT
         self._enter(PROBE, base + 1)
         self.flight += 1
@@ -183,7 +188,7 @@ class Progress:
             raise AssertionError("an append was sent to a follower that waits for a snapshot")
 
     def can_bump_commit(self, index: int) -> bool:
-        """Return whether telling the follower this commit index may move its own."""
+        """Return whether sending this commit index may advance the follower's commit index."""
         return self.sent_commit < index and self.sent_commit < self.next_index - 1
 
     def maybe_update(self, index: int) -> bool:
@@ -198,11 +203,11 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Move `next_index` back after the follower rejected an append behind index `rejected`. Its
-        log may agree with ours up to `hint`.
+        """Move `next_index` back after the follower rejected an append that follows index
+        `rejected`. The follower's log may agree with ours up to `hint`.
 
-        False if the rejection is stale: about an index that was acknowledged since, or not the last
-        probe.
+        Return False if the rejection is stale, because that index has since been acknowledged or
+        the append was not the last probe.
         """
         if self.state is REPLICATE:
             if rejected <= self.match_index:
@@ -222,7 +227,7 @@ ProgressMap: TypeAlias = dict[NodeId, Progress]
 
 @dataclass(frozen=True, slots=True)
 class ProgressTemplate:
-    """What every follower that enters the configuration at this moment has in common."""
+    """Holds the initial values for the `Progress` of followers that join the configuration now."""
 
     last_index: int
     max_inflight_messages: int

@@ -27,7 +27,8 @@ def propose(raft: RaftState, items: Sequence[bytes], context: int, kind: EntryKi
 
 
 def propose_config(raft: RaftState, change: ConfigChange, context: int) -> None:
-    """Append one entry with the change; if it has to wait, an empty entry, and answer Dropped."""
+    """Propose a configuration change. If the change must wait, the leader appends an empty entry
+    instead and answers with `Dropped`."""
     data, leader = confchange.encode_change(change), raft.acting_as
     if not isinstance(leader, Leader):
         _propose_elsewhere(raft, (Entry(0, 0, data, change.entry_kind),), context)

@@ -22,7 +22,8 @@ class VoteResult(Enum):
 
 @dataclass(frozen=True, slots=True)
 class JointVoters:
-    """The voters of a configuration. Both halves must agree while `outgoing` is not empty."""
+    """Lists the voters of a configuration. While `outgoing` is not empty, a decision needs a
+    majority of both halves, `incoming` and `outgoing`."""
 
     incoming: tuple[NodeId, ...] = ()
     outgoing: tuple[NodeId, ...] = ()
@@ -45,7 +46,7 @@ class JointVoters:
 
 
 def id_set(ids: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    """Return the ids as a set: sorted, each once."""
+    """Return the ids as a sorted tuple without duplicates."""
     return tuple(sorted(dict.fromkeys(ids)))
 
 
@@ -59,7 +60,8 @@ def committed_index(voters: Sequence[NodeId], acked: Mapping[NodeId, int]) -> in
 
 
 def joint_committed_index(voters: JointVoters, acked: Mapping[NodeId, int]) -> int:
-    """Return the highest index that both halves have committed."""
+    """Return the highest index that majorities of both the new and the old voters have
+    acknowledged."""
     incoming = committed_index(voters.incoming, acked)
     if not voters.outgoing:
         return incoming
@@ -67,7 +69,8 @@ def joint_committed_index(voters: JointVoters, acked: Mapping[NodeId, int]) -> i
 
 
 def vote_result(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Return how the election stands among `voters`. An empty half has won."""
+    """Return whether the election among `voters` is won, lost or pending. With no voters, it is
+    won."""
     needed = len(voters) // 2 + 1 if voters else 0
     granted = sum(votes.get(voter, False) for voter in voters)
     if granted >= needed:

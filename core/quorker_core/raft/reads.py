@@ -40,13 +40,14 @@ def enqueue(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
 
 
 def enqueue_once(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
-    """Confirm a read whose sender repeats it until it is answered."""
+    """Queue a read for confirmation unless it is already queued, because its sender repeats the
+    request until it is answered."""
     if read not in leader.queued_reads and all(read != waiting for _, waiting in leader.reads.waiting):
         enqueue(raft, leader, read)
 
 
 def release_queued(raft: RaftState, leader: Leader) -> None:
-    """The commit index has moved: confirm the reads that waited for it."""
+    """Begin to confirm the reads that waited for this term's first commit, if that has happened."""
     if leader.queued_reads and raft.has_own_term_commit:
         queued, leader.queued_reads = leader.queued_reads, []
         for read in queued:
@@ -54,7 +55,8 @@ def release_queued(raft: RaftState, leader: Leader) -> None:
 
 
 def start_round(raft: RaftState, leader: Leader) -> int:
-    """Start a round for all reads since the last drain. We confirm it ourselves at once."""
+    """Start one confirmation round for all reads since the last drain, and return its number. The
+    leader's own acknowledgement counts at once."""
     rounds = leader.reads
     rounds.is_due = False
     rounds.acked[raft.node_id] = rounds.newest
@@ -101,7 +103,7 @@ def on_forward_read(raft: RaftState, message: ForwardRead) -> None:
 
 
 def _forward(raft: RaftState, follower: Follower, context: int) -> None:
-    """Ask the leader, under a number that we never use again."""
+    """Forward a read to the leader, under a request number that this member never uses again."""
     raft.reads_forwarded += 1
     follower.forwarded_reads[raft.reads_forwarded] = ForwardedRead(context, raft.now)
     raft.send(ForwardRead(raft.node_id, follower.leader, 0, raft.reads_forwarded))

@@ -33,7 +33,8 @@ from quorker_core.raft.state import RaftState
 
 
 def on_disk_went_back(raft: RaftState, remembered: int) -> None:
-    """The leader remembers entries that we no longer hold: an older copy of this disk was restored.
+    """Begin to rejoin, because the leader remembers entries that we no longer hold. This means that
+    an older copy of our disk was restored.
 
     Term and vote may be older as well. If the others are no majority without us, we can never
     rejoin, and stop.
@@ -49,7 +50,7 @@ def on_disk_went_back(raft: RaftState, remembered: int) -> None:
 
 
 def verify(raft: RaftState, index: int) -> None:
-    """Up to `index` our log equals that of the leader of our term."""
+    """Record, while rejoining, that our log equals the current leader's log up to `index`."""
     waits = raft.rejoining
     if waits is not None:
         known = waits.verified if waits.verified_term == raft.term else 0
@@ -90,7 +91,8 @@ def on_response(raft: RaftState, message: RejoinResponse) -> None:
 
 
 def finish_if_due(raft: RaftState, waits: Rejoining) -> None:
-    """Vote again once nothing is missing and the disk has recorded that."""
+    """End the rejoin, so that this member votes again, once it has caught up and its disk has
+    recorded that fact."""
     if waits.is_over:
         if raft.lane.durable.hard_state.forgotten is DataLoss.NOTHING:
             raft.rejoining = None
@@ -114,7 +116,8 @@ def _is_complete(raft: RaftState, waits: Rejoining) -> bool:
 
 
 def on_request(raft: RaftState, message: RejoinRequest) -> None:
-    """Send our term. A leader also asks the voters to confirm its leadership."""
+    """Answer a rejoining member with our term. A leader also has the voters confirm its leadership,
+    and then sends its commit index."""
     raft.send(RejoinResponse(raft.node_id, message.sender, raft.term, message.rejoin))
     leader, known = raft.acting_as, raft.progress.get(message.sender)
     if isinstance(leader, Leader) and known is not None:
@@ -137,8 +140,9 @@ def start_anew(raft: RaftState, known: Progress, peer: NodeId, name: int) -> Pro
 
 
 def is_outdated(raft: RaftState, known: Progress, message: AppendResponse | HeartbeatResponse) -> bool:
-    """Return whether a response is from before its sender began to rejoin, or the first one
-    since."""
+    """Return whether a response must be ignored because it has a rejoin id that the leader does not
+    expect. The sender's progress is then reset. A response without an id ends the sender's rejoin.
+    """
     if message.rejoin == known.rejoin:
         return False
     if message.rejoin:

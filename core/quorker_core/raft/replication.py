@@ -26,7 +26,8 @@ from quorker_core.raft.state import RaftState
 
 
 def _fits_uncommitted(raft: RaftState, leader: Leader, size: int) -> bool:
-    """Count `size` more uncommitted bytes, if allowed. Empty entries always are, and the first."""
+    """Count `size` more uncommitted bytes, or return False if they would exceed the limit. Empty
+    entries always fit, and so does any size while nothing is uncommitted."""
     limit = raft.config.max_uncommitted_bytes
     if limit and leader.uncommitted_bytes and size and leader.uncommitted_bytes + size > limit:
         return False
@@ -35,7 +36,7 @@ def _fits_uncommitted(raft: RaftState, leader: Leader, size: int) -> bool:
 
 
 def append(raft: RaftState, leader: Leader, entries: Sequence[Entry]) -> bool:
-    """Append entries to our log, and send them. False if too much is uncommitted."""
+    """Append entries to our log and send them. Return False if too many bytes are uncommitted."""
     if not _fits_uncommitted(raft, leader, payload_bytes(entries)):
         return False
     raft.log.append(entries)
@@ -125,7 +126,7 @@ def send_heartbeats(raft: RaftState, read_round: int) -> None:
 
 
 def count_own(raft: RaftState, leader: Leader) -> None:
-    """Our own entries count only now that they are durable."""
+    """Count the leader's own durable entries toward a majority, and commit what that allows."""
     own = raft.progress.get(raft.node_id)
     if own is not None and own.maybe_update(raft.lane.stable) and maybe_commit(raft):
         on_commit(raft, leader)
@@ -284,7 +285,8 @@ def _answer(raft: RaftState, message: AppendEntries, index: int) -> None:
 
 
 def _reject(raft: RaftState, message: AppendEntries) -> None:
-    """Hint where the logs may match: our last entry whose term is at most the leader's."""
+    """Reject an append, with a hint where the logs may match: our last entry whose term is at most
+    the append's `previous_term`."""
     log, previous = raft.log, message.previous_index
     hint = log.find_conflict_by_term(min(previous, log.last_index), message.previous_term)
     _respond(raft, message, previous, True, hint)

@@ -1,6 +1,6 @@
-"""Defines what each role remembers, and what a member that rejoins does. `state` changes them.
+"""Defines the state that only a follower, candidate, leader or rejoining member needs.
 
-The promises of a role end with its record.
+`state` switches between the roles. Whatever a role has promised ends when its record is discarded.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _NAMES: Final = 1 << 62
 
 @dataclass(slots=True)
 class ForwardedRead:
-    """A read that waits for the leader's answer. `sent_at`: when it was last sent."""
+    """Tracks a read that waits for the leader's answer. `sent_at` is when it was last sent."""
 
     context: int
     sent_at: int
@@ -34,9 +34,9 @@ class ForwardedRead:
 
 @dataclass(frozen=True, slots=True)
 class ReadRequest:
-    """A read that a leader has to confirm for `origin`, which named it `context`.
+    """Describes a read that the leader must confirm for member `origin`, which calls it `context`.
 
-    `rejoins`: the asking member rejoins, and `context` is its rejoin id.
+    If `rejoins` is true, that member is rejoining and `context` is its rejoin id.
     """
 
     origin: NodeId
@@ -46,10 +46,10 @@ class ReadRequest:
 
 @dataclass(slots=True)
 class ReadRounds:
-    """Reads that wait until a quorum has answered their round. Each term counts reads from 1.
+    """Tracks the reads that wait for a quorum to confirm the leader. Each term counts reads from 1.
 
-    `waiting`: with the index each read has to wait for. `is_due`: a read was added since the last
-    heartbeat.
+    `waiting` pairs each read with the index that must be applied before it is served. `is_due` is
+    true if a read was added since the last heartbeat.
     """
 
     waiting: list[tuple[int, ReadRequest]] = field(default_factory=list[tuple[int, ReadRequest]])
@@ -86,11 +86,11 @@ class Candidate:
 
 @dataclass(slots=True)
 class Leader:
-    """The state of a leader. No configuration change may be proposed before `pending_config_index`
-    is applied.
+    """Holds the state of a leader. No configuration change may be proposed before
+    `pending_config_index` is applied.
 
-    `queued_reads` wait until an entry of this term is committed. `appends_due`: peers to send to at
-    the next drain, with whether an empty append is worth sending.
+    `queued_reads` wait until an entry of this term is committed. `appends_due` has the peers that
+    get an append at the next drain, and says for each whether an empty append is worth sending.
     """
 
     role: ClassVar[Role] = Role.LEADER
@@ -109,12 +109,12 @@ RoleRecord: TypeAlias = Follower | PreCandidate | Candidate | Leader
 
 @dataclass(slots=True)
 class Rejoining:
-    """Why a member has no vote, and what it waits for. `name`: its rejoin id, in all responses.
+    """Records why a rejoining member has no vote, and what it waits for.
 
-    `peer_terms`: the terms that peers sent. `target_term`, `target_index`: the commit index that
-    the confirmed leader of that term has named; 0 before. `verified_term`, `verified`: up to here
-    the log equals that of the leader of that term. `is_over`: nothing is missing, but the disk has
-    not recorded it yet.
+    `name` is the rejoin id that its responses carry. `peer_terms` has the terms that peers have
+    sent. `target_index` is the commit index that the confirmed leader of `target_term` has sent, or
+    0 until then. Up to `verified`, the log equals that of the leader of `verified_term`. `is_over`
+    is true once nothing is missing, while the disk has yet to record that.
     """
 
     forgotten: DataLoss

@@ -1,6 +1,6 @@
 """Sends snapshots to followers that need them, installs received ones, and compacts the log (§7).
 
-Raft sees names only. The driver moves, verifies and installs the bytes.
+Raft sees only the metadata of a snapshot. The driver moves, verifies and installs the bytes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from quorker_core.raft.state import RaftState
 
 
 def send(raft: RaftState, peer: NodeId, known: Progress) -> bool:
-    """Offer our newest snapshot, as `peer` needs compacted entries, unless it seems to be down."""
+    """Offer our newest snapshot to a peer that needs compacted entries. Return False if the peer
+    seems to be down, or if a newer snapshot must be saved first."""
     if not known.recent_active:
         return False
     raft.wants_snapshot = raft.snapshot.index < raft.log.first_index - 1  # the log would not continue it
@@ -29,7 +30,8 @@ def send(raft: RaftState, peer: NodeId, known: Progress) -> bool:
 
 
 def on_status(raft: RaftState, peer: NodeId, ok: bool) -> None:
-    """The driver has delivered the snapshot, or gave up. Either way wait before the next append."""
+    """Handle the end of a snapshot transfer. Whether or not it succeeded, the next append waits
+    until the peer responds."""
     known = raft.progress.get(peer)
     if not isinstance(raft.acting_as, Leader) or known is None or known.state is not ProgressState.SNAPSHOT:
         return
@@ -43,8 +45,8 @@ def on_status(raft: RaftState, peer: NodeId, ok: bool) -> None:
 
 
 def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
-    """Handle a snapshot whose bytes have arrived. Respond with the end of our log, once that is
-    durable."""
+    """Handle a snapshot whose bytes have arrived. Once pending writes are durable, acknowledge the
+    snapshot's index, or our commit index if the snapshot was not used."""
     if message.snapshot.term > message.term:
         return
     index = raft.log.last_index if _restore(raft, message.snapshot) else raft.commit_index
@@ -63,7 +65,8 @@ def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
 
 
 def _restore(raft: RaftState, snapshot: SnapshotMeta) -> bool:
-    """Replace the log by the snapshot. False if the log holds all of it already.
+    """Replace the log with the snapshot. Return False if the log already has all the snapshot's
+    entries, or if the snapshot's configuration is invalid.
 
     The snapshot need not name us as a member: the entry that adds us may come after it.
     """
@@ -89,7 +92,7 @@ def _restore(raft: RaftState, snapshot: SnapshotMeta) -> bool:
 
 
 def on_durable(raft: RaftState, snapshot: SnapshotMeta) -> None:
-    """A received snapshot is durable: install it, unless a newer one has arrived."""
+    """Install a received snapshot that has become durable, unless a newer snapshot has arrived."""
     if snapshot == raft.installing:
         raft.effects.append(InstallState(snapshot))
 
@@ -98,7 +101,8 @@ def on_durable(raft: RaftState, snapshot: SnapshotMeta) -> None:
 
 
 def made(raft: RaftState, snapshot: SnapshotMeta, keep_from: int) -> None:
-    """The driver has a durable snapshot: drop the entries before `keep_from` that it covers."""
+    """Record a snapshot that the driver has saved, and drop the covered entries before
+    `keep_from`."""
     if not raft.snapshot.index <= snapshot.index <= raft.applied_index or raft.installing is not None:
         return
     raft.snapshot, raft.wants_snapshot = snapshot, False

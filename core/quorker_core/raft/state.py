@@ -53,14 +53,16 @@ INCARNATIONS: Final = 1 << 22  # together they fit a signed 64-bit number
 
 
 class RaftState:
-    """One member. Its public attributes are the views of `Raft`: read them, never assign.
+    """Holds the Raft state of one member. Drivers may read its attributes, but never assign them.
 
-    `applying_index`: the last index offered to the state machine. `config_index`: the last entry
-    whose configuration change has taken effect. `installing`: a snapshot on its way into the state
-    machine. `silent_until`: no vote is given before. `timer_base`: when the election timer, or a
-    leader's quorum check, last started. `is_silent`: this member has stopped, for the reason in
-    `disk_failure` or `broken`. `rejoining`: why it has no vote and what it waits for; None if it
-    has one.
+    `applying_index` is the last index that was offered to the state machine. Configuration changes
+    have taken effect up to `config_index`. `installing` is a snapshot on its way into the state
+    machine.
+
+    The member gives no vote before `silent_until`. `timer_base` is when the election timer, or a
+    leader's quorum check, last started. `is_silent` means that the member has stopped, for the
+    reason in `disk_failure` or `broken`. `rejoining` says why the member has lost its vote and what
+    it waits for, and is otherwise None.
     """
 
     __slots__ = (
@@ -156,22 +158,25 @@ class RaftState:
 
     @property
     def rejoin_name(self) -> int:
-        """Return the rejoin id, which keeps leaders from counting our responses; 0 with a vote."""
+        """Return the rejoin id, which keeps leaders from counting our responses, or 0 if this
+        member is not rejoining."""
         return 0 if self.rejoining is None else self.rejoining.name
 
     @property
     def last_leader_contact(self) -> int:
-        """Return the last contact with a leader: our start if never, `now` if we lead."""
+        """Return when a leader last contacted this member. The result is the member's start time if
+        no leader has, and `now` if this member leads."""
         return self.now if self.leader == self.node_id else self.leader_contact
 
     # What every part does
 
     def send(self, message: Message) -> None:
-        """Send a message that depends on nothing that is not durable yet."""
+        """Send a message at once. The message must not depend on a write that is not durable
+        yet."""
         self.effects.append(Send(message.to, message))
 
     def hold(self, message: Message) -> None:
-        """Send a message once everything that is not durable yet has become so."""
+        """Send a message after all changes so far have become durable."""
         self.lane.held.append(Send(message.to, message))
 
     def fatal(self, invariant: str, detail: str) -> None:
@@ -182,7 +187,8 @@ class RaftState:
             self.effects.append(Fatal(invariant, detail))
 
     def new_session(self) -> int:
-        """Name a new stretch of membership. Unique within a term: only its responses count."""
+        """Return a new `Progress.session`. The number is unique within a term, so that the leader
+        can ignore responses from a follower's earlier membership."""
         self.sessions += 1
         return self.sessions
 
@@ -204,7 +210,7 @@ class RaftState:
         self.peers = tuple(sorted(peer for peer in self.progress if peer != self.node_id))
 
     def commit_to(self, index: int) -> None:
-        """Entries up to `index` are committed. Never lowers the commit index."""
+        """Raise the commit index to `index`, unless it is already higher."""
         self.commit_index = max(self.commit_index, index)
 
     @property
@@ -259,13 +265,14 @@ class RaftState:
             self.effects.append(LeaderChanged(leader, self.term))
 
     def fresh_progress(self, is_learner: bool, session: int) -> Progress:
-        """Return what a new leader knows of a member: nothing, so it probes from the end of its
+        """Return the `Progress` of a member whose log is unknown. Probing starts at the end of our
         log."""
         window = InflightWindow(self.config.max_inflight_messages, self.config.max_inflight_bytes)
         return Progress(self.log.last_index + 1, window, is_learner=is_learner, session=session)
 
     def randomize_election_timeout(self) -> None:
-        """Draw from [election_timeout, 2 * election_timeout): equal timeouts would split votes."""
+        """Choose a random election timeout in [election_timeout, 2 * election_timeout), because
+        equal timeouts would split the votes."""
         base = self.config.election_timeout
         self.timeout_draws += 1
         self.randomized_election_timeout = prng.uniform(
@@ -301,7 +308,8 @@ class RaftState:
     # The log and the disk
 
     def truncate_log(self, index: int) -> bool:
-        """Truncate the log from `index` on, also on disk. False if that is committed."""
+        """Remove the entries from `index` on, also on disk. If entry `index` is committed, stop
+        this member and return False."""
         if index <= self.commit_index:
             self.fatal("committed entries never change", f"cut at {index}, committed to {self.commit_index}")
             return False

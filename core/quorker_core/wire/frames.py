@@ -18,10 +18,10 @@ from zlib import crc32
 from quorker_core.errors import InvalidInput, ProtocolError
 
 Frame: TypeAlias = tuple[int, memoryview]
-"""A received frame, as (kind, payload)."""
+"""A received frame is (kind, payload)."""
 
 Outgoing: TypeAlias = tuple[int, bytes]
-"""(kind, payload), to be sent."""
+"""A frame to send is (kind, payload)."""
 
 _HEAD: Final = struct.Struct("<IB")
 _CRC: Final = struct.Struct("<I")
@@ -32,7 +32,7 @@ TAG_BYTES: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class WireLimits:
-    """All limits of the network layer."""
+    """Holds all limits of the network layer."""
 
     frame_unauthenticated_bytes: int = 4 << 10
     frame_client_bytes: int = 5 << 19  # holds the largest command
@@ -54,7 +54,8 @@ class WireLimits:
 
 
 class FrameTag:
-    """Makes the tags of one direction of a connection. Both sides count the sequence number."""
+    """Computes the authentication tags for one direction of a connection. The sequence number is
+    not sent, because both sides count the frames."""
 
     __slots__ = ("_keyed", "_sequence")
 
@@ -82,8 +83,8 @@ class FrameWriter:
         self._tag = FrameTag(tag_key) if tag_key is not None else None
 
     def join(self, frames: Iterable[Outgoing]) -> bytes:
-        """Return all frames as one chunk. Raises `InvalidInput`, and tags none, if one is too
-        large."""
+        """Encode the frames as one chunk of bytes. If a frame is too large, raise `InvalidInput`
+        before any tag is computed."""
         frames = [*frames]
         for kind, payload in frames:
             if len(payload) > self.limit:
@@ -121,7 +122,8 @@ class FrameReader:
         self._partial = bytearray()
 
     def secure(self, limit: int, tag_key: bytes | None) -> None:
-        """Set limit and key after the handshake, also for buffered bytes."""
+        """Set the size limit and the tag key after the handshake. Both also apply to buffered
+        bytes."""
         self.limit = limit
         self._tag = FrameTag(tag_key) if tag_key is not None else None
 
@@ -163,7 +165,8 @@ class FrameReader:
         return kind, payload
 
     def _pull_split(self) -> Frame | None:
-        """Return the next frame, if it began in earlier data."""
+        """Continue a frame that began in earlier data. Return the frame, or None if it is
+        incomplete."""
         partial = self._partial
         if not self._fill_partial(HEADER_BYTES):
             return None
@@ -176,7 +179,8 @@ class FrameReader:
         return kind, payload
 
     def _fill_partial(self, size: int) -> bool:
-        """Move bytes to the incomplete frame; True once it has `size` bytes."""
+        """Move received bytes to the incomplete frame, and return whether it now has `size`
+        bytes."""
         missing = size - len(self._partial)
         if missing > 0:
             chunk = self._source[self._at : self._at + missing]

@@ -68,7 +68,8 @@ TLS_OPTIONS: Final = "--tls-certificate, --tls-key and --tls-authority, or give 
 
 
 class Reason(Enum):
-    """Why a connection is refused. The values are sent: add, never change."""
+    """Says why a connection is refused. The values are part of the protocol and must never
+    change."""
 
     VERSION = "protocol version"
     BAD_PROOF = "bad proof"
@@ -115,16 +116,19 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class PeerIdentity:
-    """Identifies one side. Unknown fields are empty or 0.
+    """Identifies one side of a connection. Unknown fields are empty or 0.
 
     `cluster_id` and `dir_uuid` have 16 bytes. `incarnation` grows with each start from the same
-    directory; `instance` is 8 random bytes of the running process. `rejoins`: its directory may be
-    new or restored, so the member does not vote until it has caught up. `state_machine`: the level
-    that its data needs. `restore_epoch`: of its data, None without any. `supports`: the highest
-    level that it can apply. 0.1.0 sends neither: its epoch is 0, and it supports what it needs.
+    directory, and `instance` is 8 random bytes of the running process. `rejoins` means that the
+    directory may be new or restored, so the member does not vote until it has caught up.
+    `state_machine` is the level that its data needs.
+
+    `restore_epoch` is the epoch of its data, or None if it has no data. `supports` is the highest
+    level that it can apply. 0.1.0 sends neither field, so its epoch counts as 0, and it supports
+    the level that it needs.
 
     `backup_id` and `first_index` identify the restore that began its cluster: see `RestoreMark` in
-    `quorker_core.member.restore`. Versions before 0.3.0 send neither.
+    `quorker_core.member.restore`. Versions before 0.3.0 send neither field.
     """
 
     cluster_id: bytes = b""
@@ -148,7 +152,7 @@ class PeerIdentity:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The first message of the dialling side. `to`: the node it wants to reach (0: any).
+    """Holds the first message of the dialling side. `to` is the node it wants, or 0 for any node.
 
     A member adds its own `address`, and `member_since`, the log index at which it is known to be a
     member (0: none). A node whose log does not reach that index admits it anyway.
@@ -167,7 +171,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Established:
-    """The result, on either side. The keys are None if frames carry no tags."""
+    """Holds the result of a successful handshake. The keys are None if frames carry no tags."""
 
     proto: int
     role: Role  # of the dialling side
@@ -179,10 +183,10 @@ class Established:
 
 
 Secret: TypeAlias = bytes | str
-"""A cluster secret as users give it: text, or the bytes of a file."""
+"""Users give a cluster secret as text, or as the bytes of a file."""
 
 Admit: TypeAlias = Callable[[Hello], Refusal | None]
-"""Checks an authenticated HELLO: None admits it."""
+"""Checks an authenticated HELLO, and returns a refusal, or None to admit the connection."""
 
 
 def cluster_id_of(name: str) -> bytes:
@@ -220,7 +224,7 @@ def _checked_secret(given: object) -> bytes:
 
 
 class _Transcript:
-    """A hash of all messages so far, with their kinds and lengths."""
+    """Hashes all handshake messages so far, with their kinds and lengths."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256(b"quorker handshake")
@@ -233,7 +237,8 @@ class _Transcript:
 
 
 class _Side:
-    """The parts that both sides share. The handshake ends with `established` or `refusal`."""
+    """Holds the state that both sides of a handshake need. The handshake ends when `established` or
+    `refusal` is set."""
 
     def __init__(self, secrets: Sequence[bytes], tags: bool) -> None:
         self.established: Established | None = None
@@ -248,7 +253,7 @@ class _Side:
         return self.established is not None or self.refusal is not None
 
     def _proven_by(self, proofs: Sequence[bytes], label: bytes) -> bytes | None:
-        """Return the own secret that one of these proofs used."""
+        """Return the secret of ours with which one of these proofs was made, or None."""
         for secret in self._secrets:
             expected = self._transcript.mac(secret, label)
             if any(hmac.compare_digest(expected, proof) for proof in proofs):
@@ -263,7 +268,8 @@ class _Side:
 
 
 class Dialler(_Side):
-    """The dialling side: send `start()`, then what `receive` returns, until `is_over`."""
+    """Runs the dialling side of a handshake. Send the result of `start()`, and then each frame that
+    `receive` returns, until `is_over`."""
 
     def __init__(
         self,
@@ -344,7 +350,8 @@ class Dialler(_Side):
 
 
 class Acceptor(_Side):
-    """The accepting side: send what `receive` returns for each frame, until `is_over`."""
+    """Runs the accepting side of a handshake. Pass each frame to `receive` and send the result,
+    until `is_over`."""
 
     def __init__(
         self,
@@ -381,7 +388,7 @@ class Acceptor(_Side):
         raise ProtocolError(f"frame kind {kind} does not belong here in a handshake")
 
     def refuse(self, refusal: Refusal) -> Outgoing:
-        """End the handshake; returns the frame that says why."""
+        """End the handshake with a refusal, and return the frame that tells the other side why."""
         self.refusal = refusal
         return refusal.to_frame()
 
@@ -442,7 +449,8 @@ def _other_cluster(who: str, name: str) -> Refusal:
 
 
 def _compare_restores(remote: PeerIdentity, local: PeerIdentity) -> Refusal | None:
-    """Members from before and after a restore have different logs, which Raft must never mix."""
+    """Return a refusal if the data of two members does not come from the same restore. Such members
+    have different logs, which Raft must never mix."""
     theirs, ours = remote.restore_epoch, local.restore_epoch
     if theirs is None or ours is None:
         is_empty = any(party.restore_epoch is None and not party.backup_id for party in (remote, local))
@@ -569,7 +577,8 @@ def _unpack_refusal(payload: bytes) -> Refusal:
 
 
 def _printable(text: str) -> str:
-    """Return text of the other side, safe to log."""
+    """Return the other side's text with "?" for unprintable characters, so that it is safe to
+    log."""
     return "".join(character if character.isprintable() else "?" for character in text)
 
 

@@ -146,8 +146,8 @@ def decode(payload: Data) -> Message:
 
 
 def _unpack_short(data: Data) -> list[Any]:
-    """Decode a few bytes, which cannot keep the library busy. The caller checks each element's
-    type."""
+    """Decode an array that is so short that msgpack needs no limits. The caller checks the type of
+    each element."""
     try:
         found: list[Any] = _codec.unpackb(data)
     except REFUSALS as error:

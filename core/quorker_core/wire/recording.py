@@ -50,7 +50,7 @@ def to_primitive(value: Any) -> Any:
 
 
 def from_primitive(wanted: type[T], plain: Any) -> T:
-    """Return the reverse of `to_primitive`, for this class. Raises `ProtocolError`."""
+    """Rebuild an instance of `wanted` from the result of `to_primitive`. Raises `ProtocolError`."""
     try:
         record: T = _value(wanted, plain)
     except (TypeError, ValueError, AttributeError, KeyError) as error:
@@ -100,7 +100,8 @@ _codec: Any = msgpack
 
 
 class InputKind(IntEnum):
-    """The inputs of a core. The numbers are part of the format: append, never renumber."""
+    """Lists the kinds of recorded input. The numbers are part of the format and must never
+    change."""
 
     RECEIVE = 1
     SUBMIT = 2
@@ -129,7 +130,8 @@ class InputKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """The initial state. `store`: canonical bytes of the state machine. `limits`: its settings."""
+    """Holds a member's state at the start of a recording. `store` is a snapshot of the job store in
+    canonical bytes, and `limits` has the store's settings."""
 
     node_id: int
     config: Any

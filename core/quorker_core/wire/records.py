@@ -1,4 +1,4 @@
-"""Strict msgpack: decodes bytes from other processes.
+"""Decodes msgpack from other processes strictly.
 
 By default the library accepts extension types, duplicate keys, NaN and a thousand levels of
 nesting, and a small malicious message can keep it busy for seconds.
@@ -97,7 +97,8 @@ def list_of(value: Any, length: int | None = None) -> list[Any]:
 
 
 def checked_int(value: Any) -> int:
-    """Return `value`, if it is a number in range. These functions raise `ProtocolError`."""
+    """Return `value` if it is an integer from 0 to `INT_MAX`, and raise `ProtocolError`
+    otherwise."""
     if type(value) is not int or not 0 <= value <= INT_MAX:
         raise ProtocolError("a field is not a number in range")
     return value
@@ -246,7 +247,8 @@ def _enter(reader: Any, length: int) -> None:
 
 
 def _number(reader: Any, group: bytes) -> int:
-    """Return the next value. Decodes it only if it begins like a number."""
+    """Read a session id or sequence number, or raise ValueError. A value that does not begin like a
+    number is not decoded."""
     at: int = reader.tell()
     value: Any = reader.unpack() if at < len(group) and group[at] in _OF_NUMBERS else None
     if type(value) is not int or not 0 <= value <= INT_MAX:

@@ -34,14 +34,14 @@ BROADCAST_BYTES_MAX: Final = 768 << 10
 REPLY_ELEMENTS_MAX: Final = 1 << 20  # replies come from members, which are trusted
 
 Group: TypeAlias = bytes
-"""A group of commands; see `group_names`."""
+"""Holds an encoded group of commands, whose format `group_names` describes."""
 
 PackedMap: TypeAlias = bytes
-"""A packed map with text keys."""
+"""Holds a map with text keys, encoded as msgpack."""
 
 
 class Role(IntEnum):
-    """The role of the dialling side. An observer only reads."""
+    """Names the role of the dialling side. An observer only reads."""
 
     PEER = 1
     CLIENT = 2
@@ -53,7 +53,7 @@ class Role(IntEnum):
 
 @record
 class Ping:
-    """Sent by the dialling side at intervals; `clock_ms` is its monotonic clock."""
+    """The dialling side sends this message at intervals. `clock_ms` is its monotonic clock."""
 
     number: int
     clock_ms: int
@@ -68,7 +68,7 @@ class Pong:
 
 @record
 class Unsupported:
-    """The answer to a frame of an unknown kind; the connection stays open."""
+    """Answers a frame of an unknown kind. The connection stays open."""
 
     kind: int
 
@@ -78,7 +78,7 @@ class Unsupported:
 
 @record
 class Propose:
-    """Groups of commands, forwarded to the leader, with the role of their caller."""
+    """Forwards groups of commands to the leader, with the role of their caller."""
 
     role: int
     groups: tuple[Group, ...]
@@ -124,7 +124,8 @@ class SnapshotEnd:
 
 @record
 class SnapshotResult:
-    """The receiver's answer. Until `done`, it only reports the bytes received, for flow control."""
+    """Tells the sender of a snapshot how the transfer went. Until `done` is true, the message only
+    reports the bytes received, for flow control."""
 
     transfer: int
     done: bool
@@ -149,7 +150,7 @@ class Attach:
 
 @record
 class Submit:
-    """A group of commands; answered by a `Reply` for each, or by `Failed` for the group.
+    """Submits a group of commands. Each command is answered in a `Reply`, or the group by `Failed`.
 
     Request numbers must grow on a connection, except in `Cancel`.
     """
@@ -160,12 +161,14 @@ class Submit:
 
 @record
 class SubmitLater(Submit):
-    """A leader keeps it until other commands need an entry of the log, at most for a tick."""
+    """Submits commands that are not urgent. The leader holds them for at most one tick, so that
+    they can share a log entry with other commands."""
 
 
 @record
 class Query:
-    """Answered once `min_index` is applied, so a client sees its own writes at each member."""
+    """Requests a read of the store. The member answers once it has applied `min_index`, so that a
+    client sees its own writes at every member."""
 
     request: int
     name: str
@@ -182,7 +185,8 @@ class StatusRequest:
 
 @record
 class Wait:
-    """Answered once `min_index` is applied and the job is finished or unknown."""
+    """Waits for a job. The member answers once it has applied `min_index` and the job is finished
+    or unknown."""
 
     request: int
     job_id: str
@@ -199,9 +203,9 @@ class Cancel:
 
 @record
 class ChangeMember:
-    """An operator's change of the members, sent to any of them; see `MemberChange`.
+    """Requests a membership change (see `MemberChange`). Any member accepts this request.
 
-    It is never repeated when its answer is lost: it could undo a later change.
+    The request is never repeated when its answer is lost, because it could undo a later change.
     """
 
     request: int
@@ -215,9 +219,11 @@ class ChangeMember:
 
 @record
 class CopyStore:
-    """Answered with a chunk of an instant copy of the job store, an empty one at its end.
+    """Requests the next chunk of a point-in-time copy of the job store. An empty chunk ends the
+    copy.
 
-    `begins`: make the copy; else continue the one of this connection. For the rest see `Query`.
+    If `begins` is true, the member makes a new copy. Otherwise it continues this connection's copy.
+    The other fields are as in `Query`.
     """
 
     request: int
@@ -228,7 +234,7 @@ class CopyStore:
 
 @record
 class CopyLogTail:
-    """Answered with a chunk of the log entries that were not applied when `CopyStore` began.
+    """Requests the next chunk of the log entries that were not applied when `CopyStore` began.
 
     The answer is empty at the end. Its index is that of the last entry.
     """
@@ -262,7 +268,7 @@ class Broadcast:
 
 @record
 class Reply:
-    """Replies of the state machine: `replies` is packed `[[session, seq, reply], ...]`."""
+    """Carries replies of the job store. `replies` is msgpack `[[session, seq, reply], ...]`."""
 
     applied_index: int
     replies: bytes
@@ -270,7 +276,7 @@ class Reply:
 
 @record
 class Answer:
-    """The result of a query, status request or wait. `age_ms` may be AGE_UNKNOWN."""
+    """Carries the result of a query, status request or wait. `age_ms` may be AGE_UNKNOWN."""
 
     request: int
     applied_index: int
@@ -279,7 +285,7 @@ class Answer:
 
 
 class Failure(IntEnum):
-    """Whether the request took effect; see `quorker_core.errors`."""
+    """Says whether a failed request may have taken effect. See `quorker_core.errors`."""
 
     NOT_APPLIED = 1
     BUSY = 2
@@ -320,7 +326,7 @@ class Notice:
 
 @record
 class RelayedBroadcast:
-    """A `Broadcast` on its way to the other members, and from each to its listening clients."""
+    """Carries a `Broadcast` to the other members, and from each member to its listening clients."""
 
     topic: str
     data: bytes

@@ -51,7 +51,7 @@ class Roster:
             self._seen[party.node_id] = party
 
     def admit(self, hello: Hello) -> Refusal | None:
-        """Check an authenticated HELLO. None admits it."""
+        """Check an authenticated HELLO. Return a refusal, or None to admit the connection."""
         if hello.role is not Role.PEER:
             return None
         node = hello.party.node_id
@@ -63,7 +63,8 @@ class Roster:
         return self.admit_member(hello.party)
 
     def admit_member(self, party: PeerIdentity) -> Refusal | None:
-        """Check a member that this node dialled. None admits it."""
+        """Check a member's identity, whichever side dialled. Return a refusal, or None to admit
+        it."""
         refusal = self._judge(party)
         if refusal is None:
             self._report_replaced(party)
@@ -74,7 +75,8 @@ class Roster:
         return refusal
 
     def _report_refused(self, node: NodeId, refusal: Refusal) -> None:
-        """Alarm once for each reason: the member keeps dialling."""
+        """Raise an alarm about a refused member, unless the reason is the same as last time. A
+        refused member keeps dialling."""
         if self._refused.get(node) != refusal.detail:
             self._refused[node] = refusal.detail
             self._on_alarm(f"node {node} was refused: {refusal.reason.value}: {refusal.detail}")

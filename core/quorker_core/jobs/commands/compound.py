@@ -348,8 +348,8 @@ class EnqueueBatch(Command):
     """Create a batch atomically, with its members and the callbacks that wait for its end.
 
     Return (batch id, ids of the members, ids of the callbacks). A batch without members has
-    succeeded. `EnqueueJobs` can add members until it has ended. `retention_ms`: how long to keep it
-    after its end; 0 means as long as jobs.
+    succeeded. `EnqueueJobs` can add members until the batch has ended. An ended batch is kept for
+    `retention_ms`, or as long as jobs are if that is 0.
     """
 
     name: Name

@@ -162,9 +162,9 @@ _DEFAULT_OPTIONS: Final = options_of(NewJob(""))
 
 
 class JobGrant(NamedTuple):
-    """Describes a job granted to a worker. Reports need its `token`. `attempt` counts from 1,
-    without lost or released deliveries; `deliveries` counts every grant. `parent_id`: what the job
-    waited for, as in its `NewJob`."""
+    """Describes a job that is granted to a worker, whose reports must carry `token`. `attempt`
+    counts from 1, without lost or released deliveries, while `deliveries` counts every grant.
+    `parent_id` names the job or batch that this job waited for."""
 
     job_id: JobId
     token: Token

@@ -49,7 +49,7 @@ class Page:
 
     @property
     def rows(self) -> int:
-        """The number of rows of a full page."""
+        """Return the number of rows of a full page."""
         return page_end(0, self.count)
 
     def ids_in(self, timeline: Timeline) -> list[str]:

@@ -20,7 +20,7 @@ MEMBER_COUNTS: Final = {
     DELETED: "deleted",
     QUARANTINED: "quarantined",
 }
-"""The field of `JobBatch` that counts the members in a state. All other states are `pending`."""
+"""Maps a state to the field of `JobBatch` that counts its jobs. All other states are `pending`."""
 
 
 class Batches(dict[str, JobBatch], Table):

@@ -108,8 +108,8 @@ QUEUE_NAME_BYTES: Final = 120
 
 
 class ServerRow(NamedTuple):
-    """A worker that has announced itself through the storage API, which calls it a server. `*_wt`
-    are ms since the epoch, and `heartbeat_lt` is ms of log time."""
+    """Describes a worker that has announced itself through the storage API, which calls it a
+    server. `*_wt` are ms since the epoch, and `heartbeat_lt` is ms of log time."""
 
     server_id: str
     worker_count: int

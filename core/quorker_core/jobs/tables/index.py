@@ -25,7 +25,7 @@ Listed: TypeAlias = dict[int, str]
 
 
 class JobIndex:
-    """The indexes over all jobs.
+    """Maintains the indexes over all jobs.
 
     `states` lists job ids in the order in which they entered each state. `tasks`, `tags` and
     `batches` list them in order of creation. `changed` has the jobs that have changed since these

@@ -164,8 +164,9 @@ def from_full_row(row: Row) -> Job:
 
 
 class _ShortRow(NamedTuple):
-    """A job without options that waits, runs for the first time, or succeeded at that attempt. The
-    row ends before `order` while the job waits, and before `ended_wt` while it runs."""
+    """Encodes a job without options that waits, runs for the first time, or succeeded at that
+    attempt. The row ends before `order` while the job waits, and before `ended_wt` while it runs.
+    """
 
     number: int
     call: tuple[str, bytes, str]  # task, arguments, queue

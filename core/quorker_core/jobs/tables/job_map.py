@@ -31,11 +31,11 @@ _codec: Any = msgpack
 _TOKEN: Final = attrgetter("token")
 _CREATED: Final = attrgetter("created")
 OPTION_SETS_MAX: Final = 4096
-"""How many different sets of options are shared. Further sets are stored with each job."""
+"""At most this many different sets of options are shared. Further sets are stored with each job."""
 
 
 class PackedJob(NamedTuple):
-    """The stored form of a packed job, from which `unpack_job` rebuilds its record."""
+    """Holds the stored form of a packed job, from which `unpack_job` rebuilds its record."""
 
     id: str
     options: Row

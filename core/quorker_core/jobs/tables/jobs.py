@@ -260,8 +260,8 @@ class StartDeadlines(dict[str, int], Table):
 
 
 class UnresolvedParents(dict[str, None], Table):
-    """The ended jobs and batches whose continuations have yet to be released or deleted, in the
-    order in which they ended. It has no index, so rules change it like any dict."""
+    """Holds the ended jobs and batches whose continuations have yet to be released or deleted, in
+    the order in which they ended. The table has no index, so rules change it like any dict."""
 
     def freeze(self) -> FrozenRows:
         parent_ids = list(self)

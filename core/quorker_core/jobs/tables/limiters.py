@@ -51,7 +51,7 @@ class LimitQueue:
 
 
 class Limiter:
-    """The state of one limit key.
+    """Holds the state of one limit key.
 
     `holders` counts the leases of its jobs, and `queues` has its waiting jobs. `tat_us` is the
     theoretical arrival time of the GCRA: when all starts so far would have been due, one interval

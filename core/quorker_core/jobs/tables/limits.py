@@ -20,7 +20,7 @@ _DAY: Final = 24 * 3600 * _SECOND
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The limits and default durations of a store.
+    """Holds the limits and default durations of a store.
 
     Work that finishes jobs may use `reserve_percent` of `max_state_bytes`. A worker may report a
     job until `timeout_grace_ms` after its timeout. One maintenance command handles `piece` records.

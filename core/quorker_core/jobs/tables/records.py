@@ -26,12 +26,14 @@ RECURRING_BYTES: Final = 2000
 
 
 class StateRecord(NamedTuple):
-    """A state that a job entered, at the log entry `log_index`. `data` of the store's own states:
+    """Records a state that a job entered at the log entry `log_index`.
 
-    Enqueued: none. Scheduled: `due_wt`, and from level 4 on `due_lt` if it waits for a delay.
-    Processing: `worker` (session name), `token`. Succeeded: `latency_ms` (to the start: at level 3
-    from the creation, then from when it could start), `duration_ms`. Failed: `error_type`,
-    `message`, `trace`, `attempt`. Awaiting: `parent_id`, `on`.
+    The keys of `data` depend on the state. Enqueued has none. Scheduled has `due_wt`, and from
+    level 4 on also `due_lt` if the job waits for a delay. Processing has `worker` (the session's
+    name) and `token`. Failed has `error_type`, `message`, `trace`, `token` and `attempt`. Awaiting
+    has `parent_id` and `on`. Succeeded has `latency_ms`, `duration_ms` and `token`. The latency
+    ends when the job starts. It counts from the job's creation at level 3, and from when the job
+    could start at later levels.
     """
 
     name: str
@@ -68,13 +70,13 @@ class Job(NamedTuple):
 
     @property
     def state(self) -> str:
-        """The name of the current state, "" when there is none."""
+        """Return the name of the current state, or "" if the job has no state."""
         return self.current.name if self.current else ""
 
     @property
     def due_lt(self) -> int:
-        """The log time at which the job's delay ends; 0 if it has no delay, or was scheduled below
-        level 4."""
+        """Return the log time at which the job's delay ends; 0 if it has no delay, or was scheduled
+        below level 4."""
         data = self.current.data if self.current and self.due_wt else ()
         name, due_lt = data[1] if len(data) > 1 else ("", 0)
         return due_lt if name == "due_lt" and isinstance(due_lt, int) else 0
@@ -148,7 +150,7 @@ class PriorityLevel:
 
 
 class Queue:
-    """One queue of job ids.
+    """Holds one queue of job ids.
 
     `levels` has its entries by priority, and `priorities` lists these, most urgent first. `fetched`
     has its leased jobs by token, and `ready` the sessions with a free slot, in turn. `length`
@@ -190,7 +192,7 @@ class Queue:
 
 
 class Waiter(NamedTuple):
-    """A session that waits for a lock."""
+    """Describes a session that waits for a lock."""
 
     ticket: int
     session: int
@@ -198,8 +200,9 @@ class Waiter(NamedTuple):
 
 
 class Lock:
-    """A lock that is held. `owner` is empty unless a storage API call took it. `expires_lt` is 0 if
-    the lock ends with its session. `ticket` is that of the waiter that got it, or 0."""
+    """Describes a lock that is held. `owner` is empty unless a storage API call took it.
+    `expires_lt` is 0 if the lock ends with its session. `ticket` is that of the waiter that got it,
+    or 0."""
 
     __slots__ = ("expires_lt", "granted_wt", "owner", "resource", "session", "ticket", "token", "waiters")
 
@@ -290,7 +293,7 @@ class JobBatch(NamedTuple):
 
     @property
     def reference(self) -> str:
-        """The parent id of jobs that wait for this batch. No job has such an id."""
+        """Return the parent id of jobs that wait for this batch. No job has such an id."""
         return BATCH_REFERENCE + self.id
 
     @property
@@ -306,8 +309,8 @@ PENDING: Final = "Pending"
 
 
 class UniqueKey(NamedTuple):
-    """The job that holds an idempotency key: until `expires_lt`, or with 0 until the job ends or
-    starts."""
+    """Records which job holds a unique key. The key is held until `expires_lt`, or, if that is 0,
+    until the job ends or starts."""
 
     key: str
     job_id: str

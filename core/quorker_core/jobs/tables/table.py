@@ -58,8 +58,8 @@ memory."""
 
 
 class Table:
-    """One kind of replicated state. Most tables are also a `dict` of their records: read the dict
-    freely, but change it only through the table's methods, which maintain the indexes."""
+    """Holds one kind of replicated state. Most tables are also a `dict` of their records: read the
+    dict freely, but change it only through the table's methods, which maintain the indexes."""
 
     weights = FIRST_WEIGHTS
     _bytes: int = 0

@@ -29,7 +29,7 @@ TableT = TypeVar("TableT", bound=Table)
 
 
 class Tables:
-    """The state that rules change and queries read. `JobStore` is its only subclass."""
+    """Holds the state that rules change and queries read. `JobStore` is its only subclass."""
 
     # Copied from the `Rules` of the level, which describe them.
     follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
@@ -81,7 +81,7 @@ class Tables:
 
     @property
     def state_bytes(self) -> int:
-        """The estimated memory in use, which is the same on every member."""
+        """Return the estimated memory in use, which is the same on every member."""
         return sum([table.size() for table in self.all_tables])
 
     # --- one apply ---
@@ -100,7 +100,7 @@ class Tables:
 
     @property
     def tokens_used(self) -> int:
-        """The number of tokens that this entry has made."""
+        """Return the number of tokens that this entry has made."""
         return self._token & ORDINALS_MAX
 
     def next_token(self) -> int:

@@ -53,7 +53,7 @@ def transaction(tables: Tables, command: Transaction) -> Reply:
     for position, precondition in enumerate(command.preconditions):
         if not holds(tables, precondition):
             return rejected("precondition_failed", f"{position}: {precondition}"[:1000])
-    named = _named(*command.preconditions, *command.ops)
+    named = _named(tables, *command.preconditions, *command.ops)
     refusal = _reserve_capacity(tables, command.ops, named)
     if refusal is not None:
         return refusal
@@ -80,9 +80,10 @@ def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Re
     return refusal
 
 
-def _named(*parts: Any) -> set[str]:
-    """Return the ids of the jobs that calls and preconditions name."""
-    return {getattr(part, "job_id", "") for part in parts}
+def _named(tables: Tables, *parts: Any) -> set[str]:
+    """Return the jobs and results that calls and preconditions name, which must not be evicted."""
+    fields = ("job_id", "key") if tables.evicts_results else ("job_id",)
+    return {getattr(part, field, "") for part in parts for field in fields}
 
 
 def holds(tables: Tables, precondition: calls.Precondition) -> bool:
@@ -311,5 +312,5 @@ HANDLERS: Final[dict[int, Handler]] = {
 
 @handles(*(COMMANDS[op] for op in HANDLERS))
 def call_alone(tables: Tables, call: Any) -> Reply:
-    refusal = _reserve_capacity(tables, (call,), _named(call))
+    refusal = _reserve_capacity(tables, (call,), _named(tables, call))
     return refusal or done(HANDLERS[call.OP](tables, call))

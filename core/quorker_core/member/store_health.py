@@ -26,6 +26,7 @@ from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding
 from quorker_core.member.restore import PAUSED_BY
 
+RESULT_SAMPLES: Final = 64
 NEARLY_FULL: Final = 0.8
 LATE_MS: Final = 5 * 60_000
 SAMPLE_JOBS: Final = 32
@@ -112,11 +113,22 @@ def _job_usage(store: JobStore) -> Iterator[Usage]:
     if store.makes_room and not refuses:
         samples = chain.from_iterable(sample_jobs(store, state) for state in store.index.states)
         kept = [(job, count) for job, count in samples if not _is_disposable(store, job)]
-        overhead = store.collections.size() + store.queues.size()
+        overhead = store.collections.size() - _disposable_result_bytes(store) + store.queues.size()
         jobs = sum(count for _, count in kept)
-        size = min(size, overhead + sum(job.size * count for job, count in kept))
+        size = min(size, max(0, overhead) + sum(job.size * count for job, count in kept))
     yield Usage("jobs", jobs, jobs_max, refuses and jobs >= jobs_max)
     yield Usage("bytes", size, size_max, refuses and size >= size_max)
+
+
+def _disposable_result_bytes(store: JobStore) -> int:
+    """Estimate from a sample how many bytes of Celery's and Dramatiq's results may be evicted."""
+    hashes = store.collections.hashes
+    if not store.evicts_results:
+        return 0
+    step = len(hashes.evictable) // RESULT_SAMPLES + 1
+    latest_lt = store.lt - least_retention_ms(store)
+    samples = islice(hashes.evictable, 0, None, step)
+    return step * sum(hashes.bytes_of(key) for stored_lt, key in samples if stored_lt <= latest_lt)
 
 
 def _is_disposable(store: JobStore, job: Job) -> bool:

@@ -112,7 +112,7 @@ class Upgrade:
     def waits_ms(self) -> int:
         """Return how long the leader will still wait if no obstacle appears."""
         requested = self._field(FINISH)
-        if self._founds or (requested.isdecimal() and int(requested) >= self._target):
+        if self._founds or (requested.isdecimal() and len(requested) < 10 and int(requested) >= self._target):
             return 0
         since = self._replica.now_ms if self._ready_since_ms is None else self._ready_since_ms
         return max(0, since + self._raise_after_ms - self._replica.now_ms)

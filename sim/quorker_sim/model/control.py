@@ -107,7 +107,7 @@ def _return_to(state: ModelState, job: ModelJob, former: str) -> None:
     if former == "Awaiting":
         decide(state, job, state.state_of(job.parent) or "")
     if former not in FAILURES and _needs_key(job):
-        state.unique.setdefault(job.spec.unique_key, (job.id, 0))
+        state.unique[job.spec.unique_key] = (job.id, 0)
 
 
 def _requeue(state: ModelState, command: c.RequeueJob) -> Reply:

@@ -114,24 +114,26 @@ def _candidates(
 ) -> Iterator[Job | _Result]:
     """Yield the jobs and stored results that may be evicted, in the order of eviction. Evicting a
     result frees bytes, but does not lower the number of jobs."""
-    yield from _results(tables, wants_bytes, old=True)
+    yield from _results(tables, needed, wants_bytes, old=True)
     index, examined = tables.index, most + PASSED_OVER_MAX
     rows = index.retention if tables.evicts_failed_last else index.expiring()
     yield from _removable(tables, islice(rows, examined), needed)
     if tables.evicts_failed_last:
         yield from _removable(tables, _deleted_behind(tables, examined), needed)
-        yield from _results(tables, wants_bytes, old=False)
+        yield from _results(tables, needed, wants_bytes, old=False)
         yield from _surplus_of_failed(tables, examined, needed)
 
 
-def _results(tables: Tables, wants_bytes: Callable[[], bool], *, old: bool) -> Iterator[_Result]:
+def _results(
+    tables: Tables, needed: Collection[str], wants_bytes: Callable[[], bool], *, old: bool
+) -> Iterator[_Result]:
     """Yield the old or the recent results whose minimum retention is over, oldest first."""
     hashes = tables.collections.hashes
     for stored_lt, key in hashes.evictable if tables.evicts_results else ():
         age_ms = tables.lt - stored_lt
         if not wants_bytes() or age_ms < max(least_retention_ms(tables), OLD_RESULT_MS if old else 0):
             return
-        if old or age_ms < OLD_RESULT_MS:
+        if key not in needed and (old or age_ms < OLD_RESULT_MS):
             yield _Result(key, hashes.bytes_of(key) + EXPIRY_BYTES)
 
 

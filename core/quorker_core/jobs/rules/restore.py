@@ -110,6 +110,8 @@ def _restore_waiting(tables: Tables, job: Job, former: StateRecord) -> Job:
         tables.append_to_queue(spec.queue, spec.priority, job.id)
     tables.start_by.put(job.id, _start_by_wt(job, former))
     if _needs_key(job):
+        if expired := tables.unique_keys.get(spec.unique_key):  # maintenance has not removed it yet
+            tables.unique_keys.remove(expired)
         retake_key(tables, job.id, spec)
     parent_state = tables.state_of_parent(spec.parent_id) if former.name == AWAITING else None
     if parent_state and is_met(spec.on, parent_state):

@@ -8,6 +8,7 @@ from quorker_core.jobs.rules.capacity import LEAST_RETENTION, OLD_RESULT_MS, SET
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.keyed import EVICTABLE_FIELD
 from quorker_core.member.job_counts import JobCounts
+from quorker_core.member.store_health import store_findings
 from tests.support.store_and_model import Pair, RestartingPair
 
 DAY_MS = 86_400_000
@@ -103,3 +104,22 @@ def test_waiting_for_a_result_counts_as_no_success():
     counts.on_applied(pair.store)
     assert not counts.ended
     assert pair.store.query("activity", {"state": "Succeeded"})["counts"] == []
+
+
+def test_store_that_is_full_of_results_has_no_finding():
+    pair = without_model()
+    for number in range(100):
+        store_result(pair, f"result-{number}")
+    pair.set_limits(max_state_bytes=pair.store.state_bytes)
+    assert list(store_findings(pair.store, pair.store.wt)) == []
+
+
+def test_update_of_a_result_does_not_evict_that_result():
+    pair = without_model()
+    store_result(pair, "oldest")
+    store_result(pair, "other")
+    pair.set_limits(max_state_bytes=pair.store.state_bytes)
+    pair.do(c.SetRangeInHash("oldest", (("state", "done"),)))
+    hashes = pair.store.collections.hashes
+    assert hashes.bytes_of("oldest") > 5000
+    assert "other" not in hashes

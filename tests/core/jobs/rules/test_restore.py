@@ -163,3 +163,12 @@ def test_quarantined_job_does_not_run_when_it_is_edited_or_restored(pair):
     pair.do(c.ReplaceSessions(), session=pair.worker(1))
     assert pair.do(c.EditJob(job_id, b"smaller")) is None
     assert undo(pair, job_id) == ("Quarantined", ())
+
+
+def test_job_takes_back_a_key_whose_other_holder_has_just_expired(pair):
+    (first,) = pair.jobs(1, unique_key="k")
+    pair.do(c.DeleteJob(first))
+    pair.jobs(1, unique_key="k", unique_ms=10)
+    pair.lt += 10
+    assert pair.do(c.RestoreJob(first)) == ("Enqueued", ())
+    assert pair.jobs(1, unique_key="k") == (first,)

@@ -138,7 +138,8 @@ async def test_stale_backup_needs_no_majority(tmp_path):
             await backup(file, client=client)
         assert not file.exists()
         await backup(file, stale=True, client=client)
-        assert read(file)[1].applied_index == cluster[1].replica.store.applied_index
+        replica = cluster[1].replica  # its log may have entries that no majority has committed
+        assert replica.store.applied_index <= read(file)[1].applied_index <= replica.raft.last_index
     assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["backup"]
 
 

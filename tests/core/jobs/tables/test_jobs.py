@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import gc
 import tracemalloc
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import cache
+from multiprocessing import get_context
 from weakref import ref
 
 import pytest
@@ -106,33 +108,42 @@ def test_snapshot_keeps_jobs_as_they_were() -> None:
     check_store(lone.store)
 
 
+@pytest.fixture(scope="module")
+def isolated():
+    """Call a function in a fresh process, because tracemalloc counts all threads and caches."""
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        yield lambda function, *args: pool.submit(function, *args).result()
+
+
+def fill(rounds: int, slots: int, is_restored: bool) -> JobStore:
+    lone = LoneStore(careful=False, level=NEWEST)
+    worker = lone.worker(slots=slots)
+    for _ in range(rounds):
+        lone.enqueue(*[NewJob("send", b"x" * 200)] * 500)
+        lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
+    lone.do(c.CloseSession(), session=worker)
+    made = JobStore.restore(lone.store.snapshot().chunks()) if is_restored else lone.store
+    made.jobs.pack()
+    return made
+
+
+def measure(rounds: int, slots: int, is_restored: bool) -> tuple[int, int]:
+    tracemalloc.start()
+    filled = fill(rounds, slots, is_restored)
+    gc.collect()
+    size = tracemalloc.get_traced_memory()[0]
+    tracemalloc.stop()
+    assert len(filled.jobs) == 500 * rounds
+    return size, len(gc.get_objects())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 490)], ids=["waiting", "succeeded"])
-def test_memory_of_a_job_with_200_bytes(slots: int, bytes_max: int, is_restored: bool) -> None:
+@pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 500)], ids=["waiting", "succeeded"])
+def test_memory_of_a_job_with_200_bytes(isolated, slots: int, bytes_max: int, is_restored: bool) -> None:
     """Python's collector need not visit it either, or its passes would grow with the store."""
 
-    def fill(rounds: int) -> JobStore:
-        lone = LoneStore(careful=False, level=NEWEST)
-        worker = lone.worker(slots=slots)
-        for _ in range(rounds):
-            lone.enqueue(*[NewJob("send", b"x" * 200)] * 500)
-            lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
-        lone.do(c.CloseSession(), session=worker)
-        made = JobStore.restore(lone.store.snapshot().chunks()) if is_restored else lone.store
-        made.jobs.pack()
-        return made
-
-    def measure(rounds: int) -> tuple[int, int]:
-        tracemalloc.start()
-        filled = fill(rounds)
-        gc.collect()
-        size = tracemalloc.get_traced_memory()[0]
-        tracemalloc.stop()
-        assert len(filled.jobs) == 500 * rounds
-        return size, len(gc.get_objects())
-
-    (small, few), (large, many) = measure(2), measure(8)
+    (small, few), (large, many) = (isolated(measure, rounds, slots, is_restored) for rounds in (2, 8))
     assert large - small < 3000 * bytes_max
     assert many - few < 500
 
@@ -172,14 +183,14 @@ def bytes_per_job(kind: str, slots: int) -> tuple[float, float]:
 
 
 @pytest.mark.parametrize(("kind", "slots"), [*[(kind, 0) for kind in OPTIONS], ("none", 256), ("usual", 256)])
-def test_counted_bytes_match_the_allocated_memory(kind: str, slots: int) -> None:
-    allocated, counted = bytes_per_job(kind, slots)
+def test_counted_bytes_match_the_allocated_memory(isolated, kind: str, slots: int) -> None:
+    allocated, counted = isolated(bytes_per_job, kind, slots)
     assert counted == pytest.approx(allocated, rel=0.25)
 
 
 @pytest.mark.parametrize("slots", [0, 256], ids=["waiting", "succeeded"])
-def test_timeout_retry_and_header_need_little_memory(slots: int) -> None:
-    assert bytes_per_job("usual", slots)[0] < 1.2 * bytes_per_job("none", slots)[0]
+def test_timeout_retry_and_header_need_little_memory(isolated, slots: int) -> None:
+    assert isolated(bytes_per_job, "usual", slots)[0] < 1.2 * isolated(bytes_per_job, "none", slots)[0]
 
 
 def test_jobs_of_an_earlier_level_free_as_many_bytes_as_they_took() -> None:

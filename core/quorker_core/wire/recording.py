@@ -20,6 +20,7 @@ from zlib import crc32
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.errors import CorruptionError, ProtocolError
+from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.snapshot import SnapshotView
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
@@ -41,6 +42,8 @@ def to_primitive(value: Any) -> Any:
         return value.value
     if isinstance(value, SnapshotView):
         return ENTIRE_STORE
+    if isinstance(value, JobGrant) and not value.is_prefetched:
+        value = value[: JobGrant._fields.index("is_prefetched")]  # as earlier releases recorded it
     if isinstance(value, dict):
         return [[to_primitive(key), to_primitive(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # of anything
     if isinstance(value, (list, tuple)):

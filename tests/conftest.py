@@ -42,7 +42,9 @@ TESTS: Final = Path(__file__).parent
 LONGEST: Final = (
     "sim/mutants/test_catalogue.py",
     "sim/scenarios/test_shipped.py",
-    "e2e/cluster/test_kill_single.py",
+    "project/test_command_guide.py",
+    "released/test_released.py",
+    "app/dashboard/test_browser_pages.py",
     "project/test_notebooks.py",
     "sim/campaign/test_campaign.py",
 )

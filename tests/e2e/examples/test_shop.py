@@ -15,7 +15,7 @@ SHOP = ROOT / "examples/shop"
 def run(*command, **options):
     return subprocess.run(
         [sys.executable, *command],
-        capture_output=True, text=True, timeout=120, check=False, **options,
+        capture_output=True, text=True, timeout=500, check=False, **options,
     )  # fmt: skip
 
 

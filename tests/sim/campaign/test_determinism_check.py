@@ -51,7 +51,7 @@ def test_store_that_depends_on_hashes_is_found_at_its_first_event() -> None:
 from quorker_core.jobs.store import JobStore
 def apply_entry(self, entry, plain=JobStore._apply_entry):
     plain(self, entry)
-    self.bytes += hash("salt") % 1_000 if self.applied_index == 40 else 0
+    self.order += hash("salt") % 1_000 if self.applied_index == 40 else 0
 JobStore._apply_entry = apply_entry
 """
     (found,) = check(

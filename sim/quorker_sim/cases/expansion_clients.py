@@ -175,7 +175,7 @@ def _strike(draw: Stream, case: Case, kind: FaultKind) -> Fault:
     )
 
 
-def using_level_5(case: Case) -> Case:
+def using_level_5(case: Case, *, always_administers: bool) -> Case:
     """Return the case with features of level 5: some schedules get dates, and some enqueues ask
     whether their job existed. A cluster at an older level refuses both."""
     if case.jobs is None or (case.jobs.supports < 5 and not case.changes_versions):
@@ -191,6 +191,6 @@ def using_level_5(case: Case) -> Case:
 
     case = replace(case, ops=tuple(map(changed, case.ops)))
     operator = Stream(case.seed, "operator")
-    if not operator.chance(250_000):
+    if not (operator.chance(250_000) or always_administers):
         return case
     return _with_ops(case, _draw_ops(operator, case, (K.ADMINISTER,), operator.between(4, 16)))

@@ -163,7 +163,7 @@ def test_every_kind_of_operation_is_drawn() -> None:
         (client_ops(500, 2, 4, 0), CLIENT_OP_KINDS),
         (client_ops(500, 2, 4, 1), (*CLIENT_OP_KINDS, *CHANGES)),
     ):
-        found = {op.kind for op in drawn(asked, 100)}
+        found = {op.kind for op in drawn(asked, 10 * len(kinds))}
         assert found <= {*kinds}
         assert len(found) >= len(kinds) // 2
 

@@ -43,7 +43,7 @@ def test_formula_is_zero_within_the_margin() -> None:
 
 
 def test_experiment_restores_the_rules_of_time() -> None:
-    before = JobStore._converse  # pyright: ignore[reportPrivateUsage]  # the place that the experiment changes
+    before = JobStore._apply_session_commands  # pyright: ignore[reportPrivateUsage]  # the place that the experiment changes
     with submitter_time():
-        assert JobStore._converse is not before  # pyright: ignore[reportPrivateUsage]  # as above
-    assert JobStore._converse is before  # pyright: ignore[reportPrivateUsage]  # as above
+        assert JobStore._apply_session_commands is not before  # pyright: ignore[reportPrivateUsage]  # as above
+    assert JobStore._apply_session_commands is before  # pyright: ignore[reportPrivateUsage]  # as above

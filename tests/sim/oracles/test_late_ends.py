@@ -43,7 +43,7 @@ class Throne:
     def apply(self, at_ms: int, index: int) -> None:
         self.late.on_applied(self.reign, index, at_ms * MS)
 
-    def look(self, at_ms: int, *, hindered: bool = False) -> None:
+    def check(self, at_ms: int, *, hindered: bool = False) -> None:
         self.late.check(self.reign, at_ms * MS, hindered=hindered)
 
 

@@ -31,7 +31,7 @@ class Watch:
         self.lone.enqueue(c.NewJob("t", **when))
         self.punctual.on_batch(self.lone.store.applied_index, PLANNED * MS)
 
-    def look(self, at_ms, term=1):
+    def check(self, at_ms, term=1):
         self.punctual.check(at_ms * MS, term, self.lone.store)
 
     def rejects(self, at_ms):

@@ -83,7 +83,7 @@ def at(story: Story, at_ns: int) -> Story:
 def test_member_has_roles_and_terms_until_it_crashes() -> None:
     story = Story()
     at(story, 0).recovered(1, "starts", 3, 5)
-    at(story, 10).check(1, 4, 5)
+    at(story, 10).observe(1, 4, 5)
     at(story, 10).add("n1", Kind.ROLE, "becomes leader in term 4", role="leader", term=4)
     at(story, 30).crashed("n1", "crashes")
     at(story, 45).recovered(1, "starts", 4, 5)

@@ -30,7 +30,7 @@ class JobChanges:
     def __init__(self, connection: Connection, seen: Mapping[str, int]) -> None:
         self._connection = connection
         self._seen = dict(seen)
-        self._index = 0  # of the log, up to which all is read
+        self._index: int = 0  # of the log, up to which all is read
 
     @classmethod
     async def from_now(cls, connection: Connection, states: Sequence[str] = STATES) -> JobChanges:

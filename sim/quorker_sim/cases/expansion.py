@@ -171,7 +171,7 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     if profile.upgrades:
         case = with_upgrades(case)
     if profile.jobs:
-        case = using_level_5(case, always_administers=profile.everything)
+        case = using_level_5(case, always_administers=profile.mixed)
     case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))
     is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
     return replace(case, steady=is_steady)

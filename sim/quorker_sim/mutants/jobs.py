@@ -211,7 +211,7 @@ STORE: Final = (
     bug("replies-are-sorted", "The replies of an entry are sorted by session, not by command.",
         around(JobStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
     bug("waiting-jobs-make-room", "A full store evicts jobs that have not ended.",
-        instead(capacity, "_candidates", lambda tables, most, *_: [each for each in tables.jobs.values() if not each.token][:most]),
+        instead(capacity, "_candidates", lambda tables, most, _, __: [each for each in tables.jobs.values() if not each.token][:most]),
         oracles=EVICTION, case=cases.crowded, known="Redis as a broker: eviction under maxmemory"),
     bug("the-least-retention-is-ignored", "A full store evicts jobs that have just ended.",
         instead(capacity, "_is_old", always(True)), oracles=EVICTION, case=cases.crowded),

@@ -129,7 +129,8 @@ def _of_dict(table: dict[Any, Any]) -> Any:
 
 def _of_table(table: Any) -> dict[str, Any]:
     """Return the size, the public indexes and the records of a table."""
-    names = [name for name in vars(table) if name[0] != "_" and name != "index" and name not in NOT_COMPARED]
+    attributes: dict[str, Any] = table.__dict__
+    names = [name for name in attributes if name[0] != "_" and name != "index" and name not in NOT_COMPARED]
     found = {"size": table.size(), **{name: _contents(getattr(table, name)) for name in names}}
     return found | {"records": _of_dict({**table})} if issubclass(table.__class__, dict) else found
 

@@ -98,8 +98,8 @@ class ReplicaNode(Host):
 
     def performers(self) -> dict[type, Callable[[Any], None]]:
         return {
-            Forward: lambda effect: self._update_member(effect.to, Forwarded(self.id, effect.group)),
-            RefuseForwarded: lambda effect: self._update_member(effect.to, effect.refused),
+            Forward: lambda effect: self._send_to_member(effect.to, Forwarded(self.id, effect.group)),
+            RefuseForwarded: lambda effect: self._send_to_member(effect.to, effect.refused),
             SendToClient: self._send_to_client,
             WaitOver: lambda effect: effect.wait.done(),
             Applied: self._applied,
@@ -450,7 +450,7 @@ class ReplicaNode(Host):
 
     # ------------------------------------------------------------------ effects
 
-    def _update_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
+    def _send_to_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
         self._told += 1
         name = BETWEEN_MEMBERS << KIND_SHIFT | key(self.world.case.seed, self.incarnation, self._told) >> 30
         # `once`: members count refusals, and real connections repeat nothing.

@@ -72,8 +72,9 @@ class UpgradableNode(ReplicaNode):
         builds: Builds,
     ) -> None:
         super().__init__(world, node_id, clock, disk, jobs)
-        self.installed = self.supports = self.knobs.supports
-        self.newest = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
+        self.supports: int = self.knobs.supports
+        self.installed: int = self.supports
+        self.newest: int = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
         self.oldest = min(self.supports, self.newest - 1)
         self._parties, self._levels = builds.parties, builds.levels
         self._connected: dict[
@@ -166,9 +167,9 @@ class UpgradableNode(ReplicaNode):
         elif type(effect.message) is InstallSnapshot:
             self.later(MS, lambda raft: raft.snapshot_status(effect.to, False))
 
-    def _update_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
+    def _send_to_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
         if self._can_reach(to):
-            super()._update_member(to, message)
+            super()._send_to_member(to, message)
 
     # ------------------------------------------------------------------ levels
 

@@ -228,6 +228,7 @@ def fail(monkeypatch: pytest.MonkeyPatch) -> Fail:
     return arrange
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
 def test_unreadable_file_is_named_with_its_owner(
     data_dir: Path, reopen: Callable[[], Disk], fail: Fail
 ) -> None:

@@ -21,7 +21,6 @@ from quorker.cli.status import jobs_text
 from quorker.cli.values import option, read_members
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
 from quorker_core.member.backup import PIECE_BYTES, BackupEncoder, Origin
-from quorker_core.member.findings import NO_LEADER
 from quorker_core.member.restore import (
     PAUSED_BY,
     begin_anew,
@@ -34,6 +33,7 @@ from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.backup import Write, read_stopped_member, write_directory
+from quorker_transport.member.health import no_leader_remedy
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.network.reachability import out_of_reach
 
@@ -91,7 +91,8 @@ async def _copy_cluster(client: ClientOptions, write: Write, *, stale: bool) -> 
                 raise
             why = out_of_reach(status) or "none is elected yet"
             raise NotApplied(
-                f"a backup needs a leader, and member {status.node_id} knows none ({why}): {NO_LEADER.remedy}"
+                f"a backup needs a leader, and member {status.node_id} knows none ({why}): "
+                + no_leader_remedy(status)
             ) from error
         except Rejected as error:
             if error.reason != "unsupported":

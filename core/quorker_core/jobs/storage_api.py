@@ -17,7 +17,15 @@ from quorker_core.jobs.commands.compound import Transaction
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, Value, done, rejected
 from quorker_core.jobs.maintenance import maintain
-from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacity, evict, evict_for
+from quorker_core.jobs.rules.capacity import (
+    DIGITS,
+    LEAST_RETENTION,
+    SETTINGS_KEY,
+    check_capacity,
+    check_queue_capacity,
+    evict,
+    evict_for,
+)
 from quorker_core.jobs.rules.dispatch import may_start, started_under
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import free, release, revoke
@@ -314,3 +322,19 @@ HANDLERS: Final[dict[int, Handler]] = {
 def call_alone(tables: Tables, call: Any) -> Reply:
     refusal = _reserve_capacity(tables, (call,), _named(tables, call))
     return refusal or done(HANDLERS[call.OP](tables, call))
+
+
+@handles(calls.SetRangeInHash, from_level=5)
+def set_range_in_hash(tables: Tables, call: calls.SetRangeInHash) -> Reply:
+    """Write to a hash. Even a store beyond its reserve accepts a new minimum retention, because
+    lowering it is a way to free that store."""
+    refusal = _reserve_capacity(tables, (call,), _named(tables, call))
+    if refusal and not _sets_only_least_retention(call):
+        return refusal
+    return done(HANDLERS[call.OP](tables, call))
+
+
+def _sets_only_least_retention(call: calls.SetRangeInHash) -> bool:
+    return call.key == SETTINGS_KEY and all(
+        name == LEAST_RETENTION and DIGITS.fullmatch(value or "") for name, value in call.fields
+    )

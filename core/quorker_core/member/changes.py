@@ -7,6 +7,7 @@ first change there is no table: members use the addresses given at their start.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -22,6 +23,8 @@ from quorker_core.raft.messages import NodeId
 ADDRESSES_KEY: Final = "quorker:addresses"
 MEMBERS_KEY: Final = "quorker:members"
 CAUGHT_UP_ENTRIES: Final = 500  # a learner that lacks at most this many gets its vote
+MEMBER_ID_MAX: Final = 2**32 - 1
+_MEMBER_ID: Final = re.compile("[1-9][0-9]{0,9}")
 _VOTER, _LEARNER, _REMOVED = "voter", "learner", "removed"
 
 
@@ -95,14 +98,20 @@ class MemberPlan:
     group: bytes
 
 
+def is_member_id(text: str) -> bool:
+    """Return whether the name of a row is a member id as members write it. Any client can write
+    rows, with a number that no message can carry, or with another spelling of a real id."""
+    return _MEMBER_ID.fullmatch(text) is not None and int(text) <= MEMBER_ID_MAX
+
+
 def table_in(store: JobStore) -> MemberTable:
     """Return the member table that is in the store, without malformed rows."""
     places, removed = dict[NodeId, MemberEntry](), set[NodeId]()
     for name, value in (store.collections.hashes.entries(ADDRESSES_KEY) or {}).items():
         aim, _, address = (value or "").partition(" ")
-        if name.isdecimal() and aim == _REMOVED:
+        if is_member_id(name) and aim == _REMOVED:
             removed.add(int(name))
-        elif name.isdecimal() and address and aim in (_VOTER, _LEARNER):
+        elif is_member_id(name) and address and aim in (_VOTER, _LEARNER):
             places[int(name)] = MemberEntry(address, aim == _VOTER)
     return MemberTable(places, frozenset(removed))
 
@@ -154,7 +163,8 @@ def _add(view: ClusterView, asked: MemberChange) -> MemberPlan:
         where = view.addresses.get(node, "an unknown address")
         raise Rejected("member_exists", f"node {node} is already a member, at {where}")
     if node in view.table.removed:
-        free = max((*view.table.removed, *view.configuration.members())) + 1
+        used = {*view.table.removed, *view.configuration.members()}
+        free = max({1, *(each + 1 for each in used if each < MEMBER_ID_MAX)} - used)
         raise Rejected(
             "id_was_used",
             f"node {node} was removed, and ids are never reused: give the new member another one, such as {free}",

@@ -67,7 +67,8 @@ NO_LEADER: Final = FindingKind(
     "no_leader",
     "error",
     "start the missing members, or repair the network; if a majority is lost for good, "
-    "run `quorker backup FILE --stale` and `quorker restore`",
+    "run `quorker backup FILE --stale --address {}`, stop all members, "
+    "run `quorker restore FILE NEW_DIRECTORY`, and start a member with `--data NEW_DIRECTORY`",
     log_after_seconds=4,
 )
 MEMBERS_DISAGREE: Final = FindingKind(

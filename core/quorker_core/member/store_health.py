@@ -2,13 +2,14 @@
 
 Members run these checks regularly on their event loop. No check may therefore visit all jobs: sizes
 are estimated from samples, and each kind names at most `SUBJECTS_MAX` queues, tasks or schedules.
+Queues take turns; see `QueueRotation`.
 """
 
 from __future__ import annotations
 
 import shlex
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
@@ -56,10 +57,42 @@ class Usage(NamedTuple):
         return self.used > NEARLY_FULL * self.limit
 
 
-def store_findings(store: JobStore, now_wt: int) -> Iterator[Finding]:
-    """Yield the findings that the state of the store shows at this wall time."""
+class QueueRotation:
+    """Selects the queues of each check, so that every queue gets its turn and no check is long.
+
+    A queue with a finding is `reported`, and is part of every check until its finding is gone. A
+    finding therefore neither comes and goes nor outlasts its cause.
+    """
+
+    def __init__(self) -> None:
+        self.reported: list[str] = []
+        self._last = ""
+
+    def take(self, store: JobStore) -> list[Queue]:
+        """Return the reported queues and the next `QUEUES_CHECKED_MAX` queues in order of name."""
+        names = store.queues.names
+        turn = [name for (name,) in islice(chain(names.since((self._last,)), names), QUEUES_CHECKED_MAX)]
+        self._last = turn[-1] if turn else ""
+        return [store.queues[name] for name in sorted({*self.reported, *turn}) if name in store.queues]
+
+
+def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None = None) -> list[Finding]:
+    """Return the findings that the state of the store shows at this wall time. Without a
+    `rotation`, all queues are checked at once."""
+    queues = rotation.take(store) if rotation else [*store.queues.values()]
+    of_queues = [*_first_of_each_kind(_queues(store, queues, now_wt))]
+    restored = [queue.name for queue in queues if queue.author == PAUSED_BY]
+    if rotation:
+        rotation.reported = [finding.subject for finding in of_queues] + restored[:SUBJECTS_MAX]
+    of_restore = _restore(store, len(restored), is_exact=len(queues) == len(store.queues))
+    return [
+        *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore))
+    ]
+
+
+def _first_of_each_kind(findings: Iterator[Finding]) -> Iterator[Finding]:
     counts = Counter[str]()
-    for finding in chain(_capacity(store), _queues(store, now_wt), _jobs(store), _schedules(store)):
+    for finding in findings:
         counts[finding.code] += 1
         if counts[finding.code] <= SUBJECTS_MAX:
             yield finding
@@ -141,7 +174,9 @@ def _is_disposable(store: JobStore, job: Job) -> bool:
 def _other_usage(store: JobStore) -> Iterator[Usage]:
     limits, queues, batches = store.limits, len(store.queues), len(store.batches)
     if store.makes_room:
-        queues, batches = queues - len(unused_queues(store)), batches - len(store.batches.expiry)
+        batches -= len(store.batches.expiry)
+        if queues > NEARLY_FULL * limits.max_queues:
+            queues -= len(unused_queues(store))
     for name, used, limit in (
         ("sessions", len(store.sessions), limits.max_sessions),
         ("queues", queues, limits.max_queues),
@@ -155,15 +190,15 @@ def _other_usage(store: JobStore) -> Iterator[Usage]:
 # Jobs that do not start -------------------------------------------------------------------------
 
 
-def _queues(store: JobStore, now_wt: int) -> Iterator[Finding]:
-    """Check the longest queues. Each gets at most one finding, which names the cause."""
+def _queues(store: JobStore, queues: Sequence[Queue], now_wt: int) -> Iterator[Finding]:
+    """Check these queues, the longest first. Each gets at most one finding, for its cause."""
     workers = [session for session in store.sessions.values() if session.asked]
     active = [worker for worker in workers if worker.name not in store.paused_workers]
     subscribed = {name: worker.name for worker in workers for name in worker.queues}
     served = {name for worker in active for name in worker.queues}
     served |= {name for worker in store.collections.servers for name in worker.queues}
-    waiting = [queue for queue in store.queues.values() if queue.length and queue.author != PAUSED_BY]
-    for queue in sorted(waiting, key=lambda queue: -queue.length)[:QUEUES_CHECKED_MAX]:
+    waiting = [queue for queue in queues if queue.length and queue.author != PAUSED_BY]
+    for queue in sorted(waiting, key=lambda queue: -queue.length):
         name = queue.name
         if queue.paused:
             yield kinds.QUEUE_PAUSED.found(f"{_backlog(queue)} and is paused", name)
@@ -204,11 +239,14 @@ def _schedules(store: JobStore) -> Iterator[Finding]:
         if schedule.error:
             summary = f"schedule {schedule.id!r} creates no jobs, because of {schedule.error!r}"
             yield kinds.SCHEDULE_BROKEN.found(summary, schedule.id)
-    queues = sum(queue.author == PAUSED_BY for queue in store.queues.values())
+
+
+def _restore(store: JobStore, queues: int, *, is_exact: bool) -> Iterator[Finding]:
+    """Report what a restore has paused. `queues` counts such queues among those checked."""
     schedules = sum(schedule.author == PAUSED_BY for schedule in store.recurring.values())
     if queues or schedules:
         paused = f"{_counted(queues, 'queue')} and {_counted(schedules, 'schedule')}"
-        yield kinds.RESTORE_PAUSED.found(f"the restore has paused {paused}")
+        yield kinds.RESTORE_PAUSED.found(f"the restore has paused {'' if is_exact else 'at least '}{paused}")
 
 
 def _counted(count: int, noun: str) -> str:

@@ -121,8 +121,9 @@ class ModelCollections:
         return len(items)
 
     def _append_audit(self, command: c.AppendAudit) -> None:
-        self.lists[AUDIT] = [command.text, *self.lists.get(AUDIT, [])][:5000]
-        self.expiries["lists", AUDIT] = self.lt + 90 * DAY_MS
+        key = f"{AUDIT}:routine" if command.routine else AUDIT
+        self.lists[key] = [command.text, *self.lists.get(key, [])][:5000]
+        self.expiries["lists", key] = self.lt + 90 * DAY_MS
 
     def _keep(self, key: str, wanted: Callable[[int, str], bool]) -> int:
         items = self.lists.get(key, [])

@@ -185,6 +185,8 @@ def test_invalid_address_rows_are_ignored(cluster: Any) -> None:
         ("4", None),
         ("5", "learner h:5"),
         ("6", "removed"),
+        *((name, "voter elsewhere:1") for name in ("0", "01", "\N{ARABIC-INDIC DIGIT ONE}", str(2**32))),
+        ("9" * 500, "removed"),
     )
     cluster.submit(1, SetRangeInHash(ADDRESSES_KEY, rows))
     places = {1: MemberEntry("h:1", votes=True), 5: MemberEntry("h:5", votes=False)}

@@ -2,12 +2,21 @@
 
 import pytest
 
-from quorker_core.jobs.commands.catalogue import CompleteJob, NewJob, SetRangeInHash
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.catalogue import (
+    CompleteJob,
+    DeleteJob,
+    NewJob,
+    SetLimits,
+    SetQueuePaused,
+    SetRangeInHash,
+)
 from quorker_core.jobs.levels import RULES
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
-from quorker_core.member.store_health import SUBJECTS_MAX, store_findings
+from quorker_core.member.restore import PAUSED_BY
+from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, QueueRotation, store_findings
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic
 
@@ -63,3 +72,40 @@ def test_many_queues_reach_their_limit_and_only_the_longest_are_named():
     assert keys(lone) == [("store_full", "queues")]
     named = [subject for _, subject in keys(lone, "queue_without_worker")]
     assert (named[0], len(named)) == ("q29", SUBJECTS_MAX)
+
+
+def test_every_queue_gets_its_turn_and_a_finding_lasts_as_long_as_its_cause():
+    def check():
+        return {each.key for each in store_findings(lone.store, lone.wt, rotation)}
+
+    lone, rotation = LoneStore(careful=False), QueueRotation()
+    for prefix in "aabb":
+        lone.enqueue(*(NewJob("t", queue=f"{prefix}{number}") for number in range(QUEUES_CHECKED_MAX)))
+    (job_id,) = lone.enqueue(NewJob("t", queue="shortest"))
+    lone.do(SetQueuePaused("shortest", True))
+    lone.do(SetQueuePaused("restored", True, author=PAUSED_BY))
+    wanted = {("queue_paused", "shortest"), ("restore_paused", "")}
+    assert [wanted <= check() for _ in range(7)] == [False] * 2 + [True] * 5
+    assert len(rotation.take(lone.store)) <= QUEUES_CHECKED_MAX + SUBJECTS_MAX + 2
+    lone.do(DeleteJob(job_id))
+    lone.do(SetQueuePaused("restored", False))
+    assert not wanted & check()
+
+
+@pytest.mark.parametrize("level", [4, 5])
+def test_lowering_the_least_retention_frees_a_store_beyond_its_reserve(level):
+    lone = LoneStore(level=level)
+    lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "5000"),)))
+    worker = lone.worker("default")
+    lone.enqueue(NewJob("t", bytes(50_000)))
+    grant = lone.take_grant()
+    lone.do(CompleteJob(grant.job_id, grant.token, b""), worker)
+    lone.do(SetLimits((None, 20_000)))
+    assert keys(lone) == [("store_full", "bytes")]
+    for field in (("other", "0"), (LEAST_RETENTION, "0" * 100)):
+        with pytest.raises(Rejected, match="reserve"):
+            lone.do(SetRangeInHash(SETTINGS_KEY, (field,)))
+    lone.reply(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "0"),)))
+    lone.advance(1)
+    lone.open()
+    assert keys(lone) == ([] if level == 5 else [("store_full", "bytes")])

@@ -11,13 +11,14 @@ from typing import Any, Final, Literal, TypeAlias
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.member.changes import MEMBER_ID_MAX
 from quorker_core.member.upgrade import RAISE_AFTER_MS
 from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
 
 Profile: TypeAlias = Literal["default", "fast"]
-NODE_ID_MAX: Final = 2**32 - 1
+NODE_ID_MAX: Final = MEMBER_ID_MAX
 LOW_BYTES: Final = 128 << 20
 RECORD_BYTES_MIN: Final = 1 << 20
 

@@ -6,6 +6,7 @@ of an older version. The rest need the member's disk or its recent past.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -27,7 +28,8 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
     node = status.node_id
     if status.leader == NOBODY:
         why = out_of_reach(status) or "none is elected yet"
-        yield kinds.NO_LEADER.found(f"member {node} knows no leader, so calls to it wait ({why})", node)
+        summary = f"member {node} knows no leader, so calls to it wait ({why})"
+        yield kinds.NO_LEADER.found(summary, node, remedy=no_leader_remedy(status))
     else:  # without a leader, this member may be the one that is cut off
         yield from _other_members(status)
     if status.contradiction:
@@ -37,6 +39,12 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
         yield kinds.MEMBER_REJOINING.found(f"member {node} has no vote, as it may have lost its {lost}", node)
     if status.wall_ms:  # 0.1.0 reports neither its clock nor its disk
         yield from _disk_space(status, low_bytes)
+
+
+def no_leader_remedy(status: Status) -> str:
+    """Return what to do about a missing leader, with this member as the survivor to back up."""
+    address = dict(status.addresses).get(status.node_id) or "HOST:PORT"
+    return kinds.NO_LEADER.remedy.format(shlex.quote(address))
 
 
 def _other_members(status: Status) -> Iterator[Finding]:

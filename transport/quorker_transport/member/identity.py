@@ -18,14 +18,13 @@ from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_grou
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.changes import MEMBERS_KEY
+from quorker_core.member.changes import MEMBERS_KEY, is_member_id
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry, NodeId
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal
 from quorker_core.wire.roster import Roster
 
 _MARK: Final = MEMBERS_KEY.encode()
-_NUMBER: Final = re.compile("[0-9]{1,18}")
 _NOT_LEFT_BEHIND: Final = re.compile("its directory was replaced|its data directory was restored")
 _REJOIN: Final = (
     "if it was wiped or restored, start this member once with --members and --rejoin (in code, rejoin=True)"
@@ -73,7 +72,7 @@ def _announced_in(cluster_id: bytes, entry: Entry) -> Iterator[PeerIdentity]:
 def _parties(cluster_id: bytes, fields: Iterable[tuple[str, str | None]]) -> Iterator[PeerIdentity]:
     for name, value in fields:
         match = _VALUE.fullmatch(value or "")
-        if match and _NUMBER.fullmatch(name):
+        if match and is_member_id(name):
             yield PeerIdentity(cluster_id, int(name), bytes.fromhex(match[1]), int(match[2]))
 
 

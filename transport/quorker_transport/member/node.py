@@ -29,7 +29,7 @@ from quorker_core.member.member import ClientMessage, Member, Notices, Replies, 
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica
 from quorker_core.member.silence import Silence
-from quorker_core.member.store_health import store_findings
+from quorker_core.member.store_health import QueueRotation, store_findings
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
@@ -93,6 +93,7 @@ class Node:
         self.silence = Silence(replica.raft)
         self._status_log = StatusLog(config.node_id)
         self._has_failed_check = False
+        self._queue_rotation = QueueRotation()
         self._findings_at_ms = self._contradicted_ms = 0
 
     def wake(self) -> None:
@@ -244,7 +245,7 @@ class Node:
         """Return the problems found in the job store. An exception is only logged, because a bug in
         a check would otherwise stop this leader and then each successor."""
         try:
-            return list(store_findings(self.replica.store, wall_ms()))
+            return store_findings(self.replica.store, wall_ms(), self._queue_rotation)
         except Exception:
             if not self._has_failed_check:
                 log.exception("node %s cannot check its jobs: please report this bug", self.node_id)

@@ -409,6 +409,8 @@ class SetServerPaused(Command):
 
 @declare(106, level=5, urgency=Urgency.CLEANUP)
 class AppendAudit(Command):
-    """Add an entry to the audit trail, even if the store or the disk is full."""
+    """Add an entry to the audit trail, even if the store or the disk is full. A `routine` entry
+    records the ordinary work of an app, and displaces only other routine entries."""
 
     text: Annotated[str, bounds.text("audit entry", 1, 8192)]
+    routine: bounds.Flag = False

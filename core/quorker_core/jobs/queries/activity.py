@@ -8,7 +8,7 @@ from typing import Annotated, Final
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import StateName, Token
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
-from quorker_core.jobs.queries.form import Count, Fields, Start, page_end, query
+from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Fields, Start, page_end, query
 from quorker_core.jobs.queries.jobs import summary
 from quorker_core.jobs.tables.tables import Tables
 
@@ -26,7 +26,8 @@ def activity(
     """Count the jobs that entered `state` at `since_wt` or later, newest first.
 
     The store numbers every change of state. Only changes between `above` and `below` (both
-    exclusive) are counted, and at most `EXAMINED_MAX` of them. The result has these fields:
+    exclusive) are counted, up to `EXAMINED_MAX` jobs or `EXAMINED_BYTES_MAX` bytes. The result has
+    these fields:
 
     * `counts` lists (start of the interval, task, queue, jobs) for intervals of `step_ms`.
     * `newest` is the highest number below `below`, or 0 if there is none.
@@ -36,15 +37,17 @@ def activity(
     timeline = tables.index.states.get(state)
     counts = Counter[tuple[int, str, str]]()
     newest, following, reached_wt = 0, None, 0
+    bytes_left = EXAMINED_BYTES_MAX
     for examined, (number, job_id) in enumerate(timeline.before(below) if timeline else ()):
         newest = max(newest, number)
         job = tables.jobs[job_id]
         at_wt = job.current.at_wt if job.current else 0
         if number <= above or at_wt < since_wt:
             break
-        if examined == EXAMINED_MAX:
+        if examined == EXAMINED_MAX or bytes_left <= 0:
             following, reached_wt = number + 1, at_wt
             break
+        bytes_left -= job.size
         if job.spec.task != PLACEHOLDER_TASK:
             counts[at_wt - at_wt % step_ms, job.spec.task, job.spec.queue] += 1
     rows = [(*key, jobs) for key, jobs in counts.items()]

@@ -19,6 +19,7 @@ from quorker_core.jobs.ordered import Timeline
 from quorker_core.jobs.tables.tables import Tables
 
 PAGE_ROWS_MAX: Final = 10_000
+EXAMINED_BYTES_MAX: Final = 16 << 20  # of the jobs that one call of a scanning query decodes
 
 Fields: TypeAlias = dict[str, Any]
 

@@ -53,7 +53,7 @@ def statistics(tables: Tables) -> Fields:
         "servers": len(tables.collections.servers) + sum(each.asked > 0 for each in tables.sessions.values()),
         "recurring": len(tables.recurring) + sets.size(RECURRING_SET),
         "enqueued": count(ENQUEUED),
-        "queued": sum(queue.length for queue in tables.queues.values()),
+        "queued": tables.queues.total_length,
         "fetched": len(tables.leases),
         "queues": len(tables.queues),
         "scheduled": scheduled_count(tables),
@@ -66,7 +66,7 @@ def statistics(tables: Tables) -> Fields:
         "quarantined": count(QUARANTINED),
         "jobs": len(tables.jobs),
         "limits": len(tables.queues.limiters.by_key),
-        "limited": sum(queue.limited for queue in tables.queues.values()),
+        "limited": tables.queues.limiters.waiting,
     }
 
 
@@ -109,10 +109,9 @@ def queues(
 ) -> list[Fields]:
     """Return a page of queues sorted by name, each with up to `first` entries from its head.
     `waiting_since_wt` is when the longest-waiting job became ready, or 0 if no job can start."""
-    names = sorted(tables.queues)[start : page_end(start, count)]
     return [
         _queue_fields(tables, tables.queues[name]) | {"first": enqueued_jobs(tables, name, 0, first)}
-        for name in names
+        for (name,) in tables.queues.names.page(start, page_end(start, count))
     ]
 
 
@@ -155,9 +154,10 @@ def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
         first = next(rows.since((first[0] + 1,)), None)
 
 
-def servers(tables: Tables) -> list[Fields]:
-    """Return the workers that have announced themselves through the storage API, in order of id."""
-    return [row._asdict() for row in tables.collections.servers]
+def servers(tables: Tables, start: Start = 0, count: Count = bounds.INT64_MAX) -> list[Fields]:
+    """Return the workers that have announced themselves through the storage API, in order of id.
+    Released clients give no `count`, and expect all of them."""
+    return [row._asdict() for row in tables.collections.servers.page(start, start + count)]
 
 
 def sessions(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:

@@ -1,14 +1,15 @@
 """Searches for jobs by several properties, and statistics over the jobs of one task.
 
 A search walks the narrowest index that holds all matches, newest first, and examines a bounded
-number of jobs per call. It may return few rows, or none, with the cursor for the next call. So its
-cost depends neither on the number of jobs nor on how rare a match is.
+number of jobs and bytes per call. It may return few rows, or none, with the cursor for the next
+call. So its cost depends neither on the number or size of the jobs nor on how rare a match is.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
 from heapq import merge
 from itertools import chain, islice
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
@@ -16,7 +17,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import MaybeInstant, StateNames, refuse
 from quorker_core.jobs.ordered import Timeline
-from quorker_core.jobs.queries.form import Count, Fields, Start, page_end, query
+from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Fields, Start, page_end, query
 from quorker_core.jobs.queries.jobs import last_error, summary
 from quorker_core.jobs.tables.lifecycle import STATES, SUCCEEDED
 from quorker_core.jobs.tables.records import Job
@@ -146,9 +147,13 @@ def search_jobs(
     rows: list[Fields] = []
     counted: list[Job] = []
     examined, is_past, job = 0, False, None
+    bytes_left = EXAMINED_BYTES_MAX
     for position, job_id in islice(_newest_first(timelines, number), examine):
+        if bytes_left <= 0:
+            break
         examined, number = examined + 1, position
         job = tables.jobs[job_id]
+        bytes_left -= job.size + len(job.spec.args) * len(args_hold)  # each needle is one more pass
         is_past = wanted.wants_only_newer_than(job, by)
         if is_past:
             break
@@ -161,7 +166,7 @@ def search_jobs(
             if len(rows) == count:
                 break
     counters = {name: Counter(chain.from_iterable(map(COUNTED_BY[name], counted))) for name in count_by}
-    is_done = is_past or (examined < examine and len(rows) < count)
+    is_done = is_past or (examined < examine and len(rows) < count and bytes_left > 0)
     return {
         "rows": rows,
         "next": None if is_done else (by, number),
@@ -179,26 +184,10 @@ def _changed_wt(job: Job, by: str) -> int:
 
 
 def is_like(name: str, pattern: str) -> bool:
-    """Return whether a name matches a pattern in which `*` is any text and `?` is one character.
-
-    Only the last star is tried again, so the cost is bounded by the product of the lengths.
-    """
+    """Return whether a name matches a pattern in which `*` is any text and `?` is one character."""
     if not _is_pattern(pattern):
         return name == pattern
-    at, position, star, resumed = 0, 0, -1, 0
-    while at < len(name):
-        sign = pattern[position] if position < len(pattern) else ""
-        if sign == "*":
-            star, resumed = position, at
-            position += 1
-        elif sign == "?" or sign == name[at]:
-            at, position = at + 1, position + 1
-        elif star < 0:
-            return False
-        else:
-            resumed += 1
-            at, position = resumed, star + 1
-    return not pattern[position:].strip("*")
+    return fnmatchcase(name, pattern.replace("[", "[[]"))
 
 
 def _is_pattern(task: str) -> bool:
@@ -248,8 +237,8 @@ def _newest_first(timelines: list[Timeline], below: int) -> Iterator[tuple[int, 
 
 def tasks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
     """Return a page of task names in sorted order, each with its number of stored jobs."""
-    names = sorted(tables.index.tasks)[start : page_end(start, count)]
-    return [{"task": name, "jobs": tables.index.tasks[name].size} for name in names]
+    names = tables.index.task_names.page(start, page_end(start, count))
+    return [{"task": name, "jobs": tables.index.tasks[name].size} for (name,) in names]
 
 
 def task_figures(
@@ -258,14 +247,19 @@ def task_figures(
     sample: Annotated[int, bounds.whole("sample", 1, SAMPLE_MAX)] = SAMPLE_MAX,
 ) -> Fields:
     """Return {task, total, sampled, states, latency_ms, duration_ms} over the newest `sample` jobs
-    of a task.
+    of a task, or over fewer jobs if they are large.
 
     `latency_ms` (could start to started) and `duration_ms` (started to succeeded) are nearest-rank
     percentiles (p50, p90, p95, p99, max) over succeeded jobs; None when there are none.
     """
     timeline = tables.index.tasks.get(task)
     ids = timeline.page(0, sample, newest_first=True) if timeline else []
-    jobs = [tables.jobs[job_id] for job_id in ids]
+    jobs, bytes_left = list[Job](), EXAMINED_BYTES_MAX
+    for job_id in ids:
+        jobs.append(tables.jobs[job_id])
+        bytes_left -= jobs[-1].size
+        if bytes_left <= 0:
+            break
     states: dict[str, int] = dict.fromkeys(STATES, 0)
     for job in jobs:
         states[job.state] = states.get(job.state, 0) + 1

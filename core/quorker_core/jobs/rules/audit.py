@@ -1,4 +1,4 @@
-"""Keeps the audit trail, a bounded list of the changes that operators made."""
+"""Keeps the audit trail in two bounded lists: changes by operators, and routine changes by apps."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.tables.tables import Tables
 
 AUDIT_KEY: Final = "quorker:audit"
+ROUTINE_AUDIT_KEY: Final = "quorker:audit:routine"
 AUDIT_ENTRIES_MAX: Final = 5000
 AUDIT_KEPT_MS: Final = 90 * 24 * 3600 * 1000
 
@@ -17,8 +18,8 @@ AUDIT_KEPT_MS: Final = 90 * 24 * 3600 * 1000
 @handles(AppendAudit)
 def append_audit(tables: Tables, command: AppendAudit) -> Reply:
     """Add an entry and drop the oldest. The list is bounded, so the capacity is not checked."""
-    lists = tables.collections.lists
-    lists.prepend(AUDIT_KEY, command.text)
-    lists.trim(AUDIT_KEY, 0, AUDIT_ENTRIES_MAX - 1)
-    lists.expire(AUDIT_KEY, tables.lt + AUDIT_KEPT_MS)
+    lists, key = tables.collections.lists, ROUTINE_AUDIT_KEY if command.routine else AUDIT_KEY
+    lists.prepend(key, command.text)
+    lists.trim(key, 0, AUDIT_ENTRIES_MAX - 1)
+    lists.expire(key, tables.lt + AUDIT_KEPT_MS)
     return OK

@@ -11,7 +11,7 @@ from itertools import pairwise
 from math import isnan
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
-from quorker_core.jobs.ordered import ExpiryIndex
+from quorker_core.jobs.ordered import ExpiryIndex, OrderedRows
 from quorker_core.jobs.tables.keyed import (
     COUNTER_MAX,
     COUNTER_MIN,
@@ -123,10 +123,11 @@ class Servers:
     """Holds the workers that have announced themselves through the storage API, by id. Rows are
     immutable and replaced on change."""
 
-    __slots__ = ("_rows", "_usage")
+    __slots__ = ("_ids", "_rows", "_usage")
 
     def __init__(self, usage: Usage) -> None:
         self._rows: dict[str, ServerRow] = {}
+        self._ids: OrderedRows[tuple[str]] = OrderedRows()
         self._usage = usage
 
     def __len__(self) -> int:
@@ -134,7 +135,11 @@ class Servers:
 
     def __iter__(self) -> Iterator[ServerRow]:
         """Yield the announced workers in order of id."""
-        return iter(sorted(self._rows.values()))
+        return iter(self.page(0, len(self)))
+
+    def page(self, start: int, stop: int) -> list[ServerRow]:
+        """Return the workers of rank `start` (inclusive) to `stop` (exclusive), in order of id."""
+        return [self._rows[server_id] for (server_id,) in self._ids.page(start, stop)]
 
     def get(self, server_id: str) -> ServerRow | None:
         return self._rows.get(server_id)
@@ -143,6 +148,7 @@ class Servers:
         """Register a worker, replacing any earlier registration with its id."""
         self.remove(row.server_id)
         self._rows[row.server_id] = row
+        self._ids.add((row.server_id,))
         self._usage.bytes += _weight(row)
 
     def heartbeat(self, server_id: str, lt: int, wt: int) -> bool:
@@ -160,6 +166,7 @@ class Servers:
         row = self._rows.pop(server_id, None)
         if row is None:
             return False
+        self._ids.remove((server_id,))
         self._usage.bytes -= _weight(row)
         return True
 

@@ -45,6 +45,7 @@ class JobIndex:
         self.changed: dict[str, Job | None] = {}
         self._states: dict[str, Timeline] = {name: Timeline() for name in STATES}
         self._tasks: dict[str, Timeline] = {}
+        self._task_names: OrderedRows[tuple[str]] = OrderedRows()
         self._tags: dict[str, Timeline] = {}
         self._batches: dict[str, Timeline] = {}
         self.schedule: OrderedRows[tuple[int, int, str]] = OrderedRows()
@@ -72,6 +73,11 @@ class JobIndex:
     def tasks(self) -> dict[str, Timeline]:
         self.update()
         return self._tasks
+
+    @property
+    def task_names(self) -> OrderedRows[tuple[str]]:
+        self.update()
+        return self._task_names
 
     @property
     def tags(self) -> dict[str, Timeline]:
@@ -266,12 +272,17 @@ class JobIndex:
                 tags[tag][job.created] = job.id
             if spec.batch_id:
                 batches[spec.batch_id][job.created] = job.id
+        for task in tasks:
+            if task not in self._tasks:
+                self._task_names.add((task,))
         _extend(self._tasks, tasks)
         _extend(self._tags, tags)
         _extend(self._batches, batches)
 
     def _unlist(self, job: Job) -> None:
         _remove(self._tasks, job.spec.task, job.created)
+        if job.spec.task not in self._tasks:
+            self._task_names.remove((job.spec.task,))
         for tag in dict.fromkeys(job.spec.tags):
             _remove(self._tags, tag, job.created)
         if job.spec.batch_id:

@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
+from quorker_core.jobs.ordered import OrderedRows
 from quorker_core.jobs.tables.limiters import LimitedJob, Limiters
 from quorker_core.jobs.tables.records import Job, PriorityLevel, Queue
 from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, segments
@@ -42,12 +43,13 @@ def _first_entry(job: Job) -> QueueEntry:
 
 class Queues(dict[str, Queue], Table):
     """Holds queues by name. `to_dispatch` names those in which a job may have become able to
-    start."""
+    start. `names` keeps all names sorted, so that reading a page needs no sort."""
 
     def __init__(self) -> None:
         self.limiters = Limiters()
         self.tracked: dict[str, tuple[QueueEntry, ...]] = {}
         self.to_dispatch: dict[str, None] = {}
+        self.names: OrderedRows[tuple[str]] = OrderedRows()
         self._entries = 0
         self._claimed: defaultdict[tuple[str, int], array[int]] = defaultdict(lambda: array("q"))
 
@@ -56,7 +58,17 @@ class Queues(dict[str, Queue], Table):
         queue = self.get(name)
         if queue is None:
             queue = self[name] = Queue(name)
+            self.names.add((name,))
         return queue
+
+    def __delitem__(self, name: str) -> None:
+        super().__delitem__(name)
+        self.names.remove((name,))
+
+    @property
+    def total_length(self) -> int:
+        """The number of entries in all queues."""
+        return self._entries
 
     def entries_of(self, job: Job) -> tuple[QueueEntry, ...]:
         tracked = self.tracked.get(job.id, ())

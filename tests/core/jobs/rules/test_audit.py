@@ -26,3 +26,10 @@ def test_oldest_entries_are_dropped():
 
 def test_level_4_does_not_know_the_command():
     assert Pair(level=4).do(c.AppendAudit("text")) == "bad_command"
+
+
+def test_routine_entries_do_not_displace_those_of_operators():
+    pair = Pair()
+    pair.do(c.AppendAudit("by an operator"), c.AppendAudit("by an app", routine=True))
+    assert pair.store.query("list_items", {"key": AUDIT_KEY}) == ["by an operator"]
+    pair.model.compare(pair.store)

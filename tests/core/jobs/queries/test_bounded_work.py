@@ -1,0 +1,51 @@
+"""One query does a bounded amount of work, however large the jobs and the store are."""
+
+import pytest
+
+from quorker_core.jobs.commands.catalogue import NewJob
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.queries import activity, search
+from quorker_core.jobs.store import JobStore
+from tests.support.lone_store import LoneStore
+from tests.support.store_traffic import StoreTraffic
+
+
+@pytest.fixture
+def large_jobs(monkeypatch):
+    """Ten jobs, of which four use up the bytes of one query."""
+    for module in (search, activity):
+        monkeypatch.setattr(module, "EXAMINED_BYTES_MAX", 40_000)
+    lone = LoneStore(careful=False)
+    return lone.store, lone.enqueue(*(NewJob("t", bytes([n % 3]) * 10_000) for n in range(10)))
+
+
+def test_search_continues_where_its_bytes_ran_out(large_jobs):
+    store, ids = large_jobs
+    pages = [store.query("search_jobs", {"args_hold": [b"\0"]})]
+    while after := pages[-1]["next"]:
+        pages.append(store.query("search_jobs", {"args_hold": [b"\0"], "after": after}))
+    assert max(page["examined"] for page in pages) == 2
+    assert tuple(row["id"] for page in pages for row in page["rows"]) == ids[::-3]
+
+
+def test_charts_and_task_statistics_read_fewer_jobs_if_they_are_large(large_jobs):
+    store, _ = large_jobs
+    pages = [store.query("activity", {"state": "Enqueued"})]
+    while below := pages[-1]["next"]:
+        pages.append(store.query("activity", {"state": "Enqueued", "below": below}))
+    assert [jobs for page in pages for *_, jobs in page["counts"]] == [4, 4, 2]
+    assert store.query("task_figures", {"task": "t"})["sampled"] == 4
+
+
+def test_sorted_names_and_totals_follow_every_change():
+    def check(store):
+        assert [name for (name,) in store.queues.names] == sorted(store.queues)
+        assert [name for (name,) in store.index.task_names] == sorted(store.index.tasks)
+        counts, queues = store.query("statistics", {}), store.queues.values()
+        assert counts["queued"] == sum(queue.length for queue in queues)
+        assert counts["limited"] == sum(queue.limited for queue in queues)
+
+    traffic = StoreTraffic(1, NEWEST)
+    for _ in traffic.entries(400):
+        check(traffic.store)
+    check(JobStore.restore(traffic.store.snapshot().chunks(1000), traffic.store.wanted))

@@ -11,6 +11,7 @@ from datetime import datetime
 from itertools import count
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
+from quorker.admin import audit
 from quorker.admin.records import instant
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
@@ -167,11 +168,14 @@ class BatchHandle:
 
     def cancel(self) -> int:
         """Delete the batch's unfinished jobs, and return how many. Running jobs are stopped."""
-        return run_sync(self._host, "batch.acancel()", cancel_batch(self.id))
+        return run_sync(self._host, "batch.acancel()", self._cancellation())
 
     async def acancel(self) -> int:
         """Like `cancel`, for async code."""
-        return await run_async(self._host, cancel_batch(self.id))
+        return await run_async(self._host, self._cancellation())
+
+    def _cancellation(self) -> Operation[int]:
+        return audit.by_app(cancel_batch(self.id), f"Cancel: batch {self.id}", f"/batches/{self.id}")
 
     def _handles(self, job_ids: Sequence[str]) -> list[JobHandle[Any]]:
         return [JobHandle(job_id, self._host) for job_id in job_ids]

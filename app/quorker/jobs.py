@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
+from quorker.admin import audit
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
 from quorker.admin.restoring import restore_job
 from quorker.client.bulk_enqueue import require_whole_chain
@@ -143,11 +144,11 @@ class JobHandle(Generic[R_co]):
     def cancel(self) -> bool:
         """Delete the job unless it has finished; a running job is stopped. Returns False if it had
         finished."""
-        return run_sync(self.host, "job.acancel()", change_job(DeleteJob(self.id, UNFINISHED)))
+        return run_sync(self.host, "job.acancel()", self._cancellation())
 
     async def acancel(self) -> bool:
         """Like `cancel`, for async code."""
-        return await run_async(self.host, change_job(DeleteJob(self.id, UNFINISHED)))
+        return await run_async(self.host, self._cancellation())
 
     def delete(self, *, expected: Expected = ()) -> bool:
         """Delete the job in any state, and return whether it changed. A running job is stopped. The
@@ -155,11 +156,11 @@ class JobHandle(Generic[R_co]):
 
         With `expected`, the job is deleted only if it is in one of these states.
         """
-        return run_sync(self.host, "job.adelete()", change_job(self._deletion(expected)))
+        return run_sync(self.host, "job.adelete()", self._deletion(expected))
 
     async def adelete(self, *, expected: Expected = ()) -> bool:
         """Like `delete`, for async code."""
-        return await run_async(self.host, change_job(self._deletion(expected)))
+        return await run_async(self.host, self._deletion(expected))
 
     def restore(self) -> bool:
         """Undo the deletion of the job, and of the continuations that were deleted with it. They
@@ -168,11 +169,11 @@ class JobHandle(Generic[R_co]):
         Returns False if the job is not deleted. Raises `Rejected` if it cannot be restored, for
         example because its parent is still deleted.
         """
-        return bool(run_sync(self.host, "job.arestore()", restore_job(self.id)))
+        return bool(run_sync(self.host, "job.arestore()", self._restoration()))
 
     async def arestore(self) -> bool:
         """Like `restore`, for async code."""
-        return bool(await run_async(self.host, restore_job(self.id)))
+        return bool(await run_async(self.host, self._restoration()))
 
     def requeue(self, *, expected: Expected = ()) -> bool:
         """Put the job at the tail of its queue, and return whether it changed; a job that is
@@ -180,11 +181,11 @@ class JobHandle(Generic[R_co]):
 
         With `expected`, the job is requeued only if it is in one of these states.
         """
-        return run_sync(self.host, "job.arequeue()", change_job(self._requeueing(expected)))
+        return run_sync(self.host, "job.arequeue()", self._requeueing(expected))
 
     async def arequeue(self, *, expected: Expected = ()) -> bool:
         """Like `requeue`, for async code."""
-        return await run_async(self.host, change_job(self._requeueing(expected)))
+        return await run_async(self.host, self._requeueing(expected))
 
     def reschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
@@ -196,14 +197,14 @@ class JobHandle(Generic[R_co]):
             at: The aware datetime at which the job starts.
             expected: Change the job only if it is in one of these states.
         """
-        change = change_job(self._rescheduling(delay, at, expected))
+        change = self._rescheduling(delay, at, expected)
         return run_sync(self.host, "job.areschedule(...)", change)
 
     async def areschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
     ) -> bool:
         """Like `reschedule`, for async code."""
-        return await run_async(self.host, change_job(self._rescheduling(delay, at, expected)))
+        return await run_async(self.host, self._rescheduling(delay, at, expected))
 
     def then(self, call: Callback[T], on: After = "success") -> JobHandle[T]:
         """Enqueue a call that starts when this job has finished as `on` says, or at once if it
@@ -219,14 +220,26 @@ class JobHandle(Generic[R_co]):
         """Like `then`, for async code."""
         return JobHandle((await run_async(self.host, self._following(call, on)))[0], self.host)
 
-    def _deletion(self, expected: Expected) -> DeleteJob:
-        return DeleteJob(self.id, checked_states("expected", expected))
+    def _cancellation(self) -> Operation[bool]:
+        return self._audited("Cancel", change_job(DeleteJob(self.id, UNFINISHED)))
 
-    def _requeueing(self, expected: Expected) -> RequeueJob:
-        return RequeueJob(self.id, checked_states("expected", expected))
+    def _deletion(self, expected: Expected) -> Operation[bool]:
+        return self._audited("Delete", change_job(DeleteJob(self.id, checked_states("expected", expected))))
 
-    def _rescheduling(self, delay: Duration | None, at: datetime | None, expected: Expected) -> RescheduleJob:
-        return RescheduleJob(self.id, *start_instant(delay, at), checked_states("expected", expected))
+    def _restoration(self) -> Operation[list[str]]:
+        return self._audited("Restore", restore_job(self.id))
+
+    def _requeueing(self, expected: Expected) -> Operation[bool]:
+        return self._audited("Requeue", change_job(RequeueJob(self.id, checked_states("expected", expected))))
+
+    def _rescheduling(
+        self, delay: Duration | None, at: datetime | None, expected: Expected
+    ) -> Operation[bool]:
+        command = RescheduleJob(self.id, *start_instant(delay, at), checked_states("expected", expected))
+        return self._audited("Reschedule", change_job(command))
+
+    def _audited(self, verb: str, change: Operation[T]) -> Operation[T]:
+        return audit.by_app(change, f"{verb}: job {self.id}", f"/jobs/{self.id}")
 
     def _following(self, call: Callback[Any], on: After) -> Operation[list[str]]:
         return make_jobs(

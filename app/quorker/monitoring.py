@@ -269,13 +269,22 @@ class Monitoring:
         """Like `task`, for async code."""
         return await run_async(self._host, _task(name, sample))
 
-    def audit(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AuditEntry]:
-        """Return who changed what, the newest change first."""
-        return run_sync(self._host, "app.monitoring.aaudit()", audit.entries(_limit(limit), after))
+    def audit(
+        self, *, limit: int = JOBS_PER_PAGE, after: str = "", operators_only: bool = False
+    ) -> Page[AuditEntry]:
+        """Return who changed what, the newest change first. `operators_only` leaves out the
+        routine changes of apps, such as `job.cancel()`."""
+        return run_sync(
+            self._host,
+            "app.monitoring.aaudit()",
+            audit.entries(_limit(limit), after, routine=not operators_only),
+        )
 
-    async def aaudit(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AuditEntry]:
+    async def aaudit(
+        self, *, limit: int = JOBS_PER_PAGE, after: str = "", operators_only: bool = False
+    ) -> Page[AuditEntry]:
         """Like `audit`, for async code."""
-        return await run_async(self._host, audit.entries(_limit(limit), after))
+        return await run_async(self._host, audit.entries(_limit(limit), after, routine=not operators_only))
 
     def staleness(self) -> str:
         """Return why reads may be out of date, for example without a leader, or "" if they are

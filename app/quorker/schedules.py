@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final, TypeAlias, Unpack
 
+from quorker.admin import audit
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import (
     PAGE_ROWS,
@@ -82,7 +83,7 @@ class Schedules:
             call: What to enqueue: a `task.call(...)`, or a task that needs no arguments.
             cron: A cron expression, as for `App.recurring`.
         """
-        change = store_recurring(_definition(self._host, "set", recurring_id, call, cron, timing))
+        change = _setting(_definition(self._host, "set", recurring_id, call, cron, timing))
         return bool(run_sync(self._host, "app.schedules.aset(...)", change))
 
     async def aset(
@@ -96,7 +97,7 @@ class Schedules:
         """Like `set`, for async code."""
         return bool(
             await run_async(
-                self._host, store_recurring(_definition(self._host, "aset", recurring_id, call, cron, timing))
+                self._host, _setting(_definition(self._host, "aset", recurring_id, call, cron, timing))
             )
         )
 
@@ -105,22 +106,22 @@ class Schedules:
 
         A recurring job that code declares comes back when a member or worker with that code starts.
         """
-        removal = _submit(RemoveRecurring(checked_id(recurring_id)))
+        removal = _removal(recurring_id)
         return bool(run_sync(self._host, "app.schedules.aremove(...)", removal))
 
     async def aremove(self, recurring_id: str) -> bool:
         """Like `remove`, for async code."""
-        return bool(await run_async(self._host, _submit(RemoveRecurring(checked_id(recurring_id)))))
+        return bool(await run_async(self._host, _removal(recurring_id)))
 
     def trigger(self, recurring_id: str) -> JobHandle[Any]:
         """Enqueue one job of a recurring job now, even while it is paused. Its next slot does not
         change."""
-        change = self._change(TriggerRecurring(checked_id(recurring_id)))
+        change = self._change("Trigger", TriggerRecurring(checked_id(recurring_id)))
         return JobHandle(run_sync(self._host, "app.schedules.atrigger(...)", change), self._host)
 
     async def atrigger(self, recurring_id: str) -> JobHandle[Any]:
         """Like `trigger`, for async code."""
-        change = self._change(TriggerRecurring(checked_id(recurring_id)))
+        change = self._change("Trigger", TriggerRecurring(checked_id(recurring_id)))
         return JobHandle(await run_async(self._host, change), self._host)
 
     def pause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
@@ -133,22 +134,24 @@ class Schedules:
             reason: Why it is paused. The dashboard and the commands show this text.
             author: Who paused it. The default is USER@HOST.
         """
-        change = self._change(_pause(recurring_id, reason, author))
+        change = self._change("Pause", _pause(recurring_id, reason, author))
         return bool(run_sync(self._host, "app.schedules.apause(...)", change))
 
     async def apause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
         """Like `pause`, for async code."""
-        return bool(await run_async(self._host, self._change(_pause(recurring_id, reason, author))))
+        return bool(await run_async(self._host, self._change("Pause", _pause(recurring_id, reason, author))))
 
     def resume(self, recurring_id: str) -> bool:
         """Let a recurring job fire again from its next slot on. Returns whether it was paused."""
-        change = self._change(PauseRecurring(checked_id(recurring_id), False))
+        change = self._change("Resume", PauseRecurring(checked_id(recurring_id), False))
         return bool(run_sync(self._host, "app.schedules.aresume(...)", change))
 
     async def aresume(self, recurring_id: str) -> bool:
         """Like `resume`, for async code."""
         return bool(
-            await run_async(self._host, self._change(PauseRecurring(checked_id(recurring_id), False)))
+            await run_async(
+                self._host, self._change("Resume", PauseRecurring(checked_id(recurring_id), False))
+            )
         )
 
     def get(self, recurring_id: str) -> RecurringJob:
@@ -179,8 +182,8 @@ class Schedules:
         checked_option("count", count, _SLOTS)
         return coming_slots(await run_async(self._host, self._read(recurring_id)), count, wall_ms())
 
-    def _change(self, command: Change) -> Operation[Any]:
-        return change_recurring(command, self._host.declared)
+    def _change(self, verb: str, command: Change) -> Operation[Any]:
+        return _audited(verb, command.recurring_id, change_recurring(command, self._host.declared))
 
     def _read(self, recurring_id: str) -> Operation[Row]:
         return read_recurring(checked_id(recurring_id), self._host.declared)
@@ -206,6 +209,18 @@ def _pause(recurring_id: str, reason: str, author: str | None) -> PauseRecurring
 
 
 # ---------------------------------------- requests to the store
+
+
+def _setting(command: SetRecurring) -> Operation[bool]:
+    return _audited("Set", command.recurring_id, store_recurring(command))
+
+
+def _removal(recurring_id: str) -> Operation[bool]:
+    return _audited("Remove", recurring_id, _submit(RemoveRecurring(checked_id(recurring_id))))
+
+
+def _audited(verb: str, recurring_id: str, change: Operation[Any]) -> Operation[Any]:
+    return audit.by_app(change, f"{verb}: recurring job {recurring_id}")
 
 
 def _submit(command: RemoveRecurring) -> Operation[Any]:

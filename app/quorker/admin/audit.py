@@ -3,6 +3,9 @@
 An entry is written after its change, so a change that was refused leaves none. The entry is less
 important than the change: if the cluster cannot store it, the change still succeeds, and the entry
 goes to the log of the process that made the change.
+
+An app may cancel a job, or enqueue one over HTTP, on every request. Such *routine* changes have a
+bounded list of their own, so that they never displace what operators did. Reading merges the lists.
 """
 
 from __future__ import annotations
@@ -14,16 +17,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from heapq import merge
 from typing import Final, TypeVar
 
-from quorker.admin.reads import position
-from quorker.admin.records import Page, instant
+from quorker.admin.records import Page, instant, unknown_page
 from quorker.admin.text import shortened
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
+from quorker.values.checks import author_or_default
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, ExpireList, InsertToList, Transaction, TrimList
-from quorker_core.jobs.rules.audit import AUDIT_ENTRIES_MAX, AUDIT_KEPT_MS, AUDIT_KEY
+from quorker_core.jobs.rules.audit import AUDIT_ENTRIES_MAX, AUDIT_KEPT_MS, AUDIT_KEY, ROUTINE_AUDIT_KEY
 from quorker_transport.clock import wall_ms
 
 logger = logging.getLogger("quorker.audit")
@@ -31,6 +35,7 @@ T = TypeVar("T")
 
 CHARS_MAX: Final = 300
 WRITE_SECONDS: Final = 5.0
+_CURSOR: Final = re.compile("([0-9]{1,18})(?::([0-9]{1,18}))?")  # the offsets in the two lists
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,24 +53,25 @@ class AuditEntry:
         return instant(self.at_wt)
 
 
-def write(actor: str, what: str, path: str = "") -> Operation[None]:
+def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Operation[None]:
     """Add an entry to the trail, or log a warning if the cluster does not store it."""
     user, what = shortened(actor, CHARS_MAX), shortened(what, CHARS_MAX)
     text = json.dumps((wall_ms(), user, what, path if len(path) <= 2 * CHARS_MAX else ""))
     try:
-        yield from _append(text)
+        yield from _append(text, routine)
     except QuorkerError as error:
         logger.warning("the audit trail may lack the change %r by %r: %s", what, user, error)
 
 
-def _append(text: str) -> Operation[None]:
+def _append(text: str, routine: bool) -> Operation[None]:
     try:
-        yield Submit(AppendAudit(text), WRITE_SECONDS)  # accepted even if the disk or the store is full
+        yield Submit(AppendAudit(text, routine), WRITE_SECONDS)  # a full disk or store accepts it
     except Rejected:  # the cluster is below level 5
+        key = ROUTINE_AUDIT_KEY if routine else AUDIT_KEY
         calls = (
-            InsertToList(AUDIT_KEY, text),
-            TrimList(AUDIT_KEY, 0, AUDIT_ENTRIES_MAX - 1),
-            ExpireList(AUDIT_KEY, AUDIT_KEPT_MS),
+            InsertToList(key, text),
+            TrimList(key, 0, AUDIT_ENTRIES_MAX - 1),
+            ExpireList(key, AUDIT_KEPT_MS),
         )
         yield Submit(Transaction((), calls), WRITE_SECONDS)
 
@@ -89,11 +95,33 @@ def audited(
     return result
 
 
-def entries(limit: int | None = None, after: str = "") -> Operation[Page[AuditEntry]]:
-    """Return a page of the trail, the newest entry first."""
-    first, limit = position(after), min(limit or AUDIT_ENTRIES_MAX, AUDIT_ENTRIES_MAX)
-    texts = yield QueryRequest("list_range", {"key": AUDIT_KEY, "first": first, "last": first + limit})
-    return Page(tuple(map(_parse, texts[:limit])), str(first + limit) if len(texts) > limit else "")
+def by_app(change: Operation[T], what: str, path: str = "") -> Operation[T]:
+    """Run a change that the code of an app requests, and record it as routine if its result is
+    true. An error reaches the caller at once, and leaves no entry."""
+    result = yield from change
+    if result:
+        yield from write(author_or_default(None), what, path, routine=True)
+    return result
+
+
+def entries(
+    limit: int | None = None, after: str = "", *, routine: bool = True
+) -> Operation[Page[AuditEntry]]:
+    """Return a page of the trail, the newest entry first, with or without the routine changes."""
+    cursor = _CURSOR.fullmatch(after or "0")
+    if cursor is None:
+        raise unknown_page(after)
+    offsets = {AUDIT_KEY: int(cursor[1])} | ({ROUTINE_AUDIT_KEY: int(cursor[2] or 0)} if routine else {})
+    limit, lists = limit or 2 * AUDIT_ENTRIES_MAX, list[list[tuple[str, AuditEntry]]]()
+    for key, first in offsets.items():
+        last = first + min(limit, AUDIT_ENTRIES_MAX)
+        texts = yield QueryRequest("list_range", {"key": key, "first": first, "last": last})
+        lists.append([(key, _parse(text)) for text in texts])
+    merged = [*merge(*lists, key=lambda row: -row[1].at_wt)]
+    for key, _ in merged[:limit]:
+        offsets[key] += 1
+    following = ":".join(map(str, offsets.values())).removesuffix(":0") if len(merged) > limit else ""
+    return Page(tuple([entry for _, entry in merged[:limit]]), following)
 
 
 def _parse(text: str) -> AuditEntry:

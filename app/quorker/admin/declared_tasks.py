@@ -65,7 +65,11 @@ class DeclaredTask:
             Parameter(each.name, Parameter.POSITIONAL_OR_KEYWORD, default=None)
             for each in positional(self.signature)
         ]
-        rest = Parameter("_args", Parameter.VAR_POSITIONAL), Parameter("_kwargs", Parameter.VAR_KEYWORD)
+        own = {each.kind: each.name for each in self.signature.parameters.values()}  # `hide` may name them
+        rest = [
+            Parameter(own.get(kind, name), kind)
+            for kind, name in ((Parameter.VAR_POSITIONAL, "_args"), (Parameter.VAR_KEYWORD, "_kwargs"))
+        ]
         options, unknown = _without_keys(self.options, is_computable=lambda key: False)
         return DeclaredTask(self.name, Signature([*named, *rest]), options, self.unknown + unknown)
 

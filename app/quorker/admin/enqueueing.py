@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+import hashlib
 import inspect
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorker.admin import reads
+from quorker.admin import audit, reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
 from quorker.admin.parsing import suggestion
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Operation
+from quorker.client.unique_jobs import submit_unique
 from quorker.errors import Busy, NotApplied, Unknown
-from quorker.limits import positional
 from quorker.options import JobSettings, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.values.checks import checked_option
+from quorker.values.hidden import words_for
 from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values, encode_call
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
@@ -71,10 +73,8 @@ def _untyped() -> None:
 def _also_hiding(job: NewJob, hide: Sequence[str], signature: inspect.Signature) -> NewJob:
     """Hide arguments by name or position, in addition to those that the task hides."""
     headers = dict(job.headers)
-    positions = [str(index) for index, each in enumerate(positional(signature)) if each.name in hide]
-    headers[HIDDEN_HEADER] = " ".join(
-        dict.fromkeys([*headers.get(HIDDEN_HEADER, "").split(), *hide, *positions])
-    )
+    words = [word for name in hide for word in words_for(name, signature)]
+    headers[HIDDEN_HEADER] = " ".join(dict.fromkeys([*headers.get(HIDDEN_HEADER, "").split(), *words]))
     return job._replace(headers=tuple(headers.items()))
 
 
@@ -126,8 +126,17 @@ def naming_job(index: int) -> Generator[None]:
         raise InvalidInput(f"jobs[{index}]: {str(error).removeprefix('--')}") from None
 
 
-def submit_prepared(jobs: Sequence[NewJob], is_idempotent: bool) -> Operation[Sequence[str]]:
-    """Enqueue all jobs or none, and return their ids.
+def key_of_item(key: str, index: int) -> str:
+    """Return the unique key of one job in a list that has the idempotency key `key`. Raises
+    `InvalidInput`."""
+    checked_option("Idempotency-Key", key, bounds.KEY)
+    if len(f"{key}:{index}") > bounds.KEY_CHARS_MAX:
+        key = hashlib.sha256(key.encode()).hexdigest()
+    return f"{key}:{index}"
+
+
+def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> Operation[Sequence[str]]:
+    """Enqueue all jobs or none, record the new ones in the audit trail, and return all ids.
 
     With `is_idempotent`, the unique keys of the jobs last for a day. A key that belongs to a
     different call then raises `Rejected`, because the caller would wait for the wrong job.
@@ -137,7 +146,18 @@ def submit_prepared(jobs: Sequence[NewJob], is_idempotent: bool) -> Operation[Se
     for job in jobs if is_idempotent and len(jobs) > 1 else ():  # before the other jobs are stored
         if holder := (yield QueryRequest("unique_key_holder", {"key": job.unique_key})):
             yield from _check_same_call(holder, job)
-    ids: Sequence[str] = yield Submit(EnqueueJobs(tuple(jobs)))
+    if any(job.unique_key for job in jobs):
+        ids, existed = yield from submit_unique(tuple(jobs), None)
+    else:
+        ids, existed = (yield Submit(EnqueueJobs(tuple(jobs)))), [False] * len(jobs)
+    if new := {
+        job_id: job.task for job_id, job, is_old in zip(ids, jobs, existed, strict=True) if not is_old
+    }:
+        first, tasks = next(iter(new)), ", ".join(sorted(set(new.values())))
+        more = f" and {len(new) - 1} more" if len(new) > 1 else ""
+        yield from audit.write(
+            actor, f"Enqueue: job {first}{more} of {tasks}", f"/jobs/{first}", routine=True
+        )
     with suppress(NotApplied, Busy, Unknown):  # such an error would suggest that no job is stored
         for job_id, job in zip(ids, jobs, strict=True) if is_idempotent else ():
             yield from _check_same_call(job_id, job)

@@ -33,7 +33,7 @@ from quorker.admin.rows import (
 )
 from quorker.admin.text import duration_text
 from quorker.client.gateway import QueryRequest
-from quorker.client.operations import PAGE_ROWS, ConnectionHost, Operation, run_operation
+from quorker.client.operations import PAGE_ROWS, ConnectionHost, Operation, all_rows, run_operation
 from quorker.jobs import read_job
 from quorker.schedules import find_recurring, list_recurring
 from quorker.values.checks import checked_option
@@ -224,10 +224,18 @@ def workers(
     no jobs."""
     start = position(after)
     found = list((yield from _by_rank("sessions", _worker_of_session, None, "")))
-    if announced := (yield QueryRequest("servers", {})):
+    if announced := (yield from _announced_workers()):
         now_lt = (yield QueryRequest("clock", {}))["lt"]
         found += [_worker_of_storage_api(row, now_lt) for row in announced]
     return page_from(start, [row for row in found if row.slots or with_clients][start:], limit)
+
+
+def _announced_workers() -> Operation[list[Mapping[str, Any]]]:
+    """Return the workers of the storage API. Members before 0.3.0 cannot page this list."""
+    try:
+        return (yield from all_rows(lambda row: row, "servers"))
+    except (InvalidInput, Rejected):
+        return list((yield QueryRequest("servers", {})))
 
 
 def _worker_of_session(row: Mapping[str, Any]) -> WorkerRow:

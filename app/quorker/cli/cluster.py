@@ -332,6 +332,11 @@ audit_program = client_program("audit")
 
 
 @audit_program.default
-async def list_audit(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+async def list_audit(
+    *,
+    operators_only: Annotated[bool, option("Leave out the routine changes of apps.")] = False,
+    page: PageOptions = PageOptions(),
+    client: ClientOptions = ClientOptions(),
+) -> None:
     """List who changed jobs, queues, workers and members, the newest change first."""
-    await print_page(client, audit.entries, AUDIT_COLUMNS, page)
+    await print_page(client, partial(audit.entries, routine=not operators_only), AUDIT_COLUMNS, page)

@@ -134,7 +134,7 @@ def _note_unknown_options(name: str, task: DeclaredTask | None, job: EnqueueOpti
         f"{RetryPolicy().attempts} retries": job.retries,
     }
     left = (
-        [f"no `{each}`" for each in task.unknown]
+        [f"no `{each}`" for each in task.unknown if getattr(job, each, None) is None]
         if task
         else [text for text, given in chosen.items() if given is None]
     )

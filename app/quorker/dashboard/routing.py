@@ -57,6 +57,13 @@ class SiteRequest(Request):
         """The name of the user in the audit trail."""
         return user_of(self)
 
+    def flag(self, name: str) -> bool:
+        """Return whether a query parameter is "true". Raises `InvalidInput` for unclear values."""
+        text = self.parameter(name, "false")
+        if text not in ("true", "false"):
+            raise InvalidInput(f"{name} is {text[:40]!r}: write true or false")
+        return text == "true"
+
     def parameter(self, name: str, default: str = "") -> str:
         """Return the value of a query parameter."""
         return self.query_params.get(name, default)

@@ -26,7 +26,7 @@ from quorker.client.gateway import OpensClients, QueryRequest, Request, Submit
 from quorker.client.operations import ConnectionHost, Operation, run_operation, run_operation_sync
 from quorker.dashboard.pages.quorum import quorum_of
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import EnqueueJobs
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique
 from quorker_core.member.findings import NO_LEADER, Finding
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.health import status_findings
@@ -84,7 +84,7 @@ def _gives_up_early(request: Request) -> bool:
     linearizable reads and single commands, except enqueueing, which waits as long as it does in an
     app."""
     if isinstance(request, Submit):
-        return not isinstance(request.command, EnqueueJobs)
+        return not isinstance(request.command, EnqueueJobs | EnqueueUnique)
     return isinstance(request, QueryRequest) and request.consistency == "linearizable"
 
 

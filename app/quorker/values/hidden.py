@@ -2,6 +2,12 @@
 
 Their names travel with each job, in a header. So they are also hidden by dashboards and commands
 that do not have the code of the task. The store and its clients have the values.
+
+The header has these kinds of words:
+
+* `token` hides a keyword argument, and `1` hides a positional argument.
+* `*2` hides the positional arguments from position 2 on, which a parameter such as `*args` takes.
+* `**to,note` hides all keyword arguments but the listed ones, for a parameter such as `**kwargs`.
 """
 
 from __future__ import annotations
@@ -27,20 +33,31 @@ SHOWN: Final = _Shown("<hidden>")
 
 
 def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[str, ...]:
-    """Return the words of the header: each hidden name, and its position if it can be positional.
-    Raises `InvalidInput`."""
+    """Return the words of the header for these parameters. Raises `InvalidInput` for a name that
+    the task cannot take."""
     parameters = signature.parameters
     takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
-    positions = {each.name: str(position) for position, each in enumerate(positional(signature))}
-    found: list[str] = []
     for name in names:
-        is_own = name in parameters and parameters[name].kind is not inspect.Parameter.VAR_POSITIONAL
-        if not is_own and not takes_any:
+        if name not in parameters and not takes_any:
             raise InvalidInput(
                 f"hide: the task has no argument {name!r}. It has: {', '.join(parameters) or 'none'}"
             )
-        found += [name, positions[name]] if name in positions else [name]
-    return tuple(found)
+    return tuple([word for name in names for word in words_for(name, signature)])
+
+
+def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
+    """Return the words that hide one parameter, however its values are passed."""
+    parameter, by_position = signature.parameters.get(name), positional(signature)
+    if parameter is None or parameter.kind is parameter.KEYWORD_ONLY:
+        return (name,)
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return name, f"*{len(by_position)}"
+    if parameter.kind is parameter.VAR_KEYWORD:
+        kinds = parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY
+        return name, "**" + ",".join(
+            each.name for each in signature.parameters.values() if each.kind in kinds
+        )
+    return name, str([each.name for each in by_position].index(name))
 
 
 def hidden_in(row: Mapping[str, Any]) -> frozenset[str]:
@@ -52,9 +69,18 @@ def hidden_in(row: Mapping[str, Any]) -> frozenset[str]:
 def without_hidden(
     args: Sequence[Any], kwargs: Mapping[str, Any], hidden: frozenset[str]
 ) -> tuple[list[Any], dict[str, Any]]:
+    """Return the arguments with `SHOWN` in place of each value that the words `hidden` name."""
+    rest = next((position for position in range(len(args)) if f"*{position}" in hidden), len(args))
+    visible = kwargs.keys() - hidden
+    for word in hidden:
+        if word.startswith("**"):
+            visible.intersection_update(word.removeprefix("**").split(","))
     return (
-        [SHOWN if str(position) in hidden else value for position, value in enumerate(args)],
-        {name: SHOWN if name in hidden else value for name, value in kwargs.items()},
+        [
+            SHOWN if position >= rest or str(position) in hidden else value
+            for position, value in enumerate(args)
+        ],
+        {name: value if name in visible else SHOWN for name, value in kwargs.items()},
     )
 
 

@@ -111,3 +111,39 @@ async def test_long_and_foreign_entries_can_be_read(connection):
         ("not JSON", ""),
         ("😀" * 8, "/jobs"),
     ]
+
+
+async def test_handles_and_schedules_record_routine_changes(app, serve):
+    @app.task
+    async def send(): ...
+
+    async with serve(app):
+        job = await send.using(delay=3600).aenqueue()
+        await app.queues.apause("default")
+        for change in (job.acancel, job.acancel, job.arestore, job.arequeue):
+            await change()
+        await job.areschedule(delay=60)
+        await job.adelete()
+        async with app.batch("import") as batch:
+            await send.using(batch=batch).aenqueue()
+        await app.batch_by_id(batch.id).acancel()
+        schedules = app.schedules
+        await schedules.aset("daily", send, cron="0 3 * * *")
+        for change in (schedules.apause, schedules.aresume, schedules.atrigger, schedules.aremove):
+            await change("daily")
+        (pause,) = await app.monitoring.aaudit(operators_only=True)
+        assert [each.what for each in await app.monitoring.aaudit() if each != pause][::-1] == [
+            *(f"{verb}: job {job.id}" for verb in ("Cancel", "Restore", "Requeue", "Reschedule", "Delete")),
+            f"Cancel: batch {batch.id}",
+            *(f"{verb}: recurring job daily" for verb in ("Set", "Pause", "Resume", "Trigger", "Remove")),
+        ]
+
+
+async def test_pages_merge_both_kinds_of_entries_by_time(connection, monkeypatch):
+    monkeypatch.setattr(audit, "wall_ms", iter(range(1, 99)).__next__)
+    for what in "aBCdefGHI":
+        await run(connection, audit.write("ann", what, routine=what.islower()))
+    pages = [await run(connection, audit.entries(2))]
+    while pages[-1].after:
+        pages.append(await run(connection, audit.entries(2, pages[-1].after)))
+    assert ["".join(each.what for each in page) for page in pages] == ["IH", "Gf", "ed", "CB", "a"]

@@ -218,3 +218,24 @@ async def test_pages_and_searches_use_the_zone_of_the_browser(shop, open_dashboa
         )
         await page.wait_for(f"document.querySelector('h1')?.innerText == '1 job {search} tz:Asia/Tokyo'")
         assert page.errors == []
+
+
+@pytest.mark.trio
+async def test_full_store_is_freed_from_its_finding(shop, open_dashboard, open_chromium):
+    async def set_max_jobs(number):
+        await page.run("document.getElementById('max_jobs').focus()")
+        await page.call("Input.insertText", text=str(number))
+        await page.press("Enter")
+        await page.wait_for(f"document.querySelector('[for=max_jobs] small')?.innerText == 'now {number}'")
+
+    async with open_dashboard(workers=0) as browser, open_chromium() as page:
+        await shop.tasks["welcome"].aenqueue(1)
+        await page.visit(f"{browser.base_url}/store")
+        await set_max_jobs(1)
+        await page.visit(f"{browser.base_url}/")
+        await page.wait_for("document.querySelector('.finding')?.innerText.includes('store is full')")
+        await page.visit(await page.run("document.querySelector('.finding a').href"))
+        await set_max_jobs(50)
+        await shop.tasks["welcome"].aenqueue(2)
+        assert "store is full" not in (await browser.get("/")).text
+        assert page.errors == []

@@ -8,12 +8,15 @@ import signal
 import subprocess
 import urllib.request
 
+import httpx2
 import pytest
 import trio
 
 from quorker.cli import main
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.commands import COMMAND
+from quorker_jepsen_like.waiting import poll
+from tests.support.local_cluster import local_cluster
 
 
 def run_dashboard(*options):
@@ -68,6 +71,30 @@ async def test_command_ends_if_no_waiting_helps(shop, tmp_path):
     assert "cluster 'other'" in said
     assert "Traceback" not in said
     assert wrong.returncode == 1
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_command_that_starts_after_a_lost_majority_shows_the_remedy(tmp_path):
+    async def is_reported():
+        return remedy in (await browser.get("/api/v1/health")).text or None
+
+    (listen,) = free_addresses(1)
+    async with (
+        local_cluster(tmp_path) as cluster,
+        httpx2.AsyncClient(base_url=f"http://{listen}", timeout=60) as browser,
+    ):
+        leader, (survivor, other) = await cluster.wait_followers()
+        await cluster.stop(other.node_id)
+        await cluster.stop(leader.node_id)
+        remedy = f"quorker backup FILE --stale --address {survivor.address}"
+        with run_dashboard("--address", survivor.address, "--listen", listen) as process:
+            try:
+                assert await trio.to_thread.run_sync(process.stdout.readline)
+                await poll(is_reported, "the finding")
+                assert remedy in (await browser.get("/")).raise_for_status().text
+            finally:
+                process.kill()
 
 
 def run_node(data, *options):

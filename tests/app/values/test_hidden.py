@@ -7,7 +7,9 @@ import json
 import pytest
 
 from quorker import App, Retry
+from quorker.admin.enqueueing import JobRequest, new_job
 from quorker.cli import main
+from quorker.values.hidden import SHOWN, shown_values
 from quorker_core.errors import InvalidInput
 
 SECRET = "s3cret-token"
@@ -80,3 +82,23 @@ def test_names_that_the_task_does_not_have_are_refused():
         @app.task(hide="token")
         async def refund(token):
             pass
+
+
+@pytest.mark.parametrize(
+    ("hide", "args", "kwargs"),
+    [
+        (["kwargs"], [1, 2, 3], {"note": 4, "first": SHOWN, "token": SHOWN}),
+        (["args"], [1, SHOWN, SHOWN], {"note": 4, "first": 5, "token": 6}),
+        (["kwargs", "note"], [1, 2, 3], {"note": SHOWN, "first": SHOWN, "token": SHOWN}),
+    ],
+)
+def test_variadic_parameter_hides_all_that_it_takes(app, hide, args, kwargs):
+    async def call(first, /, *args, note="", **kwargs): ...
+
+    def shown(job):
+        return shown_values({"args": job.args, "args_size": len(job.args), "headers": dict(job.headers)})
+
+    given = {"note": 4, "first": 5, "token": 6}
+    assert shown(app.task(name="hides", hide=hide)(call).call(1, 2, 3, **given).job) == (args, kwargs)
+    request = JobRequest(task="shows", args=[1, 2, 3], kwargs=given, options={"hide": hide})
+    assert shown(new_job(request, app.task(name="shows")(call))) == (args, kwargs)

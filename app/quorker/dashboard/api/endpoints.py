@@ -175,7 +175,8 @@ ENDPOINTS: Final = (
     *_pausing("/workers/{worker:path}", "Worker", kinds.WORKER),
     Endpoint("GET /limits", "readLimits", resources.limits, "Limits", "Read the limit keys in use.", PAGE),
     Endpoint("GET /locks", "readLocks", resources.locks, "Locks", "Read the locks that are held.", PAGE),
-    Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.", PAGE),
+    Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.",
+             (*PAGE, Parameter("operators_only", "Leave out the routine changes of apps.", {"type": "boolean"}))),
 
     Endpoint("GET /health", "readHealth", resources.health, "Health", "Read what needs attention."),
     Endpoint("GET /store", "readStore", resources.store, "Store", "Read the size and limits of the store."),

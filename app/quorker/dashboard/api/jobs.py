@@ -15,7 +15,7 @@ from quorker.admin.changes import JobVerb
 from quorker.admin.counts import count_jobs
 from quorker.admin.declared_tasks import find_task
 from quorker.admin.editing import edit_job
-from quorker.admin.enqueueing import JobRequest, naming_job, prepare_jobs, submit_prepared
+from quorker.admin.enqueueing import JobRequest, key_of_item, naming_job, prepare_jobs, submit_prepared
 from quorker.admin.records import unknown_page
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import current_moment, current_search, read_moment, read_search
@@ -74,7 +74,7 @@ async def enqueue_many(request: SiteRequest) -> object:
     for index, item in enumerate(items):
         with naming_job(index):
             job = fields_of(item, JOB_CALL, "a job", "the item")
-            jobs.append(_job_request(job, key and f"{key}:{index}"))
+            jobs.append(_job_request(job, key and key_of_item(key, index)))
     prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
     ids, notes = await _submit(request, prepared)
     return {"ids": ids, **notes}
@@ -87,14 +87,16 @@ def _remedy(fields: Mapping[str, Any]) -> str | None:
 
 async def _submit(request: SiteRequest, jobs: Sequence[NewJob]) -> tuple[Sequence[str], Mapping[str, object]]:
     """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
+    is_idempotent = "idempotency-key" in request.headers
     tasks = [await request.run(find_task(name)) for name in sorted({job.task for job in jobs})]
     warnings = [
         f"the option {option} of {task.name} was not applied, because its key needs the code of the app"
         for task in tasks
         if task
         for option in task.unknown
+        if not (option == "unique" and is_idempotent)  # the key of the request replaces that of the task
     ]
-    ids = await request.run(submit_prepared(jobs, is_idempotent="idempotency-key" in request.headers))
+    ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
     return ids, {"warnings": warnings} if warnings else {}
 
 

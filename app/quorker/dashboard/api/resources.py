@@ -89,7 +89,7 @@ async def batches(request: SiteRequest) -> object:
 
 
 async def audit_trail(request: SiteRequest) -> object:
-    rows = await request.run(audit.entries(*_paging(request)))
+    rows = await request.run(audit.entries(*_paging(request), routine=not request.flag("operators_only")))
     return await _listed(request, "entries", rows, asdict)
 
 

@@ -19,9 +19,16 @@ LOG_ENTRIES: Final = 50
 
 async def audit_trail(request: SiteRequest) -> Response:
     """Show who changed what, the newest change first."""
-    after = request.parameter("after")
-    entries = await request.run(audit.entries(AUDIT_ENTRIES, after))
-    return await page(request, "audit.html", entries=entries, after=after, next=entries.after)
+    after, operators_only = request.parameter("after"), request.flag("operators_only")
+    entries = await request.run(audit.entries(AUDIT_ENTRIES, after, routine=not operators_only))
+    return await page(
+        request,
+        "audit.html",
+        entries=entries,
+        after=after,
+        next=entries.after,
+        only="true" if operators_only else "",
+    )
 
 
 async def raft_log(request: SiteRequest) -> Response:

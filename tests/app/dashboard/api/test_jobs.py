@@ -207,3 +207,27 @@ async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
             assert (job["queue"], job["retry"]["attempts"], list(created.json())) == (queue, 0, ["id"])
         created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1]})
         assert "the option unique of charge was not applied" in created.json()["warnings"][0]
+
+
+@pytest.mark.trio
+async def test_longest_key_enqueues_a_list_once_with_one_audit_entry(open_embedded):
+    async def send(key):
+        jobs = [{"task": "welcome", "args": [number]} for number in range(2)]
+        return (
+            await browser.post("/api/v1/jobs/bulk", json={"jobs": jobs}, headers={"Idempotency-Key": key})
+        ).json()
+
+    async with open_embedded() as (browser, _):
+        first = await send("k" * 512)
+        assert await send("k" * 512) == first
+        (entry,) = (await browser.get("/api/v1/audit")).json()["entries"]
+        assert entry["what"] == f"Enqueue: job {first['ids'][0]} and 1 more of welcome"
+        for path in ("/audit", "/api/v1/audit"):
+            assert entry["what"] in (await browser.get(path)).text
+            assert (
+                entry["what"]
+                not in (await browser.get(f"{path}?operators_only=true")).raise_for_status().text
+            )
+            assert (await browser.get(f"{path}?operators_only=yes")).status_code == 400
+        assert len({*first["ids"], *(await send("k" * 511 + "x"))["ids"]}) == 4
+        assert "512" in (await send("k" * 513))["error"]["message"]

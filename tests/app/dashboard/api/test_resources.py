@@ -3,6 +3,12 @@
 from __future__ import annotations
 
 import pytest
+import trio
+
+from quorker.client.operations import PAGE_ROWS
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.store import JobStore
 
 
 async def read(browser, path):
@@ -53,3 +59,30 @@ async def test_batch_limits_and_locks_are_read(shop, open_dashboard):
         assert (await read(browser, "limits"))["limits"] == [
             {"key": "export", "running": 0, "waiting": 1, "next_start_in_ms": 0}
         ]
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_lists_without_a_limit_are_whole_but_the_member_is_read_in_pages(open_embedded, monkeypatch):
+    def measuring(store, *args):
+        reply = query(store, *args)
+        sizes.append(len(reply) if isinstance(reply, list) else 0)
+        return reply
+
+    async def create(name):
+        await connection.submit(
+            c.EnqueueJobs((c.NewJob("t", queue=name, start=StartRules(key=name, limit=1)),))
+        )
+        await connection.submit(c.SetRecurring(name, c.NewJob("t"), every_ms=10**9))
+        await connection.submit(c.AnnounceServer(name, 1, (name,)))
+        await connection.submit(c.TryLock(name, "owner", 10**6))
+
+    query, sizes = JobStore.query, []
+    async with open_embedded() as (browser, connection):
+        async with trio.open_nursery() as nursery:
+            for number in range(PAGE_ROWS + 1):
+                nursery.start_soon(create, f"n{number}")
+        monkeypatch.setattr(JobStore, "query", measuring)
+        for name in ("queues", "workers", "recurring", "limits", "locks"):
+            assert len((await read(browser, name))[name]) == PAGE_ROWS + 1, name
+            assert max(sizes) == PAGE_ROWS, name

@@ -261,7 +261,7 @@ def _give_away_lock(tables: Tables, command: c.TryLock | c.Unlock) -> None:
 CONTRACT: Final = (
     bug("ended-jobs-are-requeued", "A fetched job that has ended returns to its queue, and never expires.",
         instead(leases, "_return_fetched", _return_ended),
-        oracles=MODEL, budget=200, case=cases.by_contract,
+        oracles=(*MODEL, "completed once [J7]"), budget=200, case=cases.by_contract,
         known="Hangfire storages that requeue by queue row alone"),
     bug("renewals-are-forgotten", "A fetched job times out as if it had never been renewed.",
         instead(storage_api.HANDLERS, c.RenewFetched.OP, lambda tables, command: command.token in tables.leases.fetched),

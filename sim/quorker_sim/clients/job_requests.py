@@ -67,8 +67,11 @@ class JobRequests(Requests):
             self.submit(c.RequeueJob(job_id), None, 400)
 
     def edit(self, op: Op) -> None:
-        """Edit a job so that its arguments still identify it. A unique job that belongs to several
-        orders is left alone."""
+        """Replace the arguments of a job that this client knows.
+
+        The oracles recognize a job by the name at the start of its arguments, so that name stays. A
+        unique job that several enqueues returned has several names, and is not edited.
+        """
         job_id = self.known_job(op.job)
         names = [name for name, order in self.client.oracles.orders.items() if job_id in order.ids]
         if job_id and len(names) == 1:

@@ -26,6 +26,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # either.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+gc.set_threshold(20_000)  # With the default, the collector takes a fifth of the import time.
+
 settings.register_profile(
     "change", max_examples=60, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )
@@ -49,6 +51,18 @@ LONGEST: Final = (
     "sim/campaign/test_campaign.py",
 )
 """These start first. If a process started a long file last, the others would wait for it."""
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a file whose tests `-m` would all deselect: every process would pay for it."""
+    if not collection_path.match("test_*.py"):
+        return None
+    source = collection_path.read_bytes()
+    is_deselected = {
+        "slow": b"mark.slow" not in source,
+        "not slow": b"\npytestmark = pytest.mark.slow\n" in source,
+    }
+    return is_deselected.get(config.option.markexpr) or None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -311,6 +311,7 @@ def test_job_can_delay_itself() -> None:
     assert hear(3) == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_computing_process_is_killed_at_its_timeout() -> None:
     with pytest.raises(JobFailed, match="Timeout"):
         app.tasks["busy"].using(timeout=0.5, retry=NO_RETRY).enqueue(600).result()

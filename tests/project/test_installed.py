@@ -59,10 +59,11 @@ def build_wheel(folder):
 def python(tmp_path_factory):
     """That of a new environment with quorker."""
     folder = tmp_path_factory.mktemp("installed")
-    run(PYTHON, "-m", "venv", "env", cwd=folder)
+    run(PYTHON, "-m", "venv", "--without-pip", "env", cwd=folder)
     python = folder / "env/bin/python"
     source = f"{FILE or build_wheel(folder)}[cli,sim]"
-    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", source, cwd=folder)
+    install = ("install", "--quiet", "--disable-pip-version-check", "--no-compile")
+    run(sys.executable, "-m", "pip", "--python", python, *install, source, cwd=folder)
     return python
 
 

@@ -32,15 +32,27 @@ def parsed(path: Path) -> ast.Module:
     return ast.parse(path.read_text())
 
 
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    for name in ("body", "orelse", "finalbody", "handlers", "cases"):
+        yield from getattr(node, name, ())
+
+
+def walk(node: ast.AST) -> Iterator[ast.AST]:
+    """Like `ast.walk`, without the expressions, which are most of a tree."""
+    for child in statements_in(node):
+        yield child
+        yield from walk(child)
+
+
 def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    return (node for node in ast.walk(tree) if isinstance(node, FUNCTIONS))
+    return (node for node in walk(tree) if isinstance(node, FUNCTIONS))
 
 
 def nesting(node: ast.AST, depth: int = 0) -> int:
     """The deepest chain of blocks in `node`. An elif counts with its if, a nested function by
     itself."""
     deepest = depth
-    for child in ast.iter_child_nodes(node):
+    for child in statements_in(node):
         if isinstance(child, FUNCTIONS):
             continue
         is_elif = isinstance(node, ast.If) and isinstance(child, ast.If) and node.orelse == [child]
@@ -84,7 +96,7 @@ def test_source_modules_have_docstrings() -> None:
 
 
 def imported_modules(tree: ast.AST) -> Iterator[str]:
-    for node in ast.walk(tree):
+    for node in walk(tree):
         if isinstance(node, ast.Import):
             yield from (name.name for name in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module:

@@ -564,6 +564,7 @@ def test_help_groups_the_commands(quorker):
     )
 
 
+@pytest.mark.slow
 def test_restore_undoes_a_delete(quorker):
     first = enqueue(quorker, "send", "1", "--delay", "30d", "--tag", "undone")
     enqueue(quorker, "send", "2", "--after", first, "--tag", "undone")

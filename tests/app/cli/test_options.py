@@ -69,6 +69,7 @@ def test_paths_in_the_file_are_relative_to_it(
     assert (ran.code, "the secret has 9 bytes" in ran.err) == (EXIT_USAGE, True)
 
 
+@pytest.mark.slow
 def test_unix_sockets_in_the_file_are_relative_to_it(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

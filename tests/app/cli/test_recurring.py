@@ -315,6 +315,7 @@ def test_client_declares_its_schedules_only_if_it_runs_jobs(quorker: Quorker, no
         until(lambda: ids_at(node.address) == [*IDS, "yearly"])
 
 
+@pytest.mark.slow
 def test_prune(quorker: Quorker) -> None:
     assert ok(quorker("prune", "--app", "shop:app", "--yes")) == "no recurring job matches\n"
     *table, last = ok(quorker("prune", "--app", "fewer:app", "--dry-run")).splitlines()

@@ -157,6 +157,7 @@ def test_app_without_tasks_is_reported_where_its_jobs_would_run(run, tmp_path):
     assert "has no tasks" not in quiet.communicate(timeout=60)[1]
 
 
+@pytest.mark.slow
 def test_member_without_an_app_needs_the_name_of_its_cluster(run):
     member = run("node")
     assert member.wait(60) == EXIT_USAGE

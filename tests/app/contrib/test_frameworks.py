@@ -342,6 +342,7 @@ def wants_context(context, number: int) -> list:
 """
 
 
+@pytest.mark.slow
 def test_django_backend_implements_the_task_api(project: Path) -> None:
     (project / "shop/more_tasks.py").write_text(for_this_django(MORE_TASKS))
     run(project, DJANGO_IN_MEMORY, DJANGO_SETTINGS_MODULE="shop.settings")
@@ -376,6 +377,7 @@ def test_options_transaction_and_test_of_the_django_guide_run(project: Path) -> 
     run(project, REST_OF_THE_DJANGO_GUIDE, DJANGO_SETTINGS_MODULE="shop.settings")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "said"),
     [
@@ -471,6 +473,7 @@ def test_connection_opens_once_and_again_after_it_was_closed(app: App, tmp_path:
         assert not app.is_connected
 
 
+@pytest.mark.slow
 def test_forked_process_opens_its_own_connection(tmp_path: Path) -> None:
     """Like servers that load the app before they fork their workers."""
     script = f"""

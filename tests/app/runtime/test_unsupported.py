@@ -83,6 +83,7 @@ def test_macos_warns_once(tmp_path) -> None:
     assert run_elsewhere(ON_MACOS, "Darwin", str(tmp_path)) == [warning, "8", "8"]
 
 
+@pytest.mark.slow
 def test_sync_tasks_from_standard_input_are_refused(tmp_path) -> None:
     script = """
 from quorker import App
@@ -102,6 +103,7 @@ app.node("data", workers=1).__enter__()
     assert "tasks from a prompt or from standard input have none: put them in a file" in ran.stderr
 
 
+@pytest.mark.slow
 def test_script_that_is_also_imported_is_named(tmp_path) -> None:
     (tmp_path / "site_app.py").write_text("""
 from quorker import App, NotConnected

@@ -140,6 +140,7 @@ with App("shop").node("data", http="127.0.0.1:0"): pass
 """
 
 
+@pytest.mark.slow
 def test_without_its_packages_the_error_says_what_to_install(tmp_path: Path) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", WITHOUT_PACKAGES], cwd=tmp_path, capture_output=True, text=True, check=False

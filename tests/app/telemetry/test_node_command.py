@@ -25,6 +25,7 @@ async def get(address: str, path: str) -> int:
         return int((await stream.receive_some(1000)).split()[1])
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_node_command_answers_probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "shop.py").write_text(SHOP)

@@ -208,6 +208,7 @@ async def test_prints_go_to_stderr_and_stdin_is_empty(capfd: pytest.CaptureFixtu
     assert "straight to the descriptor" in err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["hang", "hang_with_a_program"])
 async def test_cancelling_kills_the_function_and_its_programs(alive: Alive, function: str) -> None:
     async with open_child_pool(2) as pool:

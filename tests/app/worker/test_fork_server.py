@@ -72,6 +72,7 @@ async def test_forked_process_behaves_like_a_new_interpreter():
         assert set(await result(pool, call("outlive_sigterm"))) == {-15}
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_module_that_cannot_be_preloaded_stops_no_other_task(caplog):
     async with open_child_pool(1, preload=Preload([ModuleLocation("no_such_module")], no_requests)) as pool:

@@ -91,6 +91,7 @@ async def test_timeout_ends_only_the_job_that_runs(tmp_path, monkeypatch):
     assert (slot.outcomes, slot.held) == (["JobTimeout"], [1, 2])
 
 
+@pytest.mark.slow
 async def test_every_job_runs_once_wherever_the_deadline_falls(tmp_path, run_seconds):
     slot = Slot(tmp_path, [""] * 400)
     async with open_child_pool(1) as pool:

@@ -48,6 +48,7 @@ async def test_reset_keeps_what_an_import_inside_a_job_has_set(tmp_path, monkeyp
         assert [await result(pool, call("read_settings")) for _ in range(2)] == [kept, kept]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("max_age", "is_reused"), [(0, False), (None, True)])
 async def test_django_connection_is_closed_when_dead_or_too_old(tmp_path, monkeypatch, max_age, is_reused):
     monkeypatch.chdir(tmp_path)
@@ -73,6 +74,7 @@ async def test_exit_handler_that_hangs_is_killed_with_a_warning(monkeypatch, cap
     assert "atexit handlers took over 0.05 s" in caplog.text
 
 
+@pytest.mark.slow
 async def test_idle_process_ends_without_another_job(monkeypatch):
     monkeypatch.setattr("quorker.worker.pool.IDLE_SECONDS_MAX", 0.05)
     async with open_child_pool(1) as pool:
@@ -81,6 +83,7 @@ async def test_idle_process_ends_without_another_job(monkeypatch):
         assert await result(pool, call("process_id")) != first
 
 
+@pytest.mark.slow
 @needs_proc
 async def test_memory_limit_that_no_process_meets_is_reported_once(caplog):
     async with open_child_pool(1, limits=ProcessLimits(memory_mib=1)) as pool:

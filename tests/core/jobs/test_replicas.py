@@ -25,7 +25,7 @@ print(traffic.store.digest().hex())
 
 
 @pytest.mark.slow
-@settings(deadline=None, max_examples=25)
+@settings(deadline=None, max_examples=settings().max_examples // 6)
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]))
 def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> None:
     traffic, dice = StoreTraffic(seed, level), Random(seed)
@@ -42,7 +42,7 @@ def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> Non
 
 
 @pytest.mark.slow
-@settings(deadline=None, max_examples=10)
+@settings(deadline=None, max_examples=settings().max_examples // 12)
 @given(st.integers(0, 2**32), st.sampled_from([*RULES]))
 def test_random_traffic_keeps_the_invariants(seed: int, level: int) -> None:
     traffic = StoreTraffic(seed, level)

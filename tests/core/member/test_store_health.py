@@ -31,6 +31,7 @@ def keys(lone, prefix="store"):
     return [each.key for each in store_findings(lone.store, lone.store.wt) if each.code.startswith(prefix)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", RULES)
 def test_checks_work_on_any_state_and_change_nothing(level):
     """The leader runs them every second, so an error or a side effect would harm the cluster."""
@@ -44,6 +45,7 @@ def test_checks_work_on_any_state_and_change_nothing(level):
     assert len(codes) >= 3
 
 
+@pytest.mark.slow
 def test_large_waiting_jobs_give_a_warning_before_the_store_is_full():
     lone, seen = limited(max_state_bytes=1 << 20), []
     while ("store_full", "bytes") not in seen:

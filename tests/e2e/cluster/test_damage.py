@@ -91,6 +91,7 @@ async def test_member_with_a_flipped_bit_in_its_log_recovers_and_votes(damaged: 
     await damaged.check(3)
 
 
+@pytest.mark.slow
 async def test_leader_with_a_damaged_log_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(1)
     contents = [damaged.flip(path, 500) for path in damaged.files(1, "wal/*.wal")]
@@ -99,6 +100,7 @@ async def test_leader_with_a_damaged_log_recovers_and_votes(damaged: Damaged) ->
     await damaged.check(1)
 
 
+@pytest.mark.slow
 async def test_damaged_snapshot_falls_back_to_the_previous_one(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     damaged.flip(damaged.files(3, "snap/*.snap")[-1], 5_000)
@@ -117,6 +119,7 @@ async def test_member_with_two_damaged_snapshots_recovers_and_votes(damaged: Dam
     await damaged.check(3)
 
 
+@pytest.mark.slow
 async def test_member_with_damaged_log_and_snapshots_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     contents = [

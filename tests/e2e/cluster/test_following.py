@@ -28,6 +28,7 @@ async def enqueue_and_stop(cluster: LocalCluster, number: int, connection: Conne
     return before + meanwhile
 
 
+@pytest.mark.slow
 async def test_followed_jobs_are_complete_although_members_stop(
     cluster: LocalCluster, nursery: trio.Nursery
 ) -> None:

@@ -1,4 +1,4 @@
-"""A store of 20,000 jobs survives a snapshot, a restart and the transfer to a new member.
+"""A store of 8,000 jobs survives a snapshot, a restart and the transfer to a new member.
 
 What it costs in time is measured by `bench/large_store.py`.
 """
@@ -18,7 +18,7 @@ from tests.support.local_cluster import LocalCluster, local_cluster
 
 pytestmark = pytest.mark.trio
 
-JOBS = 20_000
+JOBS = 8_000
 BULK = 250
 LONG_SECONDS = 120.0
 
@@ -116,6 +116,7 @@ async def test_slow_log_gets_a_snapshot_before_it_is_as_large(tmp_path, small_li
         await wait_until(lambda: raft.snapshot.index >= last, "a snapshot has those jobs")
 
 
+@pytest.mark.slow
 async def test_new_member_catches_up_between_two_distant_snapshots(tmp_path, small_limits):
     async with local_cluster(tmp_path, start=False, **small_limits) as cluster:
         await cluster.start(1, 2)

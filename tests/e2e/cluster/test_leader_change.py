@@ -27,6 +27,7 @@ async def count_many(cluster: LocalCluster, number: int, key: str) -> None:
             callers.start_soon(caller)
 
 
+@pytest.mark.slow
 async def test_commands_apply_once_while_leadership_moves(cluster: LocalCluster) -> None:
     sessions = [node.session_id for node in cluster.nodes]
     terms = {cluster[1].replica.raft.term}

@@ -338,6 +338,7 @@ async def test_failed_jobs_fill_the_store(operator, node):
 # Jobs ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_queue_is_paused_then_has_no_worker_then_too_few(operator, node, monkeypatch):
     await enqueue(node, 2)
     await operator.run("queue pause default")

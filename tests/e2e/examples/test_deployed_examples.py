@@ -18,6 +18,7 @@ def deployment(monkeypatch):
     return importlib.import_module("deployment")
 
 
+@pytest.mark.slow
 def test_django_shop_ships_orders_before_and_after_its_leader_is_killed(deployment, tmp_path):
     def order(book):
         status, placed = shop.request("/orders", f"email=ann@example.com&book={book}".encode())

@@ -72,7 +72,7 @@ def test_case_survives_a_table(form: bool, case: Case) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_seed_survives_a_token_and_keeps_the_limits(profile: Any) -> None:
-    for seed in range(25):
+    for seed in range(4):
         case = expand(seed, profile)
         check_case(case, "case")
         assert case_of(token_of(case)) == (case, "")

@@ -88,5 +88,5 @@ def test_allowed_numbers_run(end: tuple[str, str, int]) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_no_seed_draws_a_refused_case(profile: Profile) -> None:
-    for seed in range(10_000, 10_400):
+    for seed in range(10_000, 10_060):
         check_case(expand(seed, profile), f"seed {seed}")

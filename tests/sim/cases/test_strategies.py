@@ -181,6 +181,7 @@ def test_every_detail_of_an_operation_is_drawn(kind: OpKind) -> None:
             assert seen <= {*values}
 
 
+@pytest.mark.slow
 def test_amounts_are_within_the_range_of_seeds(expanded: list[Case]) -> None:
     for case in expanded:
         for fault in case.plan:
@@ -188,6 +189,7 @@ def test_amounts_are_within_the_range_of_seeds(expanded: list[Case]) -> None:
             assert low <= fault.amount <= high, f"{fault.kind} of amount {fault.amount}"
 
 
+@pytest.mark.slow
 def test_every_drawn_case_is_within_the_limits(examples: list[Case]) -> None:
     for case in examples:
         check_case(case, "drawn")

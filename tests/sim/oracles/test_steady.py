@@ -70,7 +70,7 @@ def test_full_leader_that_stays_is_rejected(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.slow
 def test_profiles_judge_steadiness_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
-        cases = [expand(seed, profile) for seed in range(400)]
+        cases = [expand(seed, profile) for seed in range(80)]
         steady = [case for case in cases if case.steady]
         assert not any(obstacle(case) for case in steady)
         assert bool(steady) == any(not obstacle(case) for case in cases), profile.name

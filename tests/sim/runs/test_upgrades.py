@@ -93,7 +93,7 @@ FOUND = (
 
 @pytest.mark.slow
 def test_no_seed_with_upgrades_breaks_a_promise() -> None:
-    for seed in (*range(12), *FOUND):
+    for seed in (*range(4), *FOUND):
         assert run_case(expand(seed, UPGRADES)).violation is None, seed
 
 

@@ -17,6 +17,7 @@ from quorker_sim.runs.cluster import Report, run_case
 pytestmark = pytest.mark.slow
 
 FILES = shipped()
+WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
@@ -35,6 +36,7 @@ def test_scenario_ends_as_it_says_and_comes_to_its_point(path: Path) -> None:
 def test_scenario_is_described_and_says_what_it_is_for(path: Path) -> None:
     scenario = load(path)
     assert scenario.name == path.stem
+    assert bool(scenario.expect.mutant) == (path in WITH_BUG)
     assert re.fullmatch(r"[a-z0-9-]+", scenario.name)
     assert len(scenario.description.split()) >= 15
     assert scenario.sometimes
@@ -44,9 +46,7 @@ def test_scenario_is_described_and_says_what_it_is_for(path: Path) -> None:
     assert parse(dump(scenario)) == scenario
 
 
-@pytest.mark.parametrize(
-    "path", [path for path in FILES if load(path).expect.mutant], ids=lambda path: path.stem
-)
+@pytest.mark.parametrize("path", WITH_BUG, ids=lambda path: path.stem)
 def test_a_scenario_shows_the_bug_that_it_is_there_for(path: Path) -> None:
     scenario = load(path)
     mutant = mutant_named(scenario.expect.mutant, str(path))
@@ -55,7 +55,7 @@ def test_a_scenario_shows_the_bug_that_it_is_there_for(path: Path) -> None:
 
 
 def test_some_scenarios_name_a_bug() -> None:
-    assert sum(bool(load(path).expect.mutant) for path in FILES) >= 5
+    assert len(WITH_BUG) >= 5
 
 
 def test_a_scenario_that_does_not_show_its_bug_is_noticed() -> None:

@@ -168,6 +168,7 @@ def test_every_span_ends_after_its_beginning(jobs: Story) -> None:
 # ---------------------------------------------------------------------- content
 
 
+@pytest.mark.slow
 def test_page_contains_the_whole_story(jobs: Story) -> None:
     content = content_of(jobs)
     assert {name: len(column) for name, column in content["events"].items()} == dict.fromkeys(

@@ -100,6 +100,7 @@ def test_events_are_numbered_and_follow_from_earlier_ones(stories: list[Story]) 
             )
 
 
+@pytest.mark.slow
 def test_every_delivery_follows_from_its_sending(stories: list[Story]) -> None:
     deliveries = [(story, event) for story in stories for event in of_kind(story, Kind.DELIVER)]
     assert len(deliveries) > 1000

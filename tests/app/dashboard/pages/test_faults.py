@@ -55,6 +55,7 @@ async def test_timeline_shows_who_led_and_who_was_down(tmp_path, open_dashboard_
             await poll(is_shown, "the page tells the restart")
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_simulated_run_is_opened(open_dashboard, see):
     async with open_dashboard(workers=0) as browser:

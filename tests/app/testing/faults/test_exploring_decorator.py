@@ -80,6 +80,7 @@ def test_pytest_passes_fixtures_and_shows_the_story(tmp_path):
     assert "exploring.py" not in ran.stdout  # our own frames are hidden
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=3)
 @given(names=st.lists(st.sampled_from(["ann", "bob"]), min_size=1, max_size=2))
 @survives(app, runs=0)

@@ -56,6 +56,7 @@ def simulated(shop, task, fault, point):
     return runs[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("task", "point", "fault", "real"),
     [("charge", "charged", "dies", "SIGKILL"), ("publish", "read", "freezes", "SIGSTOP")],

@@ -51,6 +51,7 @@ def test_production_refuses_what_depends_on_the_kind_of_task(in_production):
         assert error in in_production[name][1]
 
 
+@pytest.mark.slow
 def test_testing_has_the_rules_of_production(rules, in_production):
     with rules.app.testing() as quorker:
         jobs = [task.enqueue() for task in rules.TASKS]

@@ -207,6 +207,7 @@ def test_any_arguments_give_a_value_or_a_query_error(question: tuple[str, dict[s
     codec.packb(value)
 
 
+@pytest.mark.slow
 @given(anything, anything)
 def test_invalid_queries_are_refused(name: Any, args: Any) -> None:
     with pytest.raises(QueryError):

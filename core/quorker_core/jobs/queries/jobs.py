@@ -341,8 +341,8 @@ def _queue_entry(tables: Tables, job_id: str) -> Entry:
 def _entries_with_limits(tables: Tables, queue: Queue, start: int, stop: int) -> list[str]:
     """Return job ids by rank, in the order in which the jobs would start if no limit held any
     back."""
-    limited = (limiter.queues.get(queue.name) for limiter in tables.queues.limiters.by_key.values())
-    orders = [in_limit_queue(each) for each in limited if each is not None]
+    heads = queue.limit_heads.page(0, stop)  # all jobs of the other keys come after these
+    orders = [in_limit_queue(tables.queues.limiters.by_key[key].queues[queue.name]) for _, _, key in heads]
     return [job_id for _, _, job_id in islice(merge(_in_levels(queue), *orders), start, stop)]
 
 

@@ -30,18 +30,30 @@ class LimitQueue:
     """Holds the jobs that wait in one queue under one limit key.
 
     `rows` has their (-priority, position) in sorted order, and `entries` has the jobs by position.
-    `offer` is the first job's row in the queue's `open_limits`, or None while that job may not
-    start.
+    `head` is the first job's row in the queue's `limit_heads`. `offer` is the same row in its
+    `open_limits`, or None while that job may not start.
     """
 
-    __slots__ = ("entries", "key", "offer", "queue", "rows")
+    __slots__ = ("entries", "head", "key", "offer", "queue", "rows")
 
     def __init__(self, queue: Queue, key: str) -> None:
         self.queue = queue
         self.key = key
         self.rows: OrderedRows[tuple[int, int]] = OrderedRows()
         self.entries: dict[int, LimitedJob] = {}
+        self.head: tuple[int, int, str] | None = None
         self.offer: tuple[int, int, str] | None = None
+
+    def update_head(self) -> None:
+        """Update `head` and the queue's `limit_heads` after a change of `rows`."""
+        head = None if self.rows.head is None else (*self.rows.head, self.key)
+        if head == self.head:
+            return
+        if self.head is not None:
+            self.queue.limit_heads.remove(self.head)
+        if head is not None:
+            self.queue.limit_heads.add(head)
+        self.head = head
 
     def copy(self) -> LimitQueue:
         """Return a copy of the waiting jobs for a snapshot."""
@@ -115,6 +127,7 @@ class Limiters:
             limit_queue = limiter.queues[queue.name] = LimitQueue(queue, key)
             self.bytes += LIMIT_QUEUE_BYTES
         limit_queue.rows.add(row)
+        limit_queue.update_head()
         limit_queue.entries[row[1]] = entry
         queue.limited += 1
         self.waiting += 1
@@ -125,6 +138,7 @@ class Limiters:
         limiter = self.by_key[key]
         limit_queue = limiter.queues[queue.name]
         limit_queue.rows.remove(row)
+        limit_queue.update_head()
         job_id = limit_queue.entries.pop(row[1]).id
         queue.limited -= 1
         self.waiting -= 1
@@ -137,12 +151,12 @@ class Limiters:
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
         """Offer the head of a limit queue to dispatch, if its key allows a start."""
-        head = limit_queue.rows.head
+        head = limit_queue.head
         offer = None
         if head is not None:
-            urgency, position = head
+            _, position, _ = head
             job = limit_queue.entries[position]
-            offer = (urgency, position, limit_queue.key) if limiter.admits(job.limit, job.has_rate) else None
+            offer = head if limiter.admits(job.limit, job.has_rate) else None
         if offer == limit_queue.offer:
             return
         open_limits = limit_queue.queue.open_limits

@@ -155,7 +155,8 @@ class Queue:
     `levels` has its entries by priority, and `priorities` lists these, most urgent first. `fetched`
     has its leased jobs by token, and `ready` the sessions with a free slot, in turn. `length`
     includes the `limited` jobs, which wait in limit queues. `open_limits` has (-priority, position,
-    key) of the first job of each limit queue that may start.
+    key) of the first job of each limit queue that may start. `limit_heads` has that row of
+    every limit queue, so that listing the first jobs need not visit all keys.
     """
 
     __slots__ = (
@@ -163,6 +164,7 @@ class Queue:
         "fetched",
         "length",
         "levels",
+        "limit_heads",
         "limited",
         "name",
         "open_limits",
@@ -178,6 +180,7 @@ class Queue:
         self.levels: dict[int, PriorityLevel] = {}
         self.priorities: list[int] = []
         self.length = self.limited = 0
+        self.limit_heads: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.open_limits: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.fetched: dict[int, str] = {}
         self.ready: dict[int, None] = {}

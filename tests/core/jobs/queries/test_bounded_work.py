@@ -2,9 +2,11 @@
 
 import pytest
 
-from quorker_core.jobs.commands.catalogue import NewJob
+from quorker_core.jobs.commands.catalogue import DeleteJob, NewJob
+from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries import activity, search
+from quorker_core.jobs.queries import jobs as job_queries
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic
@@ -49,3 +51,20 @@ def test_sorted_names_and_totals_follow_every_change():
     for _ in traffic.entries(400):
         check(traffic.store)
     check(JobStore.restore(traffic.store.snapshot().chunks(1000), traffic.store.wanted))
+
+
+def test_first_jobs_of_a_queue_are_listed_without_visiting_all_limit_keys(monkeypatch):
+    def listed(store, start, count):
+        page = store.query("enqueued_jobs", {"queue": "default", "start": start, "count": count})
+        return [job_id for job_id, _ in page]
+
+    lone, visited, read = LoneStore(), [], job_queries.in_limit_queue
+    monkeypatch.setattr(job_queries, "in_limit_queue", lambda each: visited.append(each) or read(each))
+    ids = lone.enqueue(*(NewJob("t", priority=n // 30, start=StartRules(f"k{n % 20}", 1)) for n in range(40)))
+    lone.worker("default")  # takes the first job, whose key is then blocked
+    lone.do(DeleteJob(ids[31]))
+    wanted = [*ids[32:], *ids[:30]]
+    visited.clear()
+    assert (listed(lone.store, 0, 3), len(visited)) == (wanted[:3], 3)
+    for store in (lone.store, lone.twin):
+        assert [job_id for start in range(0, 40, 4) for job_id in listed(store, start, 4)] == wanted

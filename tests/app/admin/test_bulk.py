@@ -41,7 +41,7 @@ def test_purge_is_undone_without_older_deletions(app, quorker):
     jobs = app.enqueue_many([task.call() for _ in range(3)])
     assert app.queues.purge("default") == app.queues.restore("default", within="10m") == 3
     assert [job.state() for job in (old, *jobs)] == ["Deleted"] + ["Enqueued"] * 3
-    assert [each.what.partition(" matching")[0] for each in app.monitoring.audit()] == [
+    assert [each.what.partition(" matching")[0] for each in app.monitoring.audit(operators_only=True)] == [
         "Restore: 3 jobs",
         "Delete: 3 jobs",
     ]

@@ -217,6 +217,7 @@ def word(what: str, kind: Any) -> Check[Any]:
 ON: TypeAlias = Literal["success", "failure", "any", "deleted"]
 ON_EXCEED: TypeAlias = Literal["fail", "delete"]
 MISFIRE: TypeAlias = Literal["once", "all", "skip"]
+ORDERED: TypeAlias = Literal["", "hold", "continue"]
 condition: Final = word("on", ON)
 on_exceed: Final = word("on_exceed", ON_EXCEED)
 misfire: Final = word("misfire", MISFIRE)
@@ -275,6 +276,20 @@ HEADER: Final = pair("headers", text("header", 1, 100), text("header", 0, 1000))
 HEADERS: Final = many("headers", HEADER, 0, HEADERS_MAX)
 TAGS: Final = many("tags", text("tag", 1, 64), 0, TAGS_MAX)
 _TASKS: Final = many("tasks", TASK, 0, TASK_NAMES_MAX)
+
+
+ALL_TENANTS: Final = "*"
+_TENANT_NAME: Final = text("tenant", 0, NAME_CHARS_MAX)
+
+
+def tenant(value: Any) -> str:
+    """Check the tenant of a job, which is empty if the job has none."""
+    if value == ALL_TENANTS:
+        refuse("tenant", f"must not be {ALL_TENANTS}, which names the defaults of all tenants")
+    return _TENANT_NAME(value)
+
+
+TENANT: Final[Check[str]] = tenant
 
 
 def task_names(value: Any) -> tuple[str, ...]:

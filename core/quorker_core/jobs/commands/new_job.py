@@ -42,6 +42,9 @@ PLACEHOLDER_TASK: Final = "quorker.result"
 BATCH_REFERENCE: Final = "batch#"
 HIDDEN_HEADER: Final = "quorker-hidden"
 """This header names the arguments of a job that are hidden when the job is displayed."""
+TENANT_HEADER: Final = "quorker-tenant"
+"""The store adds this header to the grant of a job with a tenant. Older workers can decode a
+header, but would refuse a new field."""
 
 
 class RetryPolicy(NamedTuple):
@@ -81,6 +84,11 @@ class StartRules(NamedTuple):
 
     The job is deleted if it has not started `within_ms` after its earliest possible start, or by
     the wall time `by_wt`.
+
+    The job takes turns with the jobs of other tenants. If it is `ordered`, it starts only after the
+    earlier ordered jobs of its key have ended, and with "hold" its final failure stops the later
+    ones. With `debounce`, it replaces the arguments and the start time of the waiting holder of its
+    unique key, but delays that job to at most `debounce_max_ms` after its creation.
     """
 
     key: Annotated[str, bounds.text("limit key", 0, bounds.KEY_CHARS_MAX)] = ""
@@ -90,6 +98,10 @@ class StartRules(NamedTuple):
     burst: Annotated[int, bounds.whole("burst", 1, bounds.BURST_MAX)] = 1
     within_ms: Duration = 0
     by_wt: Instant = 0
+    tenant: Annotated[str, bounds.TENANT, FromLevel(5)] = ""
+    ordered: Annotated[bounds.ORDERED, bounds.word("ordered", bounds.ORDERED), FromLevel(5)] = ""
+    debounce: Annotated[bool, bounds.flag("debounce"), FromLevel(5)] = False
+    debounce_max_ms: Annotated[Duration, FromLevel(5)] = 0
 
     @property
     def interval_us(self) -> int:
@@ -111,9 +123,9 @@ def retention_from_wire(value: Any) -> int | RetentionByEnd:
 
 
 def start_rules_from_wire(value: Any) -> StartRules:
-    """Decode `StartRules`. Raises `BadCommand` unless a key and a limit or rate come together."""
+    """Decode `StartRules`. Raises `BadCommand` unless a key goes with a limit, rate or order."""
     rules = from_wire(StartRules, bounds.array("start rules", value))
-    if bool(rules.key) != bool(rules.limit or rules.rate):
+    if bool(rules.key) != bool(rules.limit or rules.rate or rules.ordered):
         bounds.refuse("limit key", "goes with a limit or a rate, and they with it")
     if bool(rules.rate) != bool(rules.rate_ms) or rules.rate > rules.rate_ms:
         bounds.refuse("rate", "must be from 1 to as many starts as its time has milliseconds")
@@ -159,6 +171,7 @@ class NewJob(NamedTuple):
 options_of: Final = itemgetter(slice(NewJob._fields.index("args") + 1, None))
 """Returns the fields of a `NewJob` that follow its task and its arguments."""
 _DEFAULT_OPTIONS: Final = options_of(NewJob(""))
+_GRANT_HEADERS: Final = bounds.many("headers", bounds.HEADER, 0, bounds.HEADERS_MAX + 1)  # with the tenant
 
 
 class JobGrant(NamedTuple):
@@ -175,10 +188,15 @@ class JobGrant(NamedTuple):
     timeout_ms: Duration
     created_wt: Instant
     deliveries: Token
-    headers: Headers = ()
+    headers: Annotated[tuple[tuple[str, str], ...], _GRANT_HEADERS] = ()
     batch_id: MaybeBatchId = ""
     parent_id: ParentId = ""
     is_prefetched: Annotated[bool, bounds.flag("prefetched"), FromLevel(5)] = False  # It has no slot yet.
+
+    @property
+    def tenant(self) -> str:
+        """Return the job's tenant, or "" if it has none."""
+        return dict(self.headers).get(TENANT_HEADER, "")
 
 
 def new_job_from_wire(value: Any) -> NewJob:

@@ -35,6 +35,9 @@ LAST_OF_HISTORY: Final = -1
 
 def spec_row(spec: NewJob, last_required: str) -> Row:
     """Return the fields of a `NewJob` up to `last_required`, and the later ones that are in use."""
+    if spec.start is not None:
+        stored: Any = without_defaults(spec.start, "tenant")
+        spec = spec._replace(start=stored)
     return without_defaults(spec, *NewJob._fields[NewJob._fields.index(last_required) + 1 :])
 
 

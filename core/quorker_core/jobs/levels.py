@@ -24,6 +24,7 @@ from quorker_core.jobs.rules import (
     prefetch,
     recurring,
     restore,
+    run_rules,
     sessions,
 )
 from quorker_core.jobs.rules.handlers import Handler, handlers_at
@@ -35,7 +36,8 @@ Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], comman
 
 
 HANDLER_MODULES: Final = (
-    audit, control, enqueue, leases, locks, maintenance, prefetch, recurring, restore, sessions, storage_api,
+    audit, control, enqueue, leases, locks, maintenance, prefetch, recurring, restore, run_rules,
+    sessions, storage_api,
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
 
@@ -103,7 +105,8 @@ LEVEL_5: Final = replace(
     commands=commands.commands_at(5),
     handlers=handlers_at(5),
     decode=commands.decode,
-    rows=LEVEL_4.rows | {"PACKED_JOB"},
+    rows=LEVEL_4.rows
+    | {"RULE", "SWEEP", "ORDERED_KEY", "TENANT_ENTRIES", "OUTDATED_RULE", "TURNS", "PACKED_JOB"},
     weights=MEASURED_WEIGHTS,
     keeps_unique_jobs=True,
     evicts_failed_last=True,

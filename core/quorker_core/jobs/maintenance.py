@@ -31,6 +31,7 @@ from quorker_core.jobs.rules.enqueue import delete_waiting, resolve
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, time_out
 from quorker_core.jobs.rules.locks import expire_locks
+from quorker_core.jobs.rules.run_rules import sweep
 from quorker_core.jobs.rules.transitions import enter
 from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_core.jobs.tables.limits import Limits
@@ -107,7 +108,7 @@ def due_commands(
         or (delay is not None and delay <= lt)
     )
     must_replan = tables.recurring.plan.head is not None and set_back_ms(tables, lt, wt) > 0
-    if tables.unresolved or tables.queues.to_dispatch or is_due or must_replan:
+    if tables.unresolved or tables.queues.to_dispatch or tables.run_rules.sweeps or is_due or must_replan:
         found.append(encode(ReleaseDue()))
     retention = next_retention(tables)
     if retention is not None and retention <= lt:
@@ -137,7 +138,12 @@ def next_due(
     """Return the earliest (log time, wall time) at which maintenance is due. A time is None if
     nothing waits for that clock."""
     due_wt = _earliest(next_start(tables), next_slot_due(tables) if has_space else None)
-    if tables.unresolved or tables.queues.to_dispatch or _limits_to_set(tables, wanted) is not None:
+    if (
+        tables.unresolved
+        or tables.queues.to_dispatch
+        or tables.run_rules.sweeps
+        or _limits_to_set(tables, wanted) is not None
+    ):
         return tables.lt, due_wt
     due_lt = _earliest(
         tables.sessions.next_timeout(),
@@ -225,6 +231,7 @@ def release_due(tables: Tables, command: ReleaseDue) -> Reply:
     """Enqueue due jobs and delete late ones, by the times of this entry. Reply with their
     number."""
     limit = tables.limits.piece
+    sweep(tables)
     expired = expire_late(tables, limit)
     rows = tables.index.schedule.page(0, limit)
     due = {job_id: None for due_wt, _, job_id in rows if due_wt <= tables.wt}

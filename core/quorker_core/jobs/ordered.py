@@ -77,6 +77,11 @@ class OrderedRows(Generic[RowT]):
             self._last[at] = bucket[-1]
         self.head = self._buckets[0][0] if self._buckets else None
 
+    def toggle(self, row: RowT, *, was: bool, now: bool) -> None:
+        """Add or remove a row, given whether it was present and whether it should be now."""
+        if was != now:
+            (self.add if now else self.remove)(row)
+
     def since(self, low: RowT) -> Iterator[RowT]:
         """Yield rows >= `low`, ascending."""
         at = bisect_left(self._last, low)

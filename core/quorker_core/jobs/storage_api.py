@@ -226,7 +226,10 @@ def _fetch(tables: Tables, queue: str, job: Job) -> tuple[str, str, int]:
     token = tables.next_token()
     holder = tables.session.id if tables.session else 0
     key = started_under(tables, job) if job.spec.start is not None else ""
-    tables.leases.add([Lease(token, job.id, queue, holder, LeaseKind.FETCHED, tables.lt, tables.wt, 0, key)])
+    tenant = job.spec.start.tenant if job.spec.start is not None else ""
+    tables.leases.add(
+        [Lease(token, job.id, queue, holder, LeaseKind.FETCHED, tables.lt, tables.wt, 0, key, tenant=tenant)]
+    )
     return job.id, queue, token
 
 

@@ -32,6 +32,8 @@ from quorker_core.jobs.tables.records import (
 from quorker_core.jobs.tables.retention import Retention
 from quorker_core.jobs.tables.table import Table
 from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.tables.tenants import Tenant, Tenants
+from quorker_core.jobs.tables.turns import Lane, Turns
 
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
 INDEXES: Final = (
@@ -43,6 +45,7 @@ OF_ONE_APPLY: Final = frozenset(
         "outcome",
         "failed_attempts",
         "made_in",
+        "taken_in_turn",
         "running_a_suspect",
         "session",
         "sequence",
@@ -60,7 +63,7 @@ NOT_COMPARED: Final = frozenset(
         "wanted",  # a setting
         "tracked",  # compared as sets
         "priorities",  # may have empty levels
-        "queue",  # a back reference
+        *("queue", "_rules", "_tenants"),  # back references
         "recent",  # members pack jobs at different times
         "restorable_numbers",
         *("sets", "lists", "hashes", "counters", "servers"),  # the digest covers them
@@ -149,6 +152,7 @@ FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
     JobIndex: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
     **dict.fromkeys((JobStore, Limiters, Limiter, LimitQueue, Queue, Session, Shares, Lock), _of_object),
+    **dict.fromkeys((Tenants, Tenant, Turns, Lane), _of_object),
 }
 
 
@@ -206,7 +210,9 @@ def _queues(store: Tables) -> Iterator[str]:
 
 def _limits(store: Tables) -> Iterator[str]:
     lines = [line for limiter in store.queues.limiters.by_key.values() for line in limiter.queues.values()]
-    for line, (job_id, limit, rated) in [(each, entry) for each in lines for entry in each.entries.values()]:
-        rules = store.jobs[job_id].spec.start
-        if rules is None or (rules.key, rules.limit, rules.rate > 0) != (line.key, limit, rated):
-            yield f"line of {line.key} in {line.queue.name} has {job_id}, which has {rules}"
+    for line, entry in [(each, entry) for each in lines for entry in each.entries.values()]:
+        job = store.jobs[entry.id]
+        rules, is_behind = job.spec.start, bool(store.ordered_keys.first_ahead_of(job))
+        expected = rules and (rules.key, job.id, rules.limit, rules.rate > 0, rules.tenant, is_behind)
+        if (line.key, *entry) != expected:
+            yield f"line of {line.key} in {line.queue.name} has {entry}, which has {rules}"

@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.declaration import *
 from quorker_core.jobs.commands.job_log import *
 from quorker_core.jobs.commands.new_job import *
 from quorker_core.jobs.commands.recurring import *
+from quorker_core.jobs.commands.run_rules import *
 from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
 

@@ -59,8 +59,12 @@ class DigestClaim(NamedTuple):
 class _Unrecorded:
     """Holds the fields of `ApplyResult` that flight recordings leave out."""
 
-    __slots__ = ("evicted",)
+    __slots__ = (
+        "evicted",
+        "taken_in_turn",
+    )
     evicted: list[str]
+    taken_in_turn: list[str]  # the jobs that dispatch chose among tenants, for the simulator
 
 
 @dataclass(slots=True, init=False)
@@ -92,6 +96,7 @@ class ApplyResult(_Unrecorded):
         self.faults = [] if faults is None else faults
         self.claims = [] if claims is None else claims
         self.evicted = []  # type: ignore[misc]  # mypy misses the slots of the base
+        self.taken_in_turn = []  # type: ignore[misc]  # likewise
 
 
 def rejected(reason: str, detail: str = "") -> Reply:

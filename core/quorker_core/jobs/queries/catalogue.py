@@ -14,6 +14,7 @@ from quorker_core.jobs.queries import (
     monitoring,
     recurring,
     search,
+    tenants,
 )
 from quorker_core.jobs.queries.form import Query, QueryError
 from quorker_core.jobs.tables.tables import Tables
@@ -29,6 +30,7 @@ QUERIES: Final[dict[str, Query]] = {
     **recurring.QUERIES,
     **batches.QUERIES,
     **search.QUERIES,
+    **tenants.QUERIES,
 }
 
 

@@ -30,7 +30,7 @@ from quorker_core.jobs.queries.form import (
 )
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
 from quorker_core.jobs.tables.limiters import LimitQueue
-from quorker_core.jobs.tables.queues import QueueEntry
+from quorker_core.jobs.tables.queues import QueueEntry, without_key
 from quorker_core.jobs.tables.records import Job, Lease, Queue, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 
@@ -136,6 +136,9 @@ def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
         "queues": sorted({entry.queue for entry in tables.queues.entries_of(found)}),
         "parent": _parent_fields(tables, found),
         "limit_key": found.spec.start.key if found.spec.start else "",
+        "tenant": found.spec.start.tenant if found.spec.start else "",
+        "ordered": found.spec.start.ordered if found.spec.start else "",
+        "behind": tables.ordered_keys.first_ahead_of(found),
         "waits_for_limit": _waits_for_limit(tables, found),
         "start_by_wt": tables.start_by.get(job_id, 0),
         "continuations": list(islice(tables.index.children.get(job_id, ()), 1000)),
@@ -183,7 +186,11 @@ def _waits_for_limit(tables: Tables, of: Job) -> bool:
 
 
 def _is_held_up(tables: Tables, entry: QueueEntry) -> bool:
-    return bool(entry.key) and tables.queues.limiters.by_key[entry.key].queues[entry.queue].offer is None
+    tenant = tables.queues.tenants.by_name.get(entry.tenant)
+    if tenant is not None and tenant.is_blocked:
+        return True
+    limited = tables.queues.limiters.by_key[entry.key].queues[entry.queue] if entry.key else None
+    return limited is not None and (limited.offer is None or limited.entries[entry.position].is_behind)
 
 
 def _state_fields(record: StateRecord) -> Fields:
@@ -234,6 +241,7 @@ def summary(of: Job) -> Fields:
         "deliveries": of.deliveries,
         "due_wt": of.due_wt,
         "tags": of.spec.tags,
+        "tenant": of.spec.start.tenant if of.spec.start else "",
         "error": last_error(of),
         "hidden": dict(of.spec.headers).get(HIDDEN_HEADER, ""),
     }
@@ -340,14 +348,19 @@ def _queue_entry(tables: Tables, job_id: str) -> Entry:
 
 def _entries_with_limits(tables: Tables, queue: Queue, start: int, stop: int) -> list[str]:
     """Return job ids by rank, in the order in which the jobs would start if no limit held any
-    back."""
+    back and tenants took no turns."""
     heads = queue.limit_heads.page(0, stop)  # all jobs of the other keys come after these
     orders = [in_limit_queue(tables.queues.limiters.by_key[key].queues[queue.name]) for _, _, key in heads]
-    return [job_id for _, _, job_id in islice(merge(_in_levels(queue), *orders), start, stop)]
+    return [
+        job_id
+        for _, _, job_id in islice(
+            merge(_in_levels(queue), without_key(queue.in_lanes), *orders), start, stop
+        )
+    ]
 
 
 def in_limit_queue(limited: LimitQueue) -> Iterator[tuple[int, int, str]]:
-    return ((negative, position, limited.entries[position].id) for negative, position in limited.rows)
+    return ((negative, position, limited.entries[position].id) for negative, position in limited.all_rows())
 
 
 def _in_levels(queue: Queue) -> Iterator[tuple[int, int, str]]:

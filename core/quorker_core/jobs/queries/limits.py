@@ -17,22 +17,23 @@ from quorker_core.jobs.tables.tables import Tables
 
 
 def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return {key, limit, rate, rate_ms} for a page of limit keys, sorted as `limits` lists them.
+    """Return {key, paused, limit, rate, rate_ms} for a page of limit keys, sorted by key.
 
-    The numbers come from the key's next waiting job, or else from a running job. 0 means no limit.
+    The numbers come from the key's rule, its next waiting job, or a running job. 0 means no limit.
     The numbers are also 0 if the key has no jobs and is only kept to enforce its rate.
     """
     page = tables.queues.limiters.page(start, page_end(start, count))
     running = {lease.limit_key: lease.job_id for lease in tables.leases.values()}
     return [
-        {"key": each.key} | fields_of(_rules(tables, each, running.get(each.key)), "limit", "rate", "rate_ms")
+        {"key": each.key, "paused": each.rule.paused}
+        | fields_of(_rules(tables, each, running.get(each.key)), "limit", "rate", "rate_ms")
         for each in page
     ]
 
 
 def _rules(tables: Tables, of: Limiter, running: str | None) -> StartRules:
     job = tables.jobs.get(next(_waiting(of), running) or "")
-    return (job and job.spec.start) or StartRules()
+    return of.rule.applied_to((job and job.spec.start) or StartRules())
 
 
 def _waiting(of: Limiter) -> Iterator[str]:

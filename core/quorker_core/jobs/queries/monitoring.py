@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds
@@ -24,6 +24,7 @@ from quorker_core.jobs.tables.lifecycle import (
     AWAITING,
     ENQUEUED,
     FAILED,
+    FAILURES,
     PROCESSING,
     QUARANTINED,
 )
@@ -37,6 +38,8 @@ RECURRING_SET: Final = "recurring-jobs"
 RETURNED_EXAMINED_MAX: Final = 100
 WAITERS_SHOWN: Final = 20
 LAST_INSTANT_MS: Final = 253_402_300_799_999  # the end of the year 9999, where the calendar ends
+
+LANES_EXAMINED_MAX: Final = 32
 
 
 def statistics(tables: Tables) -> Fields:
@@ -126,14 +129,18 @@ def _queue_fields(tables: Tables, queue: Queue) -> Fields:
 
 def waiting_since_wt(tables: Tables, queue: Queue) -> int:
     """Return the wall time at which the queue's longest-waiting job became ready to start, or 0 if
-    no job can start now."""
+    no job can start now. Among many tenants, only those with the next turns are examined."""
     found: list[str] = []
     for level in queue.levels.values():
         if level.front:
             found += (level.front[next(iter(level.front))], level.front[next(reversed(level.front))])
         if (first := level.back.first()) is not None:
             found.append(first[1])
-    for _, _, key in _oldest_candidates(queue.open_limits):
+    lanes = [queue.turns.lanes[rank[-1]].offers for rank in queue.turns.ranks.page(0, LANES_EXAMINED_MAX)]
+    for _, _, key, job_id in chain.from_iterable(map(_oldest_candidates, [queue.open_limits, *lanes])):
+        if not key:
+            found.append(job_id)
+            continue
         limited = tables.queues.limiters.by_key[key].queues[queue.name]
         found += [limited.entries[position].id for _, position in _oldest_candidates(limited.rows)]
     jobs = [tables.jobs[job_id] for job_id in found if job_id in tables.jobs]
@@ -259,10 +266,13 @@ def limit(tables: Tables, key: Key) -> Fields | None:
 
 
 def _limit_fields(tables: Tables, of: Limiter) -> Fields:
+    first = tables.ordered_keys.first(of.key)
     next_lt = of.due_lt if of.closed else 0
     return {
         "key": of.key,
         "holders": of.holders,
+        "paused": tables.run_rules.effective("limit", of.key).paused,
+        "held_by": first if first and tables.jobs.state_of(first) in FAILURES else "",
         "waiting": of.waiting,
         "next_lt": next_lt,
         "next_wt": wall_time_at(tables, next_lt),

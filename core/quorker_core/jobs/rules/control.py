@@ -24,7 +24,7 @@ from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacit
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import revoke
-from quorker_core.jobs.rules.transitions import KEEP, enter, enter_all
+from quorker_core.jobs.rules.transitions import KEEP, enter, enter_all, replace_args
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, FAILURES, SCHEDULED, WAITING
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job, StateData
@@ -114,8 +114,7 @@ def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
         return refusal
     if growth > 0:
         evict_for(tables, 0, (job.id,))
-    spec = job.spec._replace(args=command.args)
-    tables.jobs.change(job, job._replace(spec=spec, size=job.size + growth))
+    replace_args(tables, job, command.args)
     return OK
 
 

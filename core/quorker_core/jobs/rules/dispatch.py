@@ -2,10 +2,11 @@
 a job may start.
 
 A session takes from the first non-empty queue of its own, or as its `shares` say; a queue gives its
-most urgent job, oldest first. A job skips workers without its task, and is put
-aside while none has it. Sessions with a free slot are in `ready` of each of their queues, in
-the order of their `turn`. After an apply no queue has both a job that may start and a ready
-session, unless the entry has run out of tokens.
+most urgent job, oldest first, or as the turns of its tenants say.
+
+A job skips workers without its task, and is put aside while none has it. Sessions with a free slot
+are in `ready` of each of their queues, in the order of their `turn`. After an apply no queue has
+both a job that may start and a ready session, unless the entry has run out of tokens.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import UNTIL_START
-from quorker_core.jobs.commands.new_job import JobGrant, StartRules
+from quorker_core.jobs.commands.new_job import TENANT_HEADER, JobGrant, StartRules
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.isolation import is_suspect, postpone_suspect, session_for_suspect
@@ -28,6 +29,7 @@ from quorker_core.jobs.tables.lifecycle import (
     SCHEDULED,
     TAKEABLE,
 )
+from quorker_core.jobs.tables.queues import RULE_UPDATED
 from quorker_core.jobs.tables.records import BUSY_KINDS, Job, Lease, LeaseKind, Queue, Session, StateData
 from quorker_core.jobs.tables.tables import Tables
 
@@ -35,6 +37,7 @@ _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every grant
 _PREFETCHED: Final = LeaseKind.PREFETCHED
 OFFERED_AGAIN_MS: Final = 1_000
 OFFERED_AGAIN_MS_MAX: Final = 30_000
+TOKENS_PER_RULE_UPDATE: Final = 64
 
 
 def offer_slots(tables: Tables, session: Session) -> None:
@@ -218,7 +221,10 @@ def take_next(tables: Tables, queue: Queue) -> Job | None:
     """Take the next job that may run out of the queue; invalid entries are dropped on the way."""
     jobs = tables.jobs
     while queue.has_next and tables.tokens_left:
-        job = jobs.get(tables.queues.pop_next(queue))
+        job_id = tables.queues.pop_next(queue)
+        if job_id == RULE_UPDATED:  # Spending tokens bounds the updates that one entry makes.
+            tables.next_tokens(min(TOKENS_PER_RULE_UPDATE, tables.tokens_left))
+        job = jobs.get(job_id)
         if job is None or not is_takeable(job):
             continue
         if job.spec.start is None or may_start(tables, queue, job, job.spec.start):
@@ -260,6 +266,7 @@ def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: i
         limit_key,
         start_by_wt,
         had_key,
+        spec.start.tenant if spec.start else "",
     )
 
 
@@ -276,9 +283,12 @@ def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
 
 def _granted(job: Job, token: int, queue_name: str, kind: LeaseKind) -> JobGrant:
     spec = job.spec
+    headers = spec.headers
+    if spec.start and spec.start.tenant:
+        headers += ((TENANT_HEADER, spec.start.tenant),)
     return JobGrant(
         job.id, token, queue_name, spec.task, spec.args, job.failures + 1, spec.timeout_ms,
-        job.created_wt, job.deliveries, spec.headers, spec.batch_id, spec.parent_id, kind is _PREFETCHED,
+        job.created_wt, job.deliveries, headers, spec.batch_id, spec.parent_id, kind is _PREFETCHED,
     )  # fmt: skip
 
 
@@ -290,7 +300,7 @@ def may_start(tables: Tables, queue: Queue, job: Job, rules: StartRules) -> bool
         tables.next_token()  # so that one entry does not end more than it could grant
         expire(tables, job)
         return False
-    if rules.key and not tables.queues.limiters.admits(rules):  # its place was there before the job was
+    if not tables.queues.admits(job, rules):  # its place was there before the job was
         tables.append_to_queue(queue.name, job.spec.priority, job.id)
         return False
     return True
@@ -303,6 +313,8 @@ def started_under(tables: Tables, job: Job) -> str:
     if rules is None:
         return ""
     tables.start_by.put(job.id, 0)
+    if rules.key and tables.run_rules:
+        rules = tables.run_rules.effective("limit", rules.key).applied_to(rules)
     if rules.rate:
         tables.queues.limiters.spend(rules, tables.lt)
     return rules.key

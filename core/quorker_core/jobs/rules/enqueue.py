@@ -7,6 +7,7 @@ and deleted when that has become impossible. One entry resolves a bounded number
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby, islice
@@ -16,6 +17,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueFollowUps, EnqueueJobs, EnqueueUnique
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
+from quorker_core.jobs.rules import debounce
 from quorker_core.jobs.rules.capacity import (
     check_batch_capacity,
     check_capacity,
@@ -25,6 +27,7 @@ from quorker_core.jobs.rules.capacity import (
 )
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
+from quorker_core.jobs.rules.quotas import check_quotas
 from quorker_core.jobs.rules.transitions import (
     create,
     enter,
@@ -59,7 +62,11 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
     """Create jobs and reply with their ids. If a unique key is taken, the id is that of its
     holder."""
     jobs, queues = command.jobs, tables.queues
-    has_targets = [spec for spec in jobs if spec.parent_id or spec.batch_id or spec.queue not in queues]
+    has_targets = [
+        spec
+        for spec in jobs
+        if spec.parent_id or spec.batch_id or (spec.start and spec.start.tenant) or spec.queue not in queues
+    ]
     refusal = (check_targets(tables, jobs) or _check_batches(tables, jobs)) if has_targets else None
     if refusal is None and evict_for(tables, len(jobs), _parents(jobs)):
         return done(_make_all(tables, jobs))
@@ -117,10 +124,30 @@ def _make_all(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
 
 
 def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
-    """Return a refusal if a new queue would exceed the limit or a parent does not exist."""
-    return check_queue_capacity(tables, dict.fromkeys(spec.queue for spec in jobs)) or _check_parents(
-        tables, jobs
+    """Return a refusal if a new queue would exceed the limit, a parent does not exist, or a tenant
+    would exceed its quota."""
+    return (
+        check_queue_capacity(tables, dict.fromkeys(spec.queue for spec in jobs))
+        or _check_parents(tables, jobs)
+        or check_quotas(tables, _new_by_tenant(tables, jobs))
     )
+
+
+def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
+    """Count the jobs of each tenant, except those for which the holder of a unique key stands."""
+    counts: Counter[str] = Counter()
+    holders: dict[str, NewJob] = {}  # that this command creates
+    for spec in jobs:
+        key = spec.unique_key
+        if key in holders:
+            is_new = debounce.is_debounced(spec) and not debounce.are_mergeable(holders[key], spec)
+        else:
+            is_new = not key or _holder(tables, spec) is None
+        if is_new and key:
+            holders[key] = spec
+        if is_new and spec.start and spec.start.tenant:
+            counts[spec.start.tenant] += 1
+    return counts
 
 
 def check_batch_keys(
@@ -202,13 +229,11 @@ def is_taken(tables: Tables, key: str) -> bool:
 
 
 def _holder(tables: Tables, spec: NewJob) -> str | None:
-    unique = tables.unique_keys.get(spec.unique_key)
-    if unique is None:
+    """Return the existing job that stands for a new job with a unique key, or None."""
+    if not is_taken(tables, spec.unique_key):
         return None
-    if not is_taken(tables, unique.key):
-        tables.unique_keys.remove(unique)
-        return None
-    return unique.job_id
+    job_id = tables.unique_keys[spec.unique_key].job_id
+    return job_id if not debounce.is_debounced(spec) or debounce.can_merge(tables, job_id, spec) else None
 
 
 def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
@@ -218,7 +243,13 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
     which the new job may wait for.
     """
     holder = _holder(tables, spec) if spec.unique_key else None
-    return holder or _create(tables, [spec], made)[0]
+    if holder is None:
+        if former := tables.unique_keys.get(spec.unique_key):
+            tables.unique_keys.remove(former)
+        return _create(tables, [spec], made)[0]
+    if debounce.is_debounced(spec):
+        debounce.merge(tables, tables.jobs[holder], spec, start_of(tables, spec))
+    return holder
 
 
 def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> list[str]:

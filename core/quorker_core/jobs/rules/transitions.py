@@ -88,6 +88,8 @@ def _spec_bytes(weights: Weights, spec: NewJob) -> int:
         size += weights.header + len(header) + len(value)
     for tag in spec.tags:
         size += weights.tag + len(tag)
+    if spec.start:
+        size += len(spec.start.tenant)
     return size + weights.link if spec.parent_id or spec.batch_id or spec.start else size
 
 
@@ -197,13 +199,13 @@ def _cut(tables: Tables, history: tuple[StateRecord, ...], size: int) -> tuple[t
 
 def expiry_of(tables: Tables, spec: NewJob, name: str) -> int:
     """Return when a job that ends now is evicted (log time); 0 for never, as for quarantined
-    jobs."""
+    jobs and for failed jobs that hold an ordered key."""
     own_ms = _own_ttl_ms(spec.retention_ms, name) if spec.retention_ms else 0
     if name == SUCCEEDED:
         ttl = own_ms or tables.limits.succeeded_ttl_ms
     elif name == DELETED:
         ttl = own_ms or tables.limits.deleted_ttl_ms
-    elif name == FAILED:
+    elif name == FAILED and not (spec.start and spec.start.ordered == "hold"):
         ttl = own_ms or tables.limits.failed_ttl_ms
     else:
         return 0
@@ -246,6 +248,13 @@ def add_record(tables: Tables, job: Job, record: StateRecord) -> Job:
     """Add a record to a job's history without changing its current state."""
     history, size = with_record(tables, job, record)
     new = job._replace(history=history, size=size)
+    tables.jobs.change(job, new)
+    return new
+
+
+def replace_args(tables: Tables, job: Job, args: bytes) -> Job:
+    """Give a job other arguments. The caller checks the capacity."""
+    new = job._replace(spec=job.spec._replace(args=args), size=job.size + len(args) - len(job.spec.args))
     tables.jobs.change(job, new)
     return new
 

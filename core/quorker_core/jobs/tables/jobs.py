@@ -45,20 +45,27 @@ class Jobs(JobMap, Table):
         self._row_cache: dict[str, tuple[object, Row]] | None = None
 
     def add(self, jobs: Sequence[Job], *, is_named: bool = False) -> None:
-        """Add new jobs. `is_named` says that a caller chose their ids."""
+        """Add new jobs with the same start rules. `is_named` says that a caller chose their ids."""
         self._insert({job.id: job for job in jobs}, is_named=is_named)
         self._bytes += sum(map(_SIZE, jobs))
         self.index.add(jobs)
+        if (rules := jobs[0].spec.start) is not None:
+            for job in jobs:
+                self._queues.follow_job(rules, job.id, None, job)
 
     def change(self, old: Job, new: Job) -> None:
         self.recent[new.id] = new
         self._bytes += new.size - old.size
         self.index.change(old, new)
+        if new.spec.start is not None:
+            self._queues.follow_job(new.spec.start, new.id, old, new)
 
     def remove(self, job: Job) -> None:
         del self[job.id]
         self._bytes -= job.size
         self.index.remove(job)
+        if job.spec.start is not None:
+            self._queues.follow_job(job.spec.start, job.id, job, None)
 
     def pack_if_due(self) -> None:
         if len(self.recent) > self._pack_above or len(self.index.changed) > 2 * RECENT_MAX:
@@ -129,6 +136,8 @@ class Jobs(JobMap, Table):
         self._insert({job_id: job}, is_named=not is_generated)
         self._bytes += job.size
         self.index.restore(job)
+        if job.spec.start is not None:
+            self._queues.follow_job(job.spec.start, job.id, None, job)
         self.pack_if_due()
 
     def finish_restore(self) -> None:

@@ -3,15 +3,24 @@
 A job with a key waits in a `LimitQueue`, one for each queue and key, instead of with the others of
 its priority. Its first job is offered to dispatch while the key allows a start; else it is skipped
 and keeps its position. So nothing polls, and no job moves.
+
+The offer counts as that of the jobs' tenant. A limit queue with jobs of several tenants takes turns
+like one more tenant, and its tenants take turns within it. It still makes only one offer, so a key
+that opens or closes does not visit its tenants.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from heapq import merge
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.ordered import OrderedRows, Timers
 from quorker_core.jobs.tables.records import Queue
+from quorker_core.jobs.tables.run_rules import Rule, RunRules
+from quorker_core.jobs.tables.tenants import Tenants
+from quorker_core.jobs.tables.turns import NO_TENANT, Offer, Party, Share, Turns
 
 LIMITER_BYTES: Final = 600
 LIMIT_QUEUE_BYTES: Final = 700
@@ -24,29 +33,36 @@ class LimitedJob(NamedTuple):
     id: str
     limit: int
     has_rate: bool
+    tenant: str = ""
+    is_behind: bool = False  # An earlier job of its ordered key has not ended.
 
 
 class LimitQueue:
     """Holds the jobs that wait in one queue under one limit key.
 
-    `rows` has their (-priority, position) in sorted order, and `entries` has the jobs by position.
-    `head` is the first job's row in the queue's `limit_heads`. `offer` is the same row in its
-    `open_limits`, or None while that job may not start.
+    `entries` has the jobs by position. `behind` has (-priority, position) of those that wait for an
+    earlier ordered job, and `rows` has the others. `offer` is what the limit queue offers as
+    `party`, or None while its next job may not start. `turns` exists from when `rows` has a second
+    tenant until it is empty. `head` is the first entry's row in the queue's `limit_heads`.
     """
 
-    __slots__ = ("entries", "head", "key", "offer", "queue", "rows")
+    __slots__ = ("behind", "entries", "head", "key", "offer", "party", "queue", "rows", "turns")
 
     def __init__(self, queue: Queue, key: str) -> None:
         self.queue = queue
         self.key = key
         self.rows: OrderedRows[tuple[int, int]] = OrderedRows()
+        self.behind: OrderedRows[tuple[int, int]] | None = None
         self.entries: dict[int, LimitedJob] = {}
         self.head: tuple[int, int, str] | None = None
-        self.offer: tuple[int, int, str] | None = None
+        self.offer: Offer | None = None
+        self.party = NO_TENANT
+        self.turns: Turns | None = None
 
     def update_head(self) -> None:
-        """Update `head` and the queue's `limit_heads` after a change of `rows`."""
-        head = None if self.rows.head is None else (*self.rows.head, self.key)
+        """Update `head` and the queue's `limit_heads` after a change of `entries`."""
+        first = next(self.all_rows()) if self.behind else self.rows.head
+        head = None if first is None else (*first, self.key)
         if head == self.head:
             return
         if self.head is not None:
@@ -55,10 +71,18 @@ class LimitQueue:
             self.queue.limit_heads.add(head)
         self.head = head
 
+    def all_rows(self) -> Iterator[tuple[int, int]]:
+        return iter(merge(self.rows, self.behind) if self.behind else self.rows)
+
+    def offer_of(self, row: tuple[int, int]) -> Offer:
+        urgency, position = row
+        return urgency, position, self.key, self.entries[position].id
+
     def copy(self) -> LimitQueue:
         """Return a copy of the waiting jobs for a snapshot."""
         other = LimitQueue(self.queue, self.key)
         other.rows, other.entries = self.rows.copy(), self.entries.copy()
+        other.behind = self.behind and self.behind.copy()
         return other
 
 
@@ -68,13 +92,14 @@ class Limiter:
     `holders` counts the leases of its jobs, and `queues` has its waiting jobs. `tat_us` is the
     theoretical arrival time of the GCRA: when all starts so far would have been due, one interval
     apart. While the key is `closed`, no job with a rate may start. `due_lt` is when to check that
-    again, or 0.
+    again, or 0. `rule` overrides the limits and rates that the jobs carry.
     """
 
-    __slots__ = ("closed", "due_lt", "holders", "key", "queues", "tat_us")
+    __slots__ = ("closed", "due_lt", "holders", "key", "queues", "rule", "tat_us")
 
-    def __init__(self, key: str) -> None:
+    def __init__(self, key: str, rule: Rule) -> None:
         self.key = key
+        self.rule = rule
         self.holders = self.tat_us = self.due_lt = 0
         self.closed = False
         self.queues: dict[str, LimitQueue] = {}
@@ -85,7 +110,10 @@ class Limiter:
 
     def admits(self, limit: int, rated: bool) -> bool:
         """Return whether a job with this limit may start now. Other jobs' limits do not matter."""
-        return (not limit or self.holders < limit) and not (rated and self.closed)
+        rule = self.rule
+        if rule.paused or (self.closed and (rated or rule.rate)):
+            return False
+        return not 0 < (rule.concurrency or limit) <= self.holders
 
 
 class Limiters:
@@ -95,7 +123,9 @@ class Limiters:
     queues in which a job has become able to start.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, rules: RunRules, tenants: Tenants) -> None:
+        self._rules = rules
+        self._tenants = tenants
         self.by_key: dict[str, Limiter] = {}
         self.sorted_keys: OrderedRows[tuple[str]] = OrderedRows()
         self.due = Timers()
@@ -105,7 +135,7 @@ class Limiters:
     def of(self, key: str) -> Limiter:
         limiter = self.by_key.get(key)
         if limiter is None:
-            limiter = self.by_key[key] = Limiter(key)
+            limiter = self.by_key[key] = Limiter(key, self._rules.effective("limit", key))
             self.sorted_keys.add((key,))
             self.bytes += LIMITER_BYTES + len(key)
         return limiter
@@ -116,7 +146,18 @@ class Limiters:
 
     def admits(self, rules: StartRules) -> bool:
         limiter = self.by_key.get(rules.key)
-        return limiter is None or limiter.admits(rules.limit, rules.rate > 0)
+        if limiter is None:
+            return not self._rules.effective("limit", rules.key).paused
+        return limiter.admits(rules.limit, rules.rate > 0)
+
+    def set_rule(self, limiter: Limiter, rule: Rule) -> None:
+        """Give a key another rule. A changed rate does not count the starts under the old one."""
+        if rule.pace != limiter.rule.pace:
+            limiter.tat_us, limiter.closed = 0, False
+            self.check_again_at(limiter, 0)
+        limiter.rule = rule
+        self.offer_all(limiter)
+        self._drop_idle(limiter)
 
     # --- limit queues ---
 
@@ -126,20 +167,18 @@ class Limiters:
         if limit_queue is None:
             limit_queue = limiter.queues[queue.name] = LimitQueue(queue, key)
             self.bytes += LIMIT_QUEUE_BYTES
-        limit_queue.rows.add(row)
+        self._insert(limit_queue, row, entry)
         limit_queue.update_head()
-        limit_queue.entries[row[1]] = entry
         queue.limited += 1
         self.waiting += 1
         self._offer(limiter, limit_queue)
 
-    def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> str:
-        """Remove an entry from a limit queue, and return its job id."""
+    def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> None:
+        """Remove an entry from a limit queue."""
         limiter = self.by_key[key]
         limit_queue = limiter.queues[queue.name]
-        limit_queue.rows.remove(row)
+        self._extract(limit_queue, row)
         limit_queue.update_head()
-        job_id = limit_queue.entries.pop(row[1]).id
         queue.limited -= 1
         self.waiting -= 1
         self._offer(limiter, limit_queue)
@@ -147,27 +186,86 @@ class Limiters:
             del limiter.queues[queue.name]
             self.bytes -= LIMIT_QUEUE_BYTES
             self._drop_idle(limiter)
-        return job_id
+
+    def set_behind(self, queue: Queue, key: str, row: tuple[int, int], is_behind: bool) -> None:
+        """Set whether an entry waits for an earlier job of its ordered key."""
+        limit_queue = self.by_key[key].queues[queue.name]
+        if limit_queue.entries[row[1]].is_behind != is_behind:
+            self._insert(limit_queue, row, self._extract(limit_queue, row)._replace(is_behind=is_behind))
+            self._offer(self.by_key[key], limit_queue)
+
+    def _insert(self, limit_queue: LimitQueue, row: tuple[int, int], job: LimitedJob) -> None:
+        limit_queue.entries[row[1]] = job
+        if job.is_behind:
+            limit_queue.behind = limit_queue.behind or OrderedRows()
+            limit_queue.behind.add(row)
+            return
+        head = limit_queue.rows.head
+        if limit_queue.turns or (head and limit_queue.entries[head[1]].tenant != job.tenant):
+            self._tenants.add_offer(self.turns_within(limit_queue), job.tenant, limit_queue.offer_of(row))
+        limit_queue.rows.add(row)
+
+    def _extract(self, limit_queue: LimitQueue, row: tuple[int, int]) -> LimitedJob:
+        job = limit_queue.entries[row[1]]
+        if job.is_behind and limit_queue.behind:
+            limit_queue.behind.remove(row)
+            limit_queue.behind = limit_queue.behind or None
+        else:
+            limit_queue.rows.remove(row)
+            if limit_queue.turns:
+                self._tenants.remove_offer(limit_queue.turns, job.tenant, limit_queue.offer_of(row))
+                limit_queue.turns = limit_queue.turns if limit_queue.rows else None
+        return limit_queue.entries.pop(row[1])
+
+    def turns_within(self, limit_queue: LimitQueue) -> Turns:
+        """Return the turns of a limit queue. If it has none, its one tenant gets the first lane."""
+        if limit_queue.turns is None:
+            turns = limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
+            first, *others = map(limit_queue.offer_of, limit_queue.rows)
+            tenant = limit_queue.entries[first[1]].tenant
+            self._tenants.add_offer(turns, tenant, first)
+            turns.lanes[tenant, ""].offers = OrderedRows([first, *others])
+        return limit_queue.turns
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
-        """Offer the head of a limit queue to dispatch, if its key allows a start."""
-        head = limit_queue.head
-        offer = None
-        if head is not None:
-            _, position, _ = head
-            job = limit_queue.entries[position]
-            offer = head if limiter.admits(job.limit, job.has_rate) else None
-        if offer == limit_queue.offer:
+        """Offer the next job of a limit queue to dispatch, if its key allows a start."""
+        queue, turns, head = limit_queue.queue, limit_queue.turns, limit_queue.rows.head
+        offer = turns.first() if turns else limit_queue.offer_of(head) if head else None
+        job = limit_queue.entries[offer[1]] if offer else None
+        if job is None or not limiter.admits(job.limit, job.has_rate):
+            offer, party = None, NO_TENANT
+        else:
+            party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
+        if turns:
+            queue.turns.set_share(("", limiter.key), Share(limiter.holders))
+        if offer == limit_queue.offer and party == limit_queue.party:
             return
-        open_limits = limit_queue.queue.open_limits
+        if offer is not None:  # It is added first, so that the party keeps its lane and its turn.
+            self._add_offer(queue, party, offer)
         if limit_queue.offer is not None:
-            open_limits.remove(limit_queue.offer)
-        limit_queue.offer = offer
-        if offer is not None:
-            open_limits.add(offer)
-            self.opened[limit_queue.queue.name] = None
+            self._remove_offer(queue, limit_queue.party, limit_queue.offer)
+        limit_queue.offer, limit_queue.party = offer, party
 
-    def _offer_all(self, limiter: Limiter) -> None:
+    def _add_offer(self, queue: Queue, party: Party, offer: Offer) -> None:
+        tenant, shared_key = party
+        if tenant:
+            self._tenants.add_offer(queue.turns, tenant, offer)
+        elif shared_key:
+            queue.turns.add(party, offer, Share(self.by_key[shared_key].holders))
+        else:
+            queue.open_limits.add(offer)
+        self.opened[queue.name] = None
+
+    def _remove_offer(self, queue: Queue, party: Party, offer: Offer) -> None:
+        tenant, shared_key = party
+        if tenant:
+            self._tenants.remove_offer(queue.turns, tenant, offer)
+        elif shared_key:
+            queue.turns.remove(party, offer)
+        else:
+            queue.open_limits.remove(offer)
+
+    def offer_all(self, limiter: Limiter) -> None:
         for limit_queue in limiter.queues.values():
             self._offer(limiter, limit_queue)
 
@@ -177,12 +275,12 @@ class Limiters:
         """Count a new lease under a key."""
         limiter = self.of(key)
         limiter.holders += 1
-        self._offer_all(limiter)
+        self.offer_all(limiter)
 
     def release(self, key: str) -> None:
         limiter = self.by_key[key]
         limiter.holders -= 1
-        self._offer_all(limiter)
+        self.offer_all(limiter)
         self._drop_idle(limiter)
 
     def spend(self, rules: StartRules, lt: int) -> None:
@@ -194,7 +292,7 @@ class Limiters:
         opens_us = limiter.tat_us - (rules.burst - 1) * interval_us
         limiter.closed = opens_us > now_us
         self.check_again_at(limiter, _whole_ms(opens_us if limiter.closed else limiter.tat_us))
-        self._offer_all(limiter)
+        self.offer_all(limiter)
 
     def check_again_at(self, limiter: Limiter, lt: int) -> None:
         """Set the log time at which a key is checked again, or 0 for never."""
@@ -208,7 +306,7 @@ class Limiters:
             limiter = self.by_key[key]
             limiter.closed = False
             self.check_again_at(limiter, _whole_ms(limiter.tat_us) if limiter.tat_us > lt * _US else 0)
-            self._offer_all(limiter)
+            self.offer_all(limiter)
             self._drop_idle(limiter)
 
     def _drop_idle(self, limiter: Limiter) -> None:

@@ -6,26 +6,38 @@ dispatch. A job normally has one entry, but the storage API can add more, even f
 
 Deleting a job must find its entries. The entry that a job gets when it is created follows from the
 job itself (`_first_entry`), so a long backlog needs no index. All other entries are `tracked`.
+
+An entry with a limit key waits in a limit queue (`limiters.py`). An entry with only a tenant is an
+offer in that tenant's lane (`turns.py`). All other entries are in the queue's priority levels.
 """
 
 from __future__ import annotations
 
 from array import array
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
+from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.run_rules import RULE_KIND
 from quorker_core.jobs.ordered import OrderedRows
 from quorker_core.jobs.tables.limiters import LimitedJob, Limiters
-from quorker_core.jobs.tables.records import Job, PriorityLevel, Queue
-from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, segments
+from quorker_core.jobs.tables.ordered_keys import OrderedKeys
+from quorker_core.jobs.tables.records import Job, Lease, PriorityLevel, Queue
+from quorker_core.jobs.tables.run_rules import Rule, RunRules
+from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, segments, without_defaults
+from quorker_core.jobs.tables.tenants import Tenant, Tenants
+from quorker_core.jobs.tables.turns import NO_TENANT, Offer, Place, Rank, Share, rank_of
 
 QUEUE_ROW: Final = 1
 ENTRIES_ROW: Final = 2
 LIMITER_ROW: Final = 20
 LIMIT_QUEUE_ROW: Final = 21
+TENANT_ENTRIES_ROW: Final = 133
 QUEUE_BYTES: Final = 1500
+RULE_UPDATED: Final = ""
+"""`pop_next` returns this if it updated an outdated rule instead of removing an entry."""
 
 
 class QueueEntry(NamedTuple):
@@ -35,6 +47,7 @@ class QueueEntry(NamedTuple):
     priority: int
     position: int
     key: str = ""
+    tenant: str = ""
 
 
 def _first_entry(job: Job) -> QueueEntry:
@@ -45,12 +58,17 @@ class Queues(dict[str, Queue], Table):
     """Holds queues by name. `to_dispatch` names those in which a job may have become able to
     start. `names` keeps all names sorted, so that reading a page needs no sort."""
 
-    def __init__(self) -> None:
-        self.limiters = Limiters()
+    def __init__(self, rules: RunRules, ordered_keys: OrderedKeys) -> None:
+        self._rules = rules
+        self._ordered_keys = ordered_keys
+        self.tenants = Tenants(rules)
+        self.limiters = Limiters(rules, self.tenants)
+        self.taken_in_turn: list[str] = []  # of the current `ApplyResult`
         self.tracked: dict[str, tuple[QueueEntry, ...]] = {}
         self.to_dispatch: dict[str, None] = {}
         self.names: OrderedRows[tuple[str]] = OrderedRows()
         self._entries = 0
+        self._in_lanes = 0  # entries with a tenant and no limit key
         self._claimed: defaultdict[tuple[str, int], array[int]] = defaultdict(lambda: array("q"))
 
     def ensure(self, name: str) -> Queue:
@@ -91,7 +109,7 @@ class Queues(dict[str, Queue], Table):
     def add_new(self, jobs: Sequence[Job]) -> None:
         """Add the first entries of new jobs that have the same queue, priority and start rules."""
         spec = jobs[0].spec
-        if spec.start is not None and spec.start.key:
+        if spec.start is not None and (spec.start.key or spec.start.tenant):
             for job in jobs:
                 self.add(_first_entry(job), job.id, job)
             return
@@ -104,9 +122,10 @@ class Queues(dict[str, Queue], Table):
         """Add an entry for a job id. `job` is None if no job has this id."""
         queue = self.ensure(entry.queue)
         rules = job.spec.start if job else None
-        if rules is not None and rules.key:
-            limited = LimitedJob(job_id, rules.limit, rules.rate > 0)
-            self._add_limited(QueueEntry(queue.name, entry.priority, entry.position, rules.key), limited)
+        if job is not None and rules is not None and (rules.key or rules.tenant):
+            is_behind = bool(rules.ordered and self._ordered_keys.first_ahead_of(job))
+            limited = LimitedJob(job_id, rules.limit, rules.rate > 0, rules.tenant, is_behind)
+            self._add_limited(queue, rules.key, (-entry.priority, entry.position), limited)
             self.dispatch_opened()
             return
         level = _level(queue, entry.priority)
@@ -119,10 +138,18 @@ class Queues(dict[str, Queue], Table):
         self._count(queue, 1)
         self.to_dispatch[queue.name] = None
 
-    def _add_limited(self, entry: QueueEntry, job: LimitedJob) -> None:
-        queue = self[entry.queue]
-        self.limiters.join(queue, entry.key, (-entry.priority, entry.position), job)
-        self._track(job.id, entry)
+    def _add_limited(self, queue: Queue, key: str, row: tuple[int, int], job: LimitedJob) -> None:
+        if key:
+            self.limiters.join(queue, key, row, job)
+        else:
+            offer = (*row, "", job.id)
+            self.tenants.add_offer(queue.turns, job.tenant, offer)
+            queue.in_lanes.add(offer)
+            queue.limited += 1
+            self._in_lanes += 1
+            self.to_dispatch[queue.name] = None
+        urgency, position = row
+        self._track(job.id, QueueEntry(queue.name, -urgency, position, key, job.tenant))
         self._count(queue, 1)
 
     def _track(self, job_id: str, entry: QueueEntry) -> None:
@@ -135,23 +162,53 @@ class Queues(dict[str, Queue], Table):
     # --- removing entries ---
 
     def pop_next(self, queue: Queue) -> str:
-        """Remove the most urgent entry that may start, and return its job id. One must exist."""
-        offer = queue.open_limits.head
-        if offer is not None and self.is_limited_next(queue):
-            urgency, position, key = offer
-            job_id = self.limiters.leave(queue, key, (urgency, position))
-            self.dispatch_opened()
-            self._untrack(job_id, position)
-            self._count(queue, -1)
-            return job_id
-        head = self.peek(queue, 1)
-        self.remove_head(queue, head)
-        return head[0][1]
+        """Remove the next entry that may start, and return its job id. One must exist."""
+        if queue.turns.ranks.head is not None:
+            return self._pop_in_turn(queue, queue.turns.ranks.head)
+        offer = _next_offer(queue) if queue.limited else None
+        return RULE_UPDATED if offer and self._update_rules_of(offer) else self._pop(queue, offer)
+
+    def _pop_in_turn(self, queue: Queue, first_lane: Rank) -> str:
+        turns, outside = queue.turns, _rank_without_tenant(queue)
+        is_outside = outside is not None and outside < first_lane
+        offer = _next_offer(queue) if is_outside else turns.first()
+        if offer and self._update_rules_of(offer):
+            return RULE_UPDATED
+        (turns.serve_outside if is_outside else turns.serve_first)()
+        if outside is None:
+            turns.outside_served = turns.now
+        self.taken_in_turn.append(self._pop(queue, offer))
+        return self.taken_in_turn[-1]
+
+    def _pop(self, queue: Queue, offer: Offer | None) -> str:
+        """Remove the entry of an offer, or else the first entry of the priority levels."""
+        if offer is None:
+            head = self.peek(queue, 1)
+            self.remove_head(queue, head)
+            return head[0][1]
+        _, position, key, job_id = offer
+        if key and (turns := self.limiters.by_key[key].queues[queue.name].turns):
+            turns.serve_first()
+        self._remove_limited(self._entry_of(offer), job_id)
+        self.dispatch_opened()
+        self._untrack(job_id, position)
+        self._count(queue, -1)
+        return job_id
+
+    def _entry_of(self, offer: Offer) -> QueueEntry:
+        _, position, _, job_id = offer
+        return next(entry for entry in self.tracked[job_id] if entry.position == position)
+
+    def _update_rules_of(self, offer: Offer) -> bool:
+        """Update an offer's rule that a sweep has yet to reach, and return whether it had one."""
+        if not self._rules.sweeps:
+            return False
+        entry = self._entry_of(offer)
+        return self.update_rule("limit", entry.key) or self.update_rule("tenant", entry.tenant)
 
     def is_limited_next(self, queue: Queue) -> bool:
-        """Return whether the most urgent entry that may start has a limit key."""
-        offer = queue.open_limits.head
-        return offer is not None and (queue.length == queue.limited or offer < _head_rank(queue))
+        """Return whether the next entry that may start has a limit key, or depends on turns."""
+        return queue.limited > 0 and (queue.turns.ranks.head or _next_offer(queue)) is not None
 
     def peek(self, queue: Queue, most: int) -> list[tuple[int, str]]:
         """Return (position, job id) of one to `most` of the next entries without a limit key."""
@@ -177,8 +234,8 @@ class Queues(dict[str, Queue], Table):
         entries = self.entries_of(job)
         for entry in entries:
             queue = self[entry.queue]
-            if entry.key:
-                self.limiters.leave(queue, entry.key, (-entry.priority, entry.position))
+            if entry.key or entry.tenant:
+                self._remove_limited(entry, job.id)
             else:
                 queue.levels[entry.priority].remove(entry.position)
                 _drop_level_if_empty(queue, entry.priority)
@@ -188,12 +245,105 @@ class Queues(dict[str, Queue], Table):
             self.dispatch_opened()
         return len(entries)
 
+    def _remove_limited(self, entry: QueueEntry, job_id: str) -> None:
+        queue, row = self[entry.queue], (-entry.priority, entry.position)
+        if entry.key:
+            self.limiters.leave(queue, entry.key, row)
+            return
+        self.tenants.remove_offer(queue.turns, entry.tenant, (*row, "", job_id))
+        queue.in_lanes.remove((*row, "", job_id))
+        queue.limited -= 1
+        self._in_lanes -= 1
+
+    # --- following jobs, leases and rules ---
+
+    def admits(self, job: Job, rules: StartRules) -> bool:
+        """Return whether a job's tenant, order and limit key allow it to start now."""
+        tenant = self.tenants.by_name.get(rules.tenant)
+        if (tenant and tenant.is_blocked) or (rules.ordered and self._ordered_keys.first_ahead_of(job)):
+            return False
+        return not rules.key or self.limiters.admits(rules)
+
+    def follow_job(self, rules: StartRules, job_id: str, old: Job | None, new: Job | None) -> None:
+        """Update the tenant and the ordered key of a job that was created, changed or removed."""
+        if rules.tenant:
+            self.tenants.count_job(rules.tenant, old, new)
+        if not rules.ordered:
+            return
+        lines = self._ordered_keys
+        if lines.follow(rules, job_id, old.state if old else None, new.state if new else None):
+            self._set_behind(job_id, bool(new and lines.first_ahead_of(new)))
+            self._set_behind(lines.first(rules.key), False)
+            self.dispatch_opened()
+
+    def _set_behind(self, job_id: str, is_behind: bool) -> None:
+        for entry in sorted(self.tracked.get(job_id, ())):
+            if entry.key:
+                row = -entry.priority, entry.position
+                self.limiters.set_behind(self[entry.queue], entry.key, row, is_behind)
+
+    def follow_lease(self, lease: Lease, change: int) -> None:
+        """Count that a lease with a tenant or a limit key has begun (1) or ended (-1)."""
+        places = [(lease.queue, lease.limit_key)] if lease.limit_key else []
+        places += [(lease.queue, "")] if lease.tenant else []
+        for place in places:
+            self.tenants.count_running(lease.tenant, place, change)
+        if lease.tenant:
+            tenant = self.tenants.of(lease.tenant)
+            was_blocked = tenant.is_blocked
+            tenant.running += change
+            self[lease.queue].tenant_leases += change
+            places = places if tenant.is_blocked == was_blocked else sorted(tenant.places)
+            self.tenants.after_change(tenant)
+        self._rerank(lease.tenant, places)
+        if lease.limit_key:
+            (self.limiters.acquire if change > 0 else self.limiters.release)(lease.limit_key)
+        self.dispatch_opened()
+
+    def _rerank(self, tenant: str, places: Iterable[Place]) -> None:
+        for name, key in places:
+            limiter = self.limiters.by_key.get(key)
+            limit_queue = limiter.queues.get(name) if limiter else None
+            if not key:
+                self[name].turns.set_share((tenant, ""), self.tenants.share(tenant, (name, key)))
+                self.limiters.opened[name] = None
+            elif limiter and limit_queue and limit_queue.turns:
+                limit_queue.turns.set_share((tenant, ""), self.tenants.share(tenant, (name, key)))
+                self.limiters.offer_all(limiter)
+
+    def update_rule(self, kind: RULE_KIND, name: str) -> bool:
+        """Give a tenant or limit key its effective rule, and return whether it had another."""
+        found = (self.tenants.by_name if kind == "tenant" else self.limiters.by_key).get(name)
+        rule = self._rules.effective(kind, name)
+        if found is None or found.rule == rule:
+            return False
+        if isinstance(found, Tenant):
+            self.set_tenant_rule(found, rule)
+        else:
+            self.limiters.set_rule(found, rule)
+            self.dispatch_opened()
+        return True
+
+    def set_tenant_rule(self, tenant: Tenant, rule: Rule) -> None:
+        tenant.rule = rule
+        self.tenants.after_change(tenant)
+        self._rerank(tenant.name, sorted(tenant.places))
+        self.dispatch_opened()
+
     # --- size, snapshots and invariants ---
 
     def size(self) -> int:
         weights, limiters = self.weights, self.limiters
-        entries = self._entries * weights.queue_entry + limiters.waiting * weights.limited_entry
-        return len(self) * QUEUE_BYTES + entries + len(self.tracked) * weights.tracked_job + limiters.bytes
+        entries = (
+            self._entries * weights.queue_entry + (limiters.waiting + self._in_lanes) * weights.limited_entry
+        )
+        return (
+            len(self) * QUEUE_BYTES
+            + entries
+            + len(self.tracked) * weights.tracked_job
+            + limiters.bytes
+            + self.tenants.bytes
+        )
 
     def freeze(self) -> FrozenRows:
         limiters = self.limiters.by_key.values()
@@ -208,6 +358,12 @@ class Queues(dict[str, Queue], Table):
             for priority, level in sorted(queue.levels.items())
         ]
         limit_queues = [each.copy() for limiter in limiters for each in limiter.queues.values()]
+        lanes = {
+            (queue.name, tenant): lane.offers.copy()
+            for queue in self.values()
+            for (tenant, _), lane in queue.turns.lanes.items()
+            if tenant
+        }
 
         def rows() -> Iterator[Row]:
             yield from heads
@@ -216,8 +372,12 @@ class Queues(dict[str, Queue], Table):
                     (ENTRIES_ROW, name, priority, part) for part in segments(chain(front.items(), back))
                 )
             for each in limit_queues:
-                entries = ((urgency, position, *each.entries[position]) for urgency, position in each.rows)
+                entries = (
+                    (*row, *without_defaults(each.entries[row[1]], "tenant")) for row in each.all_rows()
+                )
                 yield from ((LIMIT_QUEUE_ROW, each.queue.name, each.key, part) for part in segments(entries))
+            for lane in sorted(lanes):
+                yield from ((TENANT_ENTRIES_ROW, *lane, part) for part in segments(without_key(lanes[lane])))
 
         return rows
 
@@ -227,6 +387,7 @@ class Queues(dict[str, Queue], Table):
             LIMITER_ROW: self._read_limiter,
             ENTRIES_ROW: self._read_entries,
             LIMIT_QUEUE_ROW: self._read_limit_queue,
+            TENANT_ENTRIES_ROW: self._read_tenant_entries,
         }
 
     def _read_queue(self, name: str, paused: bool, reason: str, author: str, paused_wt: int) -> None:
@@ -247,7 +408,11 @@ class Queues(dict[str, Queue], Table):
 
     def _read_limit_queue(self, name: str, key: str, entries: Row) -> None:
         for urgency, position, *job in entries:
-            self._add_limited(QueueEntry(name, -urgency, position, key), LimitedJob(*job))
+            self._add_limited(self[name], key, (urgency, position), LimitedJob(*job))
+
+    def _read_tenant_entries(self, name: str, tenant: str, entries: Row) -> None:
+        for urgency, position, job_id in entries:
+            self._add_limited(self[name], "", (urgency, position), LimitedJob(job_id, 0, False, tenant))
 
     def claim_first_entry(self, job: Job) -> str:
         """Note during a restore that this job's first entry needs no tracking. Return the job's id,
@@ -281,6 +446,27 @@ class Queues(dict[str, Queue], Table):
                 yield f"key {limiter.key} is closed, and nothing will open it"
             if not (limiter.holders or limiter.queues or limiter.due_lt):
                 yield f"key {limiter.key} is kept for nothing"
+
+
+def without_key(offers: Iterable[Offer]) -> Iterator[tuple[int, int, str]]:
+    """Yield (-priority, position, job id) of the entries that wait in a lane itself."""
+    return ((urgency, position, job_id) for urgency, position, key, job_id in offers if not key)
+
+
+def _next_offer(queue: Queue) -> Offer | None:
+    """Return the offer that is next among the jobs without a tenant, or None if it is no offer."""
+    offer = queue.open_limits.head
+    return offer if offer and (queue.length == queue.limited or offer < _head_rank(queue)) else None
+
+
+def _rank_without_tenant(queue: Queue) -> Rank | None:
+    """Return the rank of the jobs without a tenant, or None if none of them may start."""
+    offer = _next_offer(queue)
+    if offer is None and queue.length == queue.limited:
+        return None
+    urgency, position = offer[:2] if offer else _head_rank(queue)
+    share = Share(len(queue.fetched) - queue.tenant_leases)
+    return rank_of(NO_TENANT, urgency, position, queue.turns.outside_served, share)
 
 
 def _level(queue: Queue, priority: int) -> PriorityLevel:

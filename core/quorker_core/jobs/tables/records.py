@@ -19,6 +19,7 @@ from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
 from quorker_core.jobs.tables.table import FIRST_WEIGHTS
+from quorker_core.jobs.tables.turns import Offer, Turns
 
 StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
 
@@ -115,6 +116,7 @@ class Lease(NamedTuple):
     limit_key: str = ""
     start_by_wt: int = 0
     had_key: bool = False
+    tenant: str = ""
 
 
 class PriorityLevel:
@@ -154,14 +156,18 @@ class Queue:
 
     `levels` has its entries by priority, and `priorities` lists these, most urgent first. `fetched`
     has its leased jobs by token, and `ready` the sessions with a free slot, in turn. `length`
-    includes the `limited` jobs, which wait in limit queues. `open_limits` has (-priority, position,
-    key) of the first job of each limit queue that may start. `limit_heads` has that row of
-    every limit queue, so that listing the first jobs need not visit all keys.
+    includes the `limited` jobs, which have a limit key or a tenant and are not in `levels`.
+    `open_limits` has the offers of the limit queues without a tenant, and `turns` all other offers.
+    `tenant_leases` counts the leased jobs that have a tenant.
+
+    Listing the first jobs visits neither all keys nor all tenants: `limit_heads` has the first job
+    of every limit queue, and `in_lanes` has the jobs with a tenant and no key.
     """
 
     __slots__ = (
         "author",
         "fetched",
+        "in_lanes",
         "length",
         "levels",
         "limit_heads",
@@ -173,15 +179,19 @@ class Queue:
         "priorities",
         "ready",
         "reason",
+        "tenant_leases",
+        "turns",
     )
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.levels: dict[int, PriorityLevel] = {}
         self.priorities: list[int] = []
-        self.length = self.limited = 0
+        self.length = self.limited = self.tenant_leases = 0
         self.limit_heads: OrderedRows[tuple[int, int, str]] = OrderedRows()
-        self.open_limits: OrderedRows[tuple[int, int, str]] = OrderedRows()
+        self.turns = Turns((name, ""))
+        self.open_limits: OrderedRows[Offer] = OrderedRows()
+        self.in_lanes: OrderedRows[Offer] = OrderedRows()
         self.fetched: dict[int, str] = {}
         self.ready: dict[int, None] = {}
         self.paused = False
@@ -191,7 +201,7 @@ class Queue:
     @property
     def has_next(self) -> bool:
         """Return whether an entry can be taken from the queue now."""
-        return self.length > self.limited or self.open_limits.head is not None
+        return self.length > self.limited or (self.open_limits.head or self.turns.ranks.head) is not None
 
 
 class Waiter(NamedTuple):

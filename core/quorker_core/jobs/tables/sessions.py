@@ -193,8 +193,8 @@ class Leases(dict[int, Lease], Table):
                 self.deadlines.add((lease.deadline_lt, token))
             if lease.session:
                 self._sessions[lease.session].leases[token] = None
-            if lease.limit_key:
-                queues.limiters.acquire(lease.limit_key)
+            if lease.limit_key or lease.tenant:
+                queues.follow_lease(lease, 1)
 
     def renew(self, lease: Lease, lt: int) -> None:
         """Move a fetched lease behind all others. Its time never goes back."""
@@ -214,9 +214,8 @@ class Leases(dict[int, Lease], Table):
             self.deadlines.remove((lease.deadline_lt, token))
         if lease.session:
             del self._sessions[lease.session].leases[token]
-        if lease.limit_key:
-            self._queues.limiters.release(lease.limit_key)
-            self._queues.dispatch_opened()
+        if lease.limit_key or lease.tenant:
+            self._queues.follow_lease(lease, -1)
 
     def size(self) -> int:
         return len(self) * self.weights.lease
@@ -248,7 +247,7 @@ class Leases(dict[int, Lease], Table):
 
 
 def lease_row(lease: Lease) -> Row:
-    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt"))
+    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt", "tenant"))
 
 
 class Locks(dict[str, Lock], Table):

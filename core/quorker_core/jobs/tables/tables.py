@@ -12,11 +12,14 @@ from quorker_core.jobs.tables.batches import Batches
 from quorker_core.jobs.tables.collections import Collections
 from quorker_core.jobs.tables.jobs import JobLogs, Jobs, StartDeadlines, UniqueKeys, UnresolvedParents
 from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.ordered_keys import OrderedKeys
 from quorker_core.jobs.tables.queues import QueueEntry, Queues
 from quorker_core.jobs.tables.records import Job, Session, job_ids_of
 from quorker_core.jobs.tables.recurring import RecurringJobs
+from quorker_core.jobs.tables.run_rules import RunRules
 from quorker_core.jobs.tables.sessions import Leases, Locks, PausedWorkers, Sessions
 from quorker_core.jobs.tables.table import Table
+from quorker_core.jobs.tables.turn_rows import TurnRows
 
 # A token has 8 bits of epoch, 39 bits of log index, and 16 bits that count within the entry.
 EPOCH_MAX: Final = 255
@@ -47,11 +50,14 @@ class Tables:
 
         # Snapshots have the tables in this order, so a table may refer to those before it.
         self.all_tables: list[Table] = []
-        self.queues = self._declare(Queues())
+        self.run_rules = self._declare(RunRules())
+        self.ordered_keys = self._declare(OrderedKeys())
+        self.queues = self._declare(Queues(self.run_rules, self.ordered_keys))
         self.jobs = self._declare(Jobs(self.queues))
         self.paused_workers = self._declare(PausedWorkers())
         self.sessions = self._declare(Sessions(self.queues, self.paused_workers))
         self.leases = self._declare(Leases(self.queues, self.jobs, self.sessions))
+        self._declare(TurnRows(self.queues, self.run_rules))
         self.locks = self._declare(Locks(self.sessions))
         self.unique_keys = self._declare(UniqueKeys())
         self.collections = self._declare(Collections())
@@ -89,6 +95,7 @@ class Tables:
     def begin(self, index: int, outcome: ApplyResult) -> None:
         """Begin the log entry at `index`, to which the following tokens belong."""
         self.outcome = outcome
+        self.queues.taken_in_turn = outcome.taken_in_turn
         self.failed_attempts = []
         self.made_in = []
         self._token = self.epoch << 55 | index << 16

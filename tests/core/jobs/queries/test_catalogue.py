@@ -112,6 +112,7 @@ def filled() -> Store:
 def arguments_for(store: Store, name: str) -> dict[str, Any]:
     """Arguments that find something in the filled store."""
     good: dict[str, Any] = {
+        "kind": "limit",
         "key": "once" if name == "unique_key_holder" else "k",
         "job_id": "mine",
         "queue": "mail",

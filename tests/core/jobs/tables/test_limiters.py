@@ -208,6 +208,8 @@ def test_reclaimed_lease_frees_the_limit(lone: LoneStore) -> None:
     lone.do(Maintain(1000))
     assert lone.store.query("limit", {"key": "k"}) == {
         "key": "k",
+        "paused": False,
+        "held_by": "",
         "holders": 0,
         "waiting": 2,
         "next_lt": 0,
@@ -339,7 +341,15 @@ def test_state_of_a_rate_is_dropped_when_it_no_longer_matters(lone: LoneStore) -
     lone.enqueue(limited(rules=StartRules("k", 0, 1, 1000)))
     finish(lone, lone.take_grant(), worker)
     assert lone.store.query("limits", {}) == [
-        {"key": "k", "holders": 0, "waiting": 0, "next_lt": lone.lt + 1000, "next_wt": lone.wt + 1000}
+        {
+            "key": "k",
+            "paused": False,
+            "held_by": "",
+            "holders": 0,
+            "waiting": 0,
+            "next_lt": lone.lt + 1000,
+            "next_wt": lone.wt + 1000,
+        }
     ]
     assert lone.pass_time(999) == 0
     lone.pass_time(1)
@@ -484,8 +494,8 @@ def test_rules_and_jobs_of_a_key_are_listed(lone: LoneStore) -> None:
     )
     worker = lone.worker(slots=2)
     assert lone.store.query("limit_rules", {}) == [
-        {"key": "k", "limit": 2, "rate": 0, "rate_ms": 0},
-        {"key": "r", "limit": 0, "rate": 5, "rate_ms": 1000},
+        {"key": "k", "paused": False, "limit": 2, "rate": 0, "rate_ms": 0},
+        {"key": "r", "paused": False, "limit": 0, "rate": 5, "rate_ms": 1000},
     ]
     found = lone.store.query("limit_jobs", {"key": "k"})
     assert [(row["id"], row["lease"]["session"]) for row in found["running"]] == [

@@ -84,6 +84,10 @@ nav:
       - scheduling.md
       - workflows.md
       - limits-and-locks.md
+      - runtime-limits.md
+      - tenants.md
+      - ordering.md
+      - debounce.md
       - filters.md
       - testing.md
   - Frameworks:
@@ -97,7 +101,6 @@ nav:
       - recipes/failure-alerts.md
       - recipes/fan-out.md
       - recipes/large-files.md
-      - recipes/debounce.md
   - Operations:
       - operations.md
       - dashboard.md

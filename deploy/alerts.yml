@@ -24,6 +24,33 @@ groups:
           runbook: Run `quorker status` to see which queue, and resume it unless somebody still
             needs the pause. See docs/runbook.md#queue_paused
 
+      - alert: QuorkerTenantOverQuota
+        expr: max by (job) (quorker_findings{code="tenant_over_quota"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: New jobs of a tenant have been refused for 5 minutes.
+          runbook: Run `quorker status` to see which tenant. Start more workers, or raise its
+            quota. See docs/runbook.md#tenant_over_quota
+
+      - alert: QuorkerKeyHeld
+        expr: max by (job) (quorker_findings{code="key_held"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A failed job has held an ordered key for a minute.
+          runbook: Find the job with `quorker limit held`, then requeue or delete
+            it. See docs/runbook.md#key_held
+
+      - alert: QuorkerLimitPaused
+        expr: max by (job) (quorker_findings{code="limit_paused"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A limit has been paused for an hour.
+          runbook: Run `quorker status` to see which limit, and resume it unless somebody still
+            needs the pause. See docs/runbook.md#limit_paused
+
       - alert: QuorkerJobsQuarantined
         expr: max by (job) (quorker_findings{code="jobs_quarantined"}) > 0
         labels: {severity: warning}

@@ -48,6 +48,39 @@ tests:
         eval_time: 61m
         exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
+  - name: QuorkerTenantOverQuota
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="tenant_over_quota"}', values: 0 1x64}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="tenant_over_quota"}', values: 0x65}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerTenantOverQuota", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerTenantOverQuota", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
+  - name: QuorkerKeyHeld
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="key_held"}', values: 0 1x64}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="key_held"}', values: 0x65}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerKeyHeld", alertstate="firing"}', eval_time: 1m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerKeyHeld", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
+  - name: QuorkerLimitPaused
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="limit_paused"}', values: 0 1x64}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="limit_paused"}', values: 0x65}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerLimitPaused", alertstate="firing"}', eval_time: 60m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerLimitPaused", alertstate="firing"})
+        eval_time: 61m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
   - name: QuorkerJobsQuarantined
     interval: 1m
     input_series:

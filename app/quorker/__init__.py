@@ -41,7 +41,7 @@ from quorker.filters import (
     Succeed,
 )
 from quorker.jobs import Call, JobHandle
-from quorker.limits import Limit, Rate
+from quorker.limits import Debounce, Limit, Ordered, Rate
 from quorker.locks import HeldLock
 from quorker.queues import Queues, Servers, Workers
 from quorker.recurring import RecurringJob
@@ -67,6 +67,7 @@ __all__ = [
     "BlockingCall",
     "Busy",
     "Call",
+    "Debounce",
     "Delete",
     "Election",
     "Enqueued",
@@ -92,6 +93,7 @@ __all__ = [
     "NotConnected",
     "NotInJob",
     "OpenConnection",
+    "Ordered",
     "PartlyEnqueued",
     "Performed",
     "Performing",

@@ -55,6 +55,7 @@ from quorker.options import (
 )
 from quorker.queues import Queues, Workers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
+from quorker.rules import Limits, Tenants
 from quorker.runtime.app_origin import all_apps
 from quorker.runtime.django_support import connect_from_settings, is_django_project, registered_django_task
 from quorker.runtime.flask_support import connect_in_app_context
@@ -199,6 +200,16 @@ class App(WorkerHooks):
     def queues(self) -> Queues:
         """List, pause, resume and purge the queues of the cluster."""
         return Queues(self)
+
+    @property
+    def tenants(self) -> Tenants:
+        """List the tenants of the cluster, and set their weights, concurrency and quotas."""
+        return Tenants(self)
+
+    @property
+    def limits(self) -> Limits:
+        """Change or pause concurrency and rate limits, also for the jobs that wait."""
+        return Limits(self)
 
     @property
     def workers(self) -> Workers:

@@ -77,6 +77,7 @@ class JobContext:
             jobs to that batch.
         parent_id: The job that this job has waited for.
         parent_batch_id: The batch that this job has waited for.
+        tenant: The tenant of the job, which the jobs that it enqueues inherit.
     """
 
     id: str
@@ -91,6 +92,7 @@ class JobContext:
     batch_id: str | None
     parent_id: str | None
     parent_batch_id: str | None
+    tenant: str | None
     journal: JobLogWriter = field(repr=False, compare=False)
     parent: ReadsParent = field(repr=False, compare=False)
     stopping: StopState = field(repr=False, compare=False)
@@ -122,6 +124,7 @@ def job_context(
         batch_id=grant.batch_id or None,
         parent_id=None if follows_batch else parent_id or None,
         parent_batch_id=parent_id.removeprefix(BATCH_REFERENCE) if follows_batch else None,
+        tenant=grant.tenant or None,
         journal=journal,
         parent=parent,
         stopping=stopping,
@@ -154,6 +157,7 @@ class CurrentJob:
     batch_id: str | None
     parent_id: str | None
     parent_batch_id: str | None
+    tenant: str | None
 
     if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
 

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from quorker.context import JobContext
+from quorker.limits import with_tenant
 from quorker.options import read_options
 from quorker.retry import (
     RETRIES_ASKED_FOR,
@@ -66,7 +67,7 @@ class Filter:
         """This hook runs when the store has replied to the outcome."""
 
 
-_FIXED: Final = ("concurrency", "mutex", "rate", "expires", "enqueue_timeout", "hide")
+_FIXED: Final = ("concurrency", "mutex", "rate", "ordered", "debounce", "expires", "enqueue_timeout", "hide")
 
 
 class Enqueuing:
@@ -107,6 +108,8 @@ class Enqueuing:
         fixed = [name for name in options if name in _FIXED]
         if fixed:
             raise InvalidInput(f"a filter cannot change {', '.join(fixed)}: set it where the job is enqueued")
+        if "tenant" in options:
+            self.job = with_tenant(self.job, options.pop("tenant"))
         found = read_options(options)
         if options.get("retry") is not None:
             require_own(options["retry"].function, None)

@@ -284,10 +284,22 @@ def change_job(command: Change) -> Operation[bool]:
 
 
 def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
+    if running := current_job.get():
+        yield from _refuse_own_line(job_id, running.id)
     found = yield from _wait(job_id, timeout)
     if found["state"] not in ENDED:  # this member had not applied the enqueueing yet
         found = yield from _wait(job_id, timeout)
     return (yield from result_of(found, read))
+
+
+def _refuse_own_line(job_id: str, running_id: str) -> Operation[None]:
+    """Raise `InvalidInput` if a job waits for a later job of its own ordered key."""
+    found = yield QueryRequest("job_details", {"job_id": job_id})
+    if found and found.get("behind") == running_id:
+        raise InvalidInput(
+            f"job {running_id} cannot wait for job {job_id}, which has the same ordered key and starts only "
+            f"afterwards: give that job another key, or do not wait for it"
+        )
 
 
 def _wait(job_id: str, timeout: float) -> Operation[dict[str, Any]]:
@@ -414,6 +426,8 @@ def known_text(found: Mapping[str, Any], hint: str = "") -> str:
         case "Scheduled" if found["due_wt"]:
             about = f", {_retry_text(found)}at {instant(found['due_wt']):%Y-%m-%d %H:%M:%S} UTC"
             about += f": {NO_WORKER}" if found["history"][0]["reason"] == NO_WORKER else ""
+        case "Enqueued" if found.get("behind"):
+            about = f" behind job {found['behind']}, which has the same ordered key"
         case "Enqueued":
             about = f" in queue {found['queue']}"
         case "Processing" if lease:

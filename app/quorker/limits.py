@@ -1,5 +1,5 @@
-"""`Limit` and `Rate` limit how many jobs of a task run at a time and start in a period. Their keys
-can contain arguments of the call."""
+"""Defines the options that decide when the jobs of a task may start: `Limit`, `Rate`, `Ordered` and
+`Debounce`. Their keys can contain arguments of the call."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from string import Formatter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from quorker.values.checks import UNIT_MS, Duration, checked_option, milliseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import StartRules
+from quorker_core.jobs.commands.catalogue import NewJob, StartRules
 
 ArgumentKey: TypeAlias = str | Callable[..., object]
 """A format string with arguments of the task, or a function that gets them."""
@@ -76,6 +76,53 @@ class Rate:
         _check_names(self.key, self.group, "Rate")
 
 
+@dataclass(frozen=True, slots=True)
+class Ordered:
+    """Jobs with the same key run one at a time, in the order in which they were enqueued. A job
+    keeps its place while it is delayed or waits for a retry.
+
+    `ordered="{account}"` is short for `ordered=Ordered("{account}")`.
+
+    Args:
+        key: Which jobs keep their order, as for `Limit`. Without a key, all jobs of the task do.
+        on_failure: What happens when a job fails for good or is quarantined. With "hold", the later
+            jobs wait until it is requeued or deleted. With "continue", they run.
+        group: Tasks that name the same group share their keys.
+    """
+
+    key: ArgumentKey | None = None
+    on_failure: Literal["hold", "continue"] = "hold"
+    group: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.on_failure not in ("hold", "continue"):
+            raise InvalidInput(f'Ordered(on_failure={self.on_failure!r}): write "hold" or "continue"')
+        _check_names(self.key, self.group, "Ordered")
+
+
+@dataclass(frozen=True, slots=True)
+class Debounce:
+    """Merges calls with the same `unique` key into one job, which has the last arguments.
+
+    `debounce=5` is short for `debounce=Debounce(5)`.
+
+    Args:
+        wait: The job starts this long after the last call.
+        at_most: The job starts at the latest this long after the first call. Default: no limit.
+    """
+
+    wait: Duration
+    at_most: Duration | None = None
+
+    def __post_init__(self) -> None:
+        least_ms = max(1, milliseconds(self.wait, "debounce"))
+        if self.at_most is not None and milliseconds(self.at_most, "Debounce(at_most)") < least_ms:
+            raise InvalidInput(
+                f"Debounce({self.wait!r}, at_most={self.at_most!r}): at_most must be above 0 and no shorter "
+                f"than the wait; leave it out for no limit"
+            )
+
+
 def read_rate(value: Any) -> Rate:
     """Return the `Rate` for a rate or its text, such as "10/s" or "1/30s". Raises
     `InvalidInput`."""
@@ -116,7 +163,8 @@ class StartPlan:
     def fixed(self) -> StartRules | None:
         """Return the rules of every job, if they do not depend on arguments."""
         if self.key is None:
-            return self.rules._replace(key=self.group if self.rules.limit or self.rules.rate else "")
+            is_limited = self.rules.limit or self.rules.rate or self.rules.ordered
+            return self.rules._replace(key=self.group if is_limited else "")
         return None
 
     def rules_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> StartRules:
@@ -126,11 +174,13 @@ class StartPlan:
         return self.rules._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
 
 
-def _one_of(task: str, what: str, of_limit: Any, of_rate: Any) -> Any:
+def _one_of(task: str, what: str, limit: Limit | Ordered | None, rate: Rate | None) -> Any:
     """Return the key or group that a limit and a rate share, because a job has only one."""
+    of_limit, of_rate = getattr(limit, what, None), getattr(rate, what, None)
     if of_limit and of_rate and of_limit != of_rate:
+        option = "order" if isinstance(limit, Ordered) else "concurrency"
         raise InvalidInput(
-            f"task {task}: its concurrency has the {what} {of_limit!r}, its rate {of_rate!r}; a job has one limit key, so "
+            f"task {task}: its {option} has the {what} {of_limit!r}, its rate {of_rate!r}; a job has one limit key, so "
             f"name it once"
         )
     return of_limit or of_rate
@@ -141,13 +191,19 @@ def start_plan(
     signature: inspect.Signature,
     concurrency: Limit | None,
     rate: Rate | None,
+    ordered: Ordered | None,
     expires_ms: int,
     expires_wt: int,
 ) -> StartPlan | None:
     """Return how a task's jobs get their start rules, or None if nothing limits them. Raises
     `InvalidInput`."""
-    if concurrency is None and rate is None and not expires_ms and not expires_wt:
+    if concurrency is None and rate is None and ordered is None and not expires_ms and not expires_wt:
         return None
+    if concurrency and ordered:
+        raise InvalidInput(
+            f"task {task} has both ordered= and a concurrency or mutex, but a job has one limit key, and the "
+            f"jobs of an ordered key run one at a time: remove one of the options"
+        )
     rules = StartRules(
         "",
         concurrency.n if concurrency else 0,
@@ -156,10 +212,41 @@ def start_plan(
         rate.burst if rate else 1,
         expires_ms,
         expires_wt,
+        ordered=ordered.on_failure if ordered else "",
     )
-    key = _one_of(task, "key", concurrency and concurrency.key, rate and rate.key)
-    group = _one_of(task, "group", concurrency and concurrency.group, rate and rate.group)
+    key = _one_of(task, "key", concurrency or ordered, rate)
+    group = _one_of(task, "group", concurrency or ordered, rate)
     return StartPlan(rules, group or task, key and KeyMaker("limit key", task, key, signature))
+
+
+def with_tenant(job: NewJob, tenant: str | None) -> NewJob:
+    """Return the job with this tenant, or without one. Raises `InvalidInput`."""
+    if tenant is None:
+        return job._replace(start=job.start and job.start._replace(tenant=""))
+    if tenant in ("", bounds.ALL_TENANTS):
+        raise InvalidInput(f'tenant={tenant!r}: a name cannot be empty or "*", which stands for the defaults')
+    name = checked_option("tenant", tenant, bounds.TENANT)
+    return job._replace(start=(job.start or StartRules())._replace(tenant=name))
+
+
+def debounced(job: NewJob, debounce: Debounce) -> NewJob:
+    """Return the job with a debounce. Raises `InvalidInput` if its other options forbid that."""
+    if not job.unique_key:
+        raise InvalidInput(
+            f"task {job.task} has debounce= without a unique key, which says which calls are merged: "
+            f'add a key such as unique="{job.task}:{{argument}}"'
+        )
+    if job.delay_ms or job.at_wt is not None or job.parent_id:
+        raise InvalidInput(
+            f"task {job.task}: debounce= decides when the job starts, so it cannot have delay=, at= or "
+            f"after=. Leave that option out, or add debounce=None"
+        )
+    at_most_ms = milliseconds(debounce.at_most or 0, "at_most")
+    return job._replace(
+        delay_ms=milliseconds(debounce.wait, "debounce"),
+        unique_ms=bounds.UNTIL_START,
+        start=(job.start or StartRules())._replace(debounce=True, debounce_max_ms=at_most_ms),
+    )
 
 
 # ---------------------------------------- keys with arguments
@@ -263,10 +350,15 @@ def template_of(text: str, signature: inspect.Signature) -> str | None:
         if found["form"] is not None or found["name"] in signature.parameters:
             is_template = True
             return found[0]
-        return found[0].replace("{", "{{").replace("}", "}}")
+        return literal_key(found[0])
 
     template = _BRACES.sub(escaped, text)
     return template if is_template else None
+
+
+def literal_key(text: str) -> str:
+    """Return the format string whose result is this text, for a key that is data."""
+    return text.replace("{", "{{").replace("}", "}}")
 
 
 def positional(signature: inspect.Signature) -> list[inspect.Parameter]:

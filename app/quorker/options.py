@@ -8,7 +8,17 @@ from datetime import datetime
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from quorker.limits import ArgumentKey, Limit, Rate, read_limit, read_rate, template_of
+from quorker.limits import (
+    ArgumentKey,
+    Debounce,
+    Limit,
+    Ordered,
+    Rate,
+    literal_key,
+    read_limit,
+    read_rate,
+    template_of,
+)
 from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
 from quorker.runtime.cpus import usable_cpus
 from quorker.values.checks import (
@@ -76,6 +86,9 @@ class JobSettings(NamedTuple):
     retry_headers: tuple[tuple[str, str], ...] = ()
     concurrency: Limit | None = None
     rate: Rate | None = None
+    ordered: Ordered | None = None
+    debouncing: Debounce | None = None
+    tenant_of: ArgumentKey | None = None  # None inherits the tenant, and "" means no tenant
     expires_ms: int = 0
     expires_wt: int = 0
     batch: Collector | None = None
@@ -97,6 +110,9 @@ _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
     "unique": {"unique_key": "", "unique_of": None, "is_key_removed": True},
     "concurrency": {"concurrency": None},
     "rate": {"rate": None},
+    "ordered": {"ordered": None},
+    "debounce": {"debouncing": None},
+    "tenant": {"tenant_of": ""},
     "expires": {"expires_ms": 0, "expires_wt": 0},
 }
 """Passing None for one of these options sets these fields, which removes the task's own value."""
@@ -147,12 +163,18 @@ def read_options(given: Mapping[str, Any], signature: inspect.Signature | None =
         raise InvalidInput("delay= and at= both say when the job may run: give one of them")
     if given.get("mutex") and given.get("concurrency") is not None:
         raise InvalidInput("mutex=True is a concurrency of 1: give one of both")
+    if given.get("debounce") is not None and (given.get("unique_for") or given.get("unique_while")):
+        raise InvalidInput(
+            "debounce= holds the key until the job starts: leave out unique_for and unique_while"
+        )
     found: dict[str, Any] = {}
     for name, value in {"mutex": None, **given}.items():  # `concurrency` overrides mutex=False
         if value is None:
             found = {**_WITHOUT.get(name, {}), **found}
         elif name == "unique" and signature is not None:
             found |= _read_unique(value, signature)
+        elif name in ("tenant", "ordered") and signature is not None and isinstance(value, str):
+            found |= _READERS[name](template_of(value, signature) or literal_key(value))
         else:
             found |= _READERS[name](value)
     return found
@@ -161,6 +183,26 @@ def read_options(given: Mapping[str, Any], signature: inspect.Signature | None =
 def _read_unique(key: ArgumentKey, signature: inspect.Signature) -> dict[str, Any]:
     made = key if callable(key) else template_of(key, signature)
     return _READERS["unique"](key) if made is None else {"unique_key": "", "unique_of": made}
+
+
+def _read_key(option: str, value: Any) -> ArgumentKey:
+    if not callable(value) and not (isinstance(value, str) and value):
+        raise InvalidInput(
+            f"{option}={value!r}: give a name as a string, a format string such as '{{customer}}', or a function"
+        )
+    key: ArgumentKey = value
+    return key
+
+
+def _read_ordered(value: Any) -> dict[str, Any]:
+    return {"ordered": value if isinstance(value, Ordered) else Ordered(_read_key("ordered", value))}
+
+
+def _read_debounce(value: Any) -> dict[str, Any]:
+    """Read a debounce, with its durations in seconds so that workers can publish it as JSON."""
+    given = value if isinstance(value, Debounce) else Debounce(value)
+    at_most = None if given.at_most is None else in_seconds(given.at_most, "at_most")
+    return {"debouncing": Debounce(in_seconds(given.wait, "debounce"), at_most), "unique_ms": 0}
 
 
 def _read_mutex(value: Any) -> dict[str, Any]:
@@ -292,6 +334,9 @@ _READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
     "mutex": _read_mutex,
     "concurrency": lambda value: {"concurrency": read_limit(value)},
     "rate": lambda value: {"rate": read_rate(value)},
+    "ordered": _read_ordered,
+    "debounce": _read_debounce,
+    "tenant": lambda value: {"tenant_of": _read_key("tenant", value)},
     "expires": _read_expires,
     "enqueue_timeout": lambda value: {"enqueue_seconds": read_waiting_time(value, "enqueue_timeout")},
 }

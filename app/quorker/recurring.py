@@ -138,10 +138,10 @@ def _date_ms(option: str, value: Any, time_of_day: time, zone: tzinfo) -> int:
 def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
     """Return the command that stores a recurring job. Raises `InvalidInput` for what the store
     would refuse."""
-    if job.at_wt is not None or job.delay_ms or job.parent_id:
+    if job.at_wt is not None or job.delay_ms or job.parent_id or (job.start and job.start.debounce):
         raise InvalidInput(
             f"recurring job {recurring_id!r}: its schedule decides when its jobs run, so the call cannot have delay=, at= "
-            f"or after="
+            f"or after=, and cannot be debounced"
         )
     command: SetRecurring = SetDatedRecurring(recurring_id, job, *timing)
     if not timing.start_wt and not timing.end_wt:  # clusters below level 5 know only this command

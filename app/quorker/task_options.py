@@ -13,7 +13,7 @@ from typing import Any, TypedDict
 from quorker.batches import BatchHandle
 from quorker.filters import Filter
 from quorker.jobs import JobHandle
-from quorker.limits import ArgumentKey, Limit, Rate
+from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import After, Retention, RunsIn, UniqueWhile
 from quorker.recurring import TimingOptions
 from quorker.retry import Retry
@@ -37,6 +37,9 @@ class JobOptions(TypedDict, total=False):
     unique: ArgumentKey | None
     """A key that only one unfinished job can have: enqueueing another one returns that job.
     `"sync:{user_id}"` contains an argument; a function gets all arguments and returns the key."""
+    tenant: ArgumentKey | None
+    """The customer for whom the job runs. Tenants take turns. A task can make it from arguments, as
+    in `"{customer}"`. Default: the tenant of the running job that enqueues this job."""
 
 
 class LimitOptions(JobOptions, total=False):
@@ -53,6 +56,11 @@ class LimitOptions(JobOptions, total=False):
     """`mutex=True` is `concurrency=1`."""
     rate: Rate | str | None
     """How many jobs of the task may start in a period, in the cluster: `"10/s"`, `"1/30s"`."""
+    ordered: Ordered | ArgumentKey | None
+    """Run jobs with the same key one at a time, first in, first out: `"{account}"`."""
+    debounce: Debounce | Duration | None
+    """Merge calls with the same `unique` key into one job, which starts this long after the last
+    call and has its arguments."""
     expires: Duration | datetime | None
     """Delete the job if it has not started after this time, or at this instant."""
 

@@ -193,8 +193,8 @@ class Task(Generic[P, R]):
         """Return a copy of this task whose jobs have other options:
         `send.using(delay=60).enqueue(42)`.
 
-        None for `timeout`, `unique`, `concurrency`, `rate` or `expires` drops that option of the
-        task. Raises `InvalidInput`.
+        None for `timeout`, `unique`, `concurrency`, `rate`, `ordered`, `debounce`, `tenant` or
+        `expires` drops that option of the task. Raises `InvalidInput`.
         """
         kinds = (*map(type, options.values()),)
         key = (kinds, *options.items()) if _SIMPLE.issuperset(kinds) else None

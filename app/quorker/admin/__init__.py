@@ -14,6 +14,7 @@ operation with `await run(connection, operation)`.
   follows jobs as they change.
 * `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
   actor, and write to the trail in `audit`.
+* `rules` reads and changes the settings of tenants and limit keys.
 * `restoring` undoes deletions, also for job handles.
 * `declared_tasks` knows the parameters and options of tasks in processes without their code.
 * `text` formats the values that more than one front end displays.

@@ -155,21 +155,21 @@ def pause(actor: str, kind: Kind, name: str, reason: str = "") -> Operation[bool
     checked_option("reason", reason, bounds.REASON)
     command = _PAUSE_COMMANDS[kind](name, True, reason, shortened(actor, bounds.NAME_CHARS_MAX))
     what = f"Pause: {kind.noun} {name}" + (reason and f" ({reason})")
-    return audited(_submit(kind, name, command), actor, what, _path(kind, name))
+    return audited(_submit(kind, name, command), actor, what, page_of(kind, name))
 
 
 def resume(actor: str, kind: Kind, name: str) -> Operation[bool]:
     """Resume a queue, worker or recurring job, and return whether it was paused."""
     kind.checked([name])
     change = _submit(kind, name, _PAUSE_COMMANDS[kind](name, False, "", ""))
-    return audited(change, actor, f"Resume: {kind.noun} {name}", _path(kind, name), is_change=bool)
+    return audited(change, actor, f"Resume: {kind.noun} {name}", page_of(kind, name), is_change=bool)
 
 
 def trigger_recurring(actor: str, name: str) -> Operation[str]:
     """Enqueue a job of a recurring job now, and return its id. Raises `RecurringNotFound`."""
     kinds.RECURRING.checked([name])
     change = _submit(kinds.RECURRING, name, TriggerRecurring(name))
-    return audited(change, actor, f"Trigger: recurring job {name}", _path(kinds.RECURRING, name))
+    return audited(change, actor, f"Trigger: recurring job {name}", page_of(kinds.RECURRING, name))
 
 
 def remove_recurring(actor: str, name: str) -> Operation[ChangeResult]:
@@ -181,7 +181,8 @@ def remove_recurring(actor: str, name: str) -> Operation[ChangeResult]:
     return ChangeResult(name, "changed")
 
 
-def _path(kind: Kind, name: str) -> str:
+def page_of(kind: Kind, name: str) -> str:
+    """Return the path of the dashboard page that shows this object."""
     return f"{kind.path}?{urlencode({'name': name})}"
 
 

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
-from quorker.limits import ArgumentKey, Limit, Rate, positional
+from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate, positional
 from quorker.options import JobSettings
 from quorker.tasks import RegisteredTask
 from quorker.values.checks import in_seconds
@@ -34,9 +34,9 @@ logger = logging.getLogger("quorker.tasks")
 
 KEY: Final = "quorker:tasks"
 TASKS_AT_A_TIME: Final = 100
-_KEYED_OPTIONS: Final = {"unique_of": "unique", "concurrency": "concurrency", "rate": "rate"}
+_OPTION_NAMES: Final = {"unique_of": "unique", "tenant_of": "tenant", "debouncing": "debounce"}
 _RECORDS: Final[Mapping[str, Callable[..., Any]]] = {
-    each.__name__: each for each in (RetryPolicy, RetentionByEnd, Limit, Rate)
+    each.__name__: each for each in (RetryPolicy, RetentionByEnd, Limit, Rate, Ordered, Debounce)
 }
 
 
@@ -148,8 +148,10 @@ def _parse(name: str, found: Mapping[str, Any]) -> DeclaredTask:
 def _to_json(value: Any) -> Any:
     if isinstance(value, Rate):
         value = replace(value, per=in_seconds(value.per, "per"))
-    if isinstance(value, Limit | Rate):
-        return {"Rate" if isinstance(value, Rate) else "Limit": asdict(value)}
+    if isinstance(value, Limit | Rate | Ordered | Debounce):
+        return {
+            next(kind.__name__ for kind in type(value).__mro__ if kind.__name__ in _RECORDS): asdict(value)
+        }
     return (
         {type(value).__name__: value._asdict()} if isinstance(value, RetryPolicy | RetentionByEnd) else value
     )
@@ -167,10 +169,13 @@ def _from_json(value: Any) -> Any:
 
 def _keys(options: JobSettings) -> dict[str, ArgumentKey]:
     """Return the key template or key function of each option that has one, by option. The
-    concurrency limit and the rate limit share their key."""
-    limits = {"concurrency": options.concurrency, "rate": options.rate}
+    concurrency limit, the rate limit and the order share their key. A debounce needs the unique
+    key."""
+    limits = {"concurrency": options.concurrency, "rate": options.rate, "ordered": options.ordered}
     shared = next((each.key for each in limits.values() if each and each.key), None)
-    keys = {"unique_of": options.unique_of} | {name: shared for name, each in limits.items() if each}
+    keys = {"unique_of": options.unique_of, "tenant_of": options.tenant_of}
+    keys |= {"debouncing": options.unique_of} if options.debouncing else {}
+    keys |= {name: shared for name, each in limits.items() if each}
     return {name: key for name, key in keys.items() if key}
 
 
@@ -181,7 +186,7 @@ def _without_keys(
     of the removed options."""
     dropped: dict[str, Any] = {name: None for name, key in _keys(options).items() if not is_computable(key)}
     remaining = options._replace(**dropped, is_key_removed=options.is_key_removed or "unique_of" in dropped)
-    return remaining, tuple([_KEYED_OPTIONS[name] for name in dropped])
+    return remaining, tuple([_OPTION_NAMES.get(name, name) for name in dropped])
 
 
 def _names_in(key: ArgumentKey) -> list[str]:

@@ -6,7 +6,7 @@ import hashlib
 import inspect
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from quorker.admin import audit, reads
@@ -17,26 +17,27 @@ from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Operation
 from quorker.client.unique_jobs import submit_unique
 from quorker.errors import Busy, NotApplied, Unknown
+from quorker.limits import Debounce, Ordered, literal_key
 from quorker.options import JobSettings, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.values.checks import checked_option
 from quorker.values.hidden import words_for
-from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values, encode_call
+from quorker.values.payload import PAYLOAD_BYTES_MAX, call_values
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
-IDEMPOTENCY_MS: Final = 24 * 3600 * 1000
+IDEMPOTENCY_SECONDS: Final = 24 * 3600
 RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
 
 
 @dataclass(frozen=True, kw_only=True)
 class JobRequest:
     """Describes a job to enqueue by the name of its task. `options` are the options of
-    `Task.using`, with a number of `retries` instead of `retry`. An option whose value is None is
-    ignored."""
+    `Task.using`, with a number of `retries` instead of `retry`, and with `debounce_at_most`. Keys
+    are plain text, not format strings. An option whose value is None is ignored."""
 
     task: str
     args: Sequence[Any]
@@ -47,14 +48,10 @@ class JobRequest:
 def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = None) -> NewJob:
     """Return the job for a request. The options of the request override those of `task`, if that is
     known. Raises `InvalidInput`."""
-    given = {name: value for name, value in request.options.items() if value is not None}
-    if "retries" in given:
-        given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
-    options = read_options(given)
+    options = _read_options(request.options, task.options.ordered if task else None)
     if task is None:
         checked_option("task", request.task, bounds.TASK)
-        packed = encode_call(request.args, request.kwargs, bytes_max=PAYLOAD_BYTES_MAX)
-        return JobSettings(**options).new_job(request.task, packed)
+        task = DeclaredTask(request.task, inspect.Signature(), JobSettings())
     hide = options.pop("hide", ())
     if isinstance(task, DeclaredTask):
         if task.mismatch(request.args, request.kwargs):
@@ -64,6 +61,23 @@ def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = No
     else:
         job = task.with_options(options).new_job(*request.args, **request.kwargs)
     return _also_hiding(job, hide, task.signature) if hide else job
+
+
+def _read_options(options: Mapping[str, Any], order: Ordered | None) -> dict[str, Any]:
+    """Return the fields of `JobSettings` for a request. A key in `ordered` replaces only the key of
+    the task's own `order`, so that the job joins the same group."""
+    given = {name: value for name, value in options.items() if value is not None}
+    if "retries" in given:
+        given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
+    for name in given.keys() & {"tenant", "ordered"}:
+        given[name] = literal_key(checked_option(name, given[name], bounds.KEY))
+    if order and "ordered" in given:
+        given["ordered"] = replace(order, key=given["ordered"])
+    if (at_most := given.pop("debounce_at_most", None)) is not None:
+        if "debounce" not in given:
+            raise InvalidInput("the longest time of a debounce was given without a debounce: give both")
+        given["debounce"] = Debounce(given["debounce"], at_most)
+    return read_options(given)
 
 
 def _untyped() -> None:
@@ -142,7 +156,7 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
     different call then raises `Rejected`, because the caller would wait for the wrong job.
     """
     if is_idempotent:
-        jobs = [job._replace(unique_ms=IDEMPOTENCY_MS) for job in jobs]
+        jobs = [job._replace(unique_ms=IDEMPOTENCY_SECONDS * 1000) for job in jobs]
     for job in jobs if is_idempotent and len(jobs) > 1 else ():  # before the other jobs are stored
         if holder := (yield QueryRequest("unique_key_holder", {"key": job.unique_key})):
             yield from _check_same_call(holder, job)

@@ -86,7 +86,7 @@ def page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
     return Page(tuple(items[:limit]), str(start + limit) if limit and len(items) > limit else "")
 
 
-def _by_rank(
+def by_rank(
     query: str,
     convert: Callable[[Any], T],
     limit: int | None,
@@ -102,7 +102,7 @@ def _by_rank(
     start, found = position(after), list[T]()
     while count := at_a_time if limit is None else min(at_a_time, limit + 1 - len(found)):
         reply = yield QueryRequest(query, {**args, "start": start + len(found), "count": count})
-        rows = reply["rows"] if query == "jobs_by_state" else reply
+        rows = reply["rows"] if hasattr(reply, "keys") else reply
         found += map(convert, rows)
         if len(rows) < count:
             break
@@ -117,7 +117,7 @@ def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Oper
         _, job = entry
         return None if job is None else JobRow.of(job)
 
-    page = yield from _by_rank(query, job_of, limit, after, **args)
+    page = yield from by_rank(query, job_of, limit, after, **args)
     return Page(tuple([job for job in page if job is not None]), page.after)
 
 
@@ -187,7 +187,7 @@ def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobR
     """Return the jobs that wait for another attempt after a failure, the next one first."""
     position(after)
     try:
-        return (yield from _by_rank("retry_jobs", JobRow.of, limit, after))
+        return (yield from by_rank("retry_jobs", JobRow.of, limit, after))
     except (InvalidInput, Rejected):
         raise Rejected(
             "too_old", "members before 0.3.0 cannot list retries: search for state:scheduled"
@@ -196,7 +196,7 @@ def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobR
 
 def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
     """Return the jobs that wait for a parent, the oldest first."""
-    return _by_rank("jobs_by_state", JobRow.of, limit, after, state=AWAITING, newest_first=False)
+    return by_rank("jobs_by_state", JobRow.of, limit, after, state=AWAITING, newest_first=False)
 
 
 # Queues and workers -----------------------------------------------------------------------------
@@ -214,7 +214,7 @@ def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operati
         of_workers = slots.get(row["name"], ())
         return QueueRow.of(row, workers=len(of_workers), slots=sum(of_workers))
 
-    return (yield from _by_rank("queues", queue_of, limit, after, PAGE_ROWS // (first + 1), first=first))
+    return (yield from by_rank("queues", queue_of, limit, after, PAGE_ROWS // (first + 1), first=first))
 
 
 def workers(
@@ -223,7 +223,7 @@ def workers(
     """Return the workers, the longest connected first. `with_clients` adds the processes that run
     no jobs."""
     start = position(after)
-    found = list((yield from _by_rank("sessions", _worker_of_session, None, "")))
+    found = list((yield from by_rank("sessions", _worker_of_session, None, "")))
     if announced := (yield from _announced_workers()):
         now_lt = (yield QueryRequest("clock", {}))["lt"]
         found += [_worker_of_storage_api(row, now_lt) for row in announced]
@@ -339,7 +339,7 @@ def recurring_job(recurring_id: str) -> Operation[RecurringRow]:
 
 def locks(limit: int | None = None, after: str = "") -> Operation[Page[LockRow]]:
     """Return the locks that are held, in the order in which they were first taken."""
-    return _by_rank("locks", LockRow.of, limit, after)
+    return by_rank("locks", LockRow.of, limit, after)
 
 
 def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow]]:
@@ -349,7 +349,7 @@ def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow
     def limit_of(row: Mapping[str, Any]) -> LimitRow:
         return LimitRow.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt))
 
-    return (yield from _by_rank("limits", limit_of, limit, after))
+    return (yield from by_rank("limits", limit_of, limit, after))
 
 
 def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
@@ -370,7 +370,7 @@ def jobs_of_limit(key: str, count: int) -> Operation[LimitJobsRow | None]:
 
 def tasks(limit: int | None = None, after: str = "") -> Operation[Page[TaskRow]]:
     """Return the tasks of the stored jobs, by name."""
-    return _by_rank("tasks", TaskRow.of, limit, after)
+    return by_rank("tasks", TaskRow.of, limit, after)
 
 
 def task_stats(task: str, sample: int = SAMPLE_MAX) -> Operation[TaskStatsRow]:

@@ -114,6 +114,7 @@ class JobSummary:
     error: tuple[str, str] | None
     args: tuple[Any, ...] | None
     kwargs: Mapping[str, Any] | None
+    tenant: str = ""
 
 
 def job_summary(row: Mapping[str, Any]) -> JobSummary:
@@ -126,6 +127,7 @@ def job_summary(row: Mapping[str, Any]) -> JobSummary:
         error=row["error"] and tuple(row["error"]),
         args=None if args is None else tuple(args),
         kwargs=kwargs,
+        tenant=row.get("tenant", ""),  # members before 0.3.0 do not send it
     )
 
 

@@ -128,6 +128,7 @@ class JobRow(CallRow):
     error: Sequence[str] | None
     lease: LeaseRow | None = None
     parent: ParentRow | None = None
+    tenant: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -195,6 +196,8 @@ class JobDetailRow(JobRow):
     start_by_wt: int
     continuations: Sequence[str]
     batch: str | None
+    ordered: str = ""
+    behind: str = ""  # the first job of its ordered key, if that is another job
     progress: ProgressRow | None = None
     log: Sequence[LogLineRow] = ()
 
@@ -373,6 +376,8 @@ class LimitRow(Row):
     waiting: int
     next_wt: int
     next_start_in_ms: int
+    paused: bool = False
+    held_by: str = ""
 
     def document(self) -> Mapping[str, Any]:
         return {

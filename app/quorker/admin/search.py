@@ -116,13 +116,14 @@ _HAS_VALUE: Final[Mapping[str, Callable[[JobRow, str], bool]]] = {
     "task": lambda row, pattern: is_like(row.task, pattern),
     "queue": lambda row, queue: row.queue == queue,
     "tag": lambda row, tag: tag in row.tags,
+    "tenant": lambda row, tenant: row.tenant == tenant,
     "error": lambda row, part: part.casefold() in ": ".join(row.error or ()).casefold(),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Requires that the task, queue, tag or error of a job is one of `values`, or none of them."""
+    """Requires that a property of a job, such as its queue, is one of `values`, or none of them."""
 
     name: str
     values: tuple[str, ...]

@@ -32,6 +32,7 @@ TEXTS: Final = {
     "queue": bounds.QUEUE,
     "tag": bounds.text("tag", 1, 64),
     "error": bounds.NAME,
+    "tenant": bounds.KEY,
 }
 TIMES: Final = {
     "since": "created_from",
@@ -102,7 +103,7 @@ def search_of(terms: Sequence[tuple[str, str]], now_wt: int, zone: tzinfo = UTC)
             found["changed_until"] = _longer(value, now_wt)
         elif name.removeprefix("-") in TEXTS:
             wanted = _filter(name, value)
-            is_for_store = len(wanted.values) == 1 and not wanted.is_negated
+            is_for_store = len(wanted.values) == 1 and not wanted.is_negated and name != "tenant"
             found |= {name: value} if is_for_store else {"filters": (*found["filters"], wanted)}
     return JobSearch(**found, text=" ".join(_written(name, value) for name, value in terms))
 

@@ -123,6 +123,8 @@ def detail_fields(job: JobDetailRow) -> dict[str, str]:
         "after": f"{parent.id} ({parent.state or 'gone'})" if parent else "",
         "recurring": _recurring_text(job.headers),
         "limit": job.limit_key + (", waiting for it" if job.waits_for_limit else ""),
+        "tenant": job.tenant,
+        "order": job.ordered and (f"behind job {job.behind}" if job.behind else f"{job.ordered} on failure"),
         "expires": instant_text(job.start_by_wt, " UTC"),
         "batch": job.batch or "",
         "unique": job.unique_key,

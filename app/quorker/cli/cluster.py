@@ -1,4 +1,4 @@
-"""Implements the commands `queue`, `workers`, `lock`, `limit`, `task`, `store` and `audit`."""
+"""Implements the commands `queue`, `workers`, `lock`, `task`, `store` and `audit`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from quorker.admin.counts import count_jobs
 from quorker.admin.reads import run
 from quorker.admin.rows import (
     JobRow,
-    LimitRow,
     LockRow,
     QueueRow,
     StoreLimitsRow,
@@ -183,24 +182,6 @@ lock_program = client_program("lock", "List the locks that are held.")
 async def list_locks(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
     """List held locks with their holders, fencing tokens and waiting processes."""
     await print_page(client, reads.locks, LOCK_COLUMNS, page)
-
-
-LIMIT_COLUMNS: Final[Columns[LimitRow]] = {
-    "KEY": lambda row: row.key,
-    "RUNNING": lambda row: row.holders,
-    "WAITING": lambda row: row.waiting,
-    "NEXT START": lambda row: f"in {duration_text(row.next_start_in_ms)}" if row.next_start_in_ms else "now",
-}
-limit_program = client_program("limit", "List the keys that limit concurrency or rate.")
-
-
-@limit_program.command(name="ls")
-async def list_limits(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List limit keys with their running and waiting jobs.
-
-    NEXT START is when the rate allows another job. Jobs may still wait for a running one.
-    """
-    await print_page(client, reads.limits, LIMIT_COLUMNS, page)
 
 
 TASK_COLUMNS: Final[Columns[TaskRow]] = {"TASK": lambda row: row.task, "JOBS": lambda row: row.jobs}

@@ -48,6 +48,14 @@ class EnqueueOptions:
     job_timeout: Annotated[DurationOption, option("Stop each attempt after this time.")] = None
     retries: Annotated[int | None, option("Retries after the first attempt; 0 for none.")] = None
     unique: Annotated[str | None, option("Key that only one unfinished job may have.")] = None
+    debounce: Annotated[
+        DurationOption, option("Replace the waiting job of the unique key, and run it after this time.")
+    ] = None
+    debounce_at_most: Annotated[DurationOption, option("Longest time that --debounce postpones a job.")] = (
+        None
+    )
+    tenant: Annotated[str | None, option("Customer for whom the job runs. Tenants take turns.")] = None
+    ordered: Annotated[str | None, option("Key whose jobs run one at a time, first in, first out.")] = None
     after: Annotated[str | None, option("Run after this job has succeeded.")] = None
     tags: Annotated[tuple[str, ...], option("Tag to find it by. Repeatable.", "--tag")] = ()
     hide: Annotated[
@@ -84,7 +92,12 @@ async def enqueue(
                 print_note(f"the job will fail unless the code changes, because {why}")
         existed: list[bool | None] = []
         (job_id,) = await run(connection, submit_jobs((new,), existed=existed))
-        if existed[0]:
+        if existed[0] and new.start and new.start.debounce:
+            print_note(f"no job was created: job {job_id} is postponed, and has the new arguments")
+            await run(
+                connection, audit.write(client.actor, f"Debounce: job {job_id} of {task}", f"/jobs/{job_id}")
+            )
+        elif existed[0]:
             print_note(f"no job was created: job {job_id} holds the unique key {new.unique_key!r}")
         else:
             await run(
@@ -111,6 +124,10 @@ def job_request(task: str, args: list[Any], kwargs: dict[str, Any], job: Enqueue
         "timeout": job.job_timeout,
         "retries": job.retries,
         "unique": job.unique,
+        "debounce": job.debounce,
+        "debounce_at_most": job.debounce_at_most,
+        "tenant": job.tenant,
+        "ordered": job.ordered,
         "after": job.after,
         "tags": job.tags or None,
         "hide": job.hide or None,

@@ -73,6 +73,7 @@ class SearchFilters(Filters):
 
     state: StateOption = ()  # again: inherited annotations are evaluated with the names of this module
     tag: Annotated[str | None, option("One of the job's tags.")] = None
+    tenant: Annotated[str | None, option("Name of the tenant.")] = None
     error: Annotated[str | None, option("Part of the last error's type or message.")] = None
     where: Annotated[
         tuple[str, ...],
@@ -104,7 +105,7 @@ class SearchFilters(Filters):
             raise InvalidInput("the state is in both --state and --search: give it once")
         return [
             *Filters.terms(self),
-            *_given(tag=self.tag, error=self.error),
+            *_given(tag=self.tag, tenant=self.tenant, error=self.error),
             *_given(since=self.since, changed=self.changed_since, longer=self.longer),
             *map(_argument_term, self.where),
             *terms_of(self.text or ""),

@@ -13,8 +13,9 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorker.client.unique_jobs import warn_about_missing_key
+from quorker.context import current_job
 from quorker.errors import BadPayload
-from quorker.limits import KeyMaker, StartPlan, start_plan
+from quorker.limits import KeyMaker, StartPlan, debounced, start_plan, with_tenant
 from quorker.options import ELSEWHERE, JobSettings
 from quorker.task_options import UsingOptions
 from quorker.values.checks import checked_option
@@ -30,7 +31,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import NewJob, options_of
 
 SHAPES_MAX: Final = 256  # a task with `**kwargs` can be called in any number of ways
-_limits_of: Final = attrgetter("concurrency", "rate", "expires_ms", "expires_wt")
+_limits_of: Final = attrgetter("concurrency", "rate", "ordered", "expires_ms", "expires_wt")
 
 
 class ArgumentEncoder:
@@ -85,6 +86,7 @@ class JobMaker:
     _options: JobSettings
     _start: StartPlan | None
     _unique: KeyMaker | None
+    _tenant: KeyMaker | None
 
     def __init__(
         self,
@@ -107,6 +109,12 @@ class JobMaker:
             self._unique = like._unique
         else:
             self._unique = None if key is None else KeyMaker("unique key", task, key, signature)
+        if like and like._options.tenant_of == options.tenant_of:
+            self._tenant = like._tenant
+        else:
+            self._tenant = (
+                KeyMaker("tenant", task, options.tenant_of, signature) if options.tenant_of else None
+            )
         if options.hide:
             options = options._replace(hide=header_words(options.hide, signature))
         self._template = options.new_job(task, b"")
@@ -124,4 +132,10 @@ class JobMaker:
             job = job._replace(unique_key=key)
         elif template.unique_ms and not template.unique_key and not self._options.is_key_removed:
             warn_about_missing_key(template.task)
+        if self._options.debouncing is not None and not job.unique_ms:  # `unique_for` overrides it
+            job = debounced(job, self._options.debouncing)
+        if self._tenant is not None:
+            return with_tenant(job, self._tenant.key_of(args, kwargs))
+        if (running := current_job.get()) and running.tenant and self._options.tenant_of is None:
+            return with_tenant(job, running.tenant)
         return job

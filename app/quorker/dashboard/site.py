@@ -25,6 +25,7 @@ from quorker.dashboard.pages import (
     members,
     overview,
     recurring,
+    rules,
     store,
     workers,
 )
@@ -43,6 +44,7 @@ ROUTES: Final = (
     *recurring.ROUTES,
     *batches.ROUTES,
     *workers.ROUTES,
+    *rules.ROUTES,
     *store.ROUTES,
     *members.ROUTES,
     *faults.ROUTES,

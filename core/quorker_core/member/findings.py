@@ -137,6 +137,16 @@ QUEUE_LATE: Final = FindingKind(
     "start more workers, or look for jobs that hang with `quorker job ls --state processing`",
     log_after_seconds=60,
 )
+TENANT_OVER_QUOTA: Final = FindingKind(
+    "tenant_over_quota",
+    "warning",
+    "start more workers, or raise the quota with `quorker tenant set {} --waiting-max`",
+    log_after_seconds=10,
+)
+KEY_HELD: Final = FindingKind("key_held", "warning", "")  # the remedy names the job
+LIMIT_PAUSED: Final = FindingKind(
+    "limit_paused", "warning", "run `quorker limit resume {}`", log_after_seconds=3600
+)
 JOBS_QUARANTINED: Final = FindingKind(
     "jobs_quarantined",
     "warning",

@@ -26,6 +26,7 @@ from quorker_core.jobs.tables.records import Job, Queue
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding
 from quorker_core.member.restore import PAUSED_BY
+from quorker_core.member.rule_health import rule_findings
 
 RESULT_SAMPLES: Final = 64
 NEARLY_FULL: Final = 0.8
@@ -86,7 +87,8 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
         rotation.reported = [finding.subject for finding in of_queues] + restored[:SUBJECTS_MAX]
     of_restore = _restore(store, len(restored), is_exact=len(queues) == len(store.queues))
     return [
-        *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore))
+        *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
+        *rule_findings(store, SUBJECTS_MAX),
     ]
 
 

@@ -11,13 +11,14 @@ from uuid import uuid4
 from sqlalchemy import JSON, delete, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from quorker import App, Task
+from quorker import App, Rejected, Task
 from shop.database import Table, engine
 
 
 class WaitingJob(Table):
     __tablename__ = "outbox"
-    key: Mapped[str] = mapped_column(primary_key=True, default=lambda: uuid4().hex)
+    position: Mapped[int] = mapped_column(primary_key=True)
+    key: Mapped[str] = mapped_column(unique=True, default=lambda: uuid4().hex)
     task: Mapped[str]
     args: Mapped[list[Any]] = mapped_column(JSON)
 
@@ -29,12 +30,25 @@ def add(session: Session, task: Task[..., Any], *args: Any) -> None:
 
 
 def move(app: App) -> None:
-    """Enqueue the jobs that wait in the table."""
+    """Enqueue the jobs that wait in the table, the oldest first."""
     known = WaitingJob.task.in_(app.tasks)  # during a deploy, newer workers may have others
+    over_quota: set[str] = set()
     with Session(engine) as session:
         for key, task, args in session.execute(
-            select(WaitingJob.key, WaitingJob.task, WaitingJob.args).where(known)
+            select(WaitingJob.key, WaitingJob.task, WaitingJob.args)
+            .where(known)
+            .order_by(WaitingJob.position)
         ).all():
-            app.tasks[task].using(unique=key, unique_for=timedelta(days=1)).enqueue(*args)
+            call = app.tasks[task].using(unique=key, unique_for=timedelta(days=1)).call(*args)
+            tenant = call.job.start.tenant if call.job.start else ""
+            if tenant in over_quota:
+                continue  # its rows stay in order, and other tenants do not wait for them
+            try:
+                call.enqueue()
+            except Rejected as refused:
+                if refused.reason != "over_quota":
+                    raise
+                over_quota.add(tenant)
+                continue
             session.execute(delete(WaitingJob).where(WaitingJob.key == key))
             session.commit()

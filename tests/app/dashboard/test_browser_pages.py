@@ -41,12 +41,14 @@ async def fill(shop, export, started):
     """One of each thing that pages show, with hostile texts. Returns pages that no link names."""
     welcome, receipt = shop.tasks["welcome"], shop.tasks["receipt"]
     await receipt.using(retry=Retry(max=1, delays=[3600])).aenqueue(0, to=HOSTILE)
-    failed = await receipt.aenqueue(1, to=HOSTILE)
+    failed = await receipt.using(ordered=HOSTILE[:200]).aenqueue(1, to=HOSTILE)
     await welcome.aenqueue(2, name=HOSTILE)
     with pytest.raises(JobFailed):
         await failed.aresult(timeout=60)
     running = await export.aenqueue(HOSTILE)
-    waiting = await export.aenqueue("runs after the first one")
+    waiting = await export.using(tenant=HOSTILE[:200]).aenqueue("runs after the first one")
+    await shop.tenants.aset(HOSTILE[:200], waiting_max=1)
+    await shop.limits.aset(HOSTILE[:200], rate="1/s", paused=True)
     with trio.fail_after(60):
         await started.wait()
     await shop.queues.apause("mail", reason=HOSTILE[:200], author="ada")

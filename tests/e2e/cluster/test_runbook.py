@@ -355,6 +355,22 @@ async def test_queue_is_paused_then_has_no_worker_then_too_few(operator, node, m
             await operator.sees_end("queue_late")
 
 
+@pytest.mark.slow
+async def test_tenant_reaches_its_quota_behind_a_paused_limit_and_a_held_key(operator, node):
+    await operator.run("tenant set acme --waiting-max 2")
+    await operator.run("limit pause book")
+    start = c.StartRules("book/ada", tenant="acme", ordered="hold")
+    await node.submit(c.EnqueueJobs((c.NewJob("book", retry=c.RetryPolicy(0), start=start),) * 2))
+    await operator.follows(await operator.sees("tenant_over_quota"), "3")
+    await operator.sees_end("tenant_over_quota")
+    await operator.follows(await operator.sees("limit_paused"))
+    await operator.sees_end("limit_paused")
+    async with working(node) as worker:
+        worker.fail_nowait(*await receive(worker, 1), "OSError", "", "")
+        await operator.follows(await operator.sees("key_held"))
+        await operator.sees_end("key_held")
+
+
 async def test_no_worker_has_the_task(operator, node):
     job = c.EnqueueJobs((c.NewJob("new"),))
     async with working(node, tasks=("old",)):

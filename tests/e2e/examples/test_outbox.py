@@ -54,6 +54,31 @@ for last_step in count(1):
     if ended != -signal.SIGKILL:
         break
 """
+TENANT_IS_OVER_QUOTA = """
+from sqlalchemy.orm import Session
+
+from quorker import App
+from shop import outbox
+from shop.database import Table, engine
+
+app = App("bank")
+
+
+@app.task(tenant="{name}", ordered="{name}")
+async def book(name, number):
+    print(name, number, end=",")
+
+
+Table.metadata.create_all(engine)
+with app.testing() as quorker, Session(engine) as session:
+    app.tenants.set("a", waiting_max=1)
+    for number, name in enumerate("aaab"):
+        outbox.add(session, book, name, number)
+    session.commit()
+    for _ in range(3):
+        outbox.move(app)
+        quorker.run()
+"""
 CLUSTER_IS_AWAY = """
 from fastapi.testclient import TestClient
 
@@ -91,6 +116,11 @@ def run(address, tmp_path):
 def test_orders_are_taken_while_the_cluster_is_down(run):
     """A receipt is refused, and the customer may ask again."""
     assert run(CLUSTER_IS_AWAY).stdout == "201 503\n"
+
+
+def test_tenant_over_its_quota_keeps_its_order_and_delays_no_other(run):
+    ran = run(TENANT_IS_OVER_QUOTA)
+    assert ran.stdout == "a 0,b 3,a 1,a 2,", ran.stderr
 
 
 def test_each_order_has_one_job_wherever_its_process_was_killed(address, run, tmp_path):

@@ -17,7 +17,7 @@ from quorker.application import App
 from quorker.contrib.django.running import runner_with
 from quorker.contrib.django.tasks_api import AnyTask, Task
 from quorker.filters import Filter
-from quorker.limits import ArgumentKey, Limit, Rate
+from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import Retention, UniqueWhile, known_options, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
@@ -43,6 +43,9 @@ class DjangoTaskOptions(TypedDict, total=False):
     concurrency: Limit | int | None
     mutex: bool | None
     rate: Rate | str | None
+    tenant: ArgumentKey | None
+    ordered: Ordered | ArgumentKey | None
+    debounce: Debounce | Duration | None
     expires: Duration | datetime | None
     hide: Sequence[str]
     filters: Sequence[Filter]
@@ -53,8 +56,9 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
     `@task_options(retry=Retry(max=5), unique="receipt:{order_id}")`.
 
     It takes `timeout`, `retry`, `retention`, `unique`, `unique_for`, `unique_while`,
-    `concurrency`, `mutex`, `rate`, `expires`, `hide` and `filters`. They override the options of
-    the backend. Other backends, such as those for Django's tests, do not use them.
+    `concurrency`, `mutex`, `rate`, `tenant`, `ordered`, `debounce`, `expires`, `hide` and
+    `filters`. They override the options of the backend. Other backends, such as those for Django's
+    tests, do not use them.
 
     Raises `TypeError` for an unknown option and `InvalidInput` for a wrong value.
     """

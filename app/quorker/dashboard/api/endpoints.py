@@ -15,7 +15,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.admin import kinds, reads
+from quorker.admin import kinds, reads, rules
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import without_duplicates
@@ -128,6 +128,16 @@ def _pausing(path: str, name: str, kind: Kind) -> tuple[Endpoint, ...]:
     )
 
 
+def _rule(path: str, name: str, kind: Kind, example: object) -> tuple[Endpoint, ...]:
+    schema = f"{name}Settings"
+    return (
+        Endpoint(f"POST {path}", f"set{name}", partial(resources.set_rule, kind, schema), "Changed",
+                 f"Change some settings of a {kind.noun}, also for waiting jobs.", body=(schema, example)),
+        Endpoint(f"DELETE {path}", f"reset{name}", partial(resources.reset_rule, kind), "Changed",
+                 f"Remove the rule of a {kind.noun}."),
+    )
+
+
 ENDPOINTS: Final = (
     Endpoint("GET /jobs", "searchJobs", jobs.search, "Jobs", "Search jobs.", [SEARCH, *PAGE]),
     Endpoint("POST /jobs", "enqueue", jobs.enqueue, "Enqueued",
@@ -174,6 +184,14 @@ ENDPOINTS: Final = (
     Endpoint("GET /workers", "readWorkers", resources.workers, "Workers", "Read the workers.", PAGE),
     *_pausing("/workers/{worker:path}", "Worker", kinds.WORKER),
     Endpoint("GET /limits", "readLimits", resources.limits, "Limits", "Read the limit keys in use.", PAGE),
+    Endpoint("GET /limits/held", "readHeldKeys", resources.held_keys, "HeldKeys",
+             "Read the ordered keys that a failed job holds.", PAGE),
+    Endpoint("GET /limits/rules", "readLimitRules", resources.limit_rules, "LimitRules",
+             "Read the rules that override the limits in the code.", PAGE),
+    *_rule("/limits/rules/{name:path}", "Limit", rules.LIMIT, {"rate": "10/s"}),
+    Endpoint("GET /tenants", "readTenants", resources.tenants, "Tenants", "Read the tenants.", PAGE),
+    Endpoint("GET /tenants/{name:path}", "readTenant", resources.tenant, "Tenant", "Read a tenant."),
+    *_rule("/tenants/{name:path}", "Tenant", rules.TENANT, {"weight": 3}),
     Endpoint("GET /locks", "readLocks", resources.locks, "Locks", "Read the locks that are held.", PAGE),
     Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.",
              (*PAGE, Parameter("operators_only", "Leave out the routine changes of apps.", {"type": "boolean"}))),
@@ -273,7 +291,8 @@ async def _respond_to_error(request: Request, error: Exception) -> Response:
         code = HTTPStatus(error.status_code).phrase.lower().replace(" ", "_")
         return error_response(error.status_code, code, error.detail, **(error.headers or {}))
     if isinstance(error, Rejected):
-        return error_response(409, error.reason, error.detail or error.reason)
+        status = 429 if error.reason == "over_quota" else 409
+        return error_response(status, error.reason, error.detail or error.reason)
     for kind, status, code in ERRORS:
         if isinstance(error, kind):
             headers = {"Retry-After": "1"} if kind is Busy else {}

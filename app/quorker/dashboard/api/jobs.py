@@ -15,7 +15,14 @@ from quorker.admin.changes import JobVerb
 from quorker.admin.counts import count_jobs
 from quorker.admin.declared_tasks import find_task
 from quorker.admin.editing import edit_job
-from quorker.admin.enqueueing import JobRequest, key_of_item, naming_job, prepare_jobs, submit_prepared
+from quorker.admin.enqueueing import (
+    IDEMPOTENCY_SECONDS,
+    JobRequest,
+    key_of_item,
+    naming_job,
+    prepare_jobs,
+    submit_prepared,
+)
 from quorker.admin.records import unknown_page
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import current_moment, current_search, read_moment, read_search
@@ -94,7 +101,9 @@ async def _submit(request: SiteRequest, jobs: Sequence[NewJob]) -> tuple[Sequenc
         for task in tasks
         if task
         for option in task.unknown
-        if not (option == "unique" and is_idempotent)  # the key of the request replaces that of the task
+        if not (
+            option in ("unique", "debounce") and is_idempotent
+        )  # the key of the request replaces that of the task
     ]
     ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
     return ids, {"warnings": warnings} if warnings else {}
@@ -102,13 +111,15 @@ async def _submit(request: SiteRequest, jobs: Sequence[NewJob]) -> tuple[Sequenc
 
 def _job_request(fields: Mapping[str, Any], key: str | None) -> JobRequest:
     options = {name: value for name, value in fields.items() if name in JOB_OPTIONS}
+    if key is not None and options.keys() & {"unique", "debounce"}:
+        raise InvalidInput("Idempotency-Key becomes the unique key: send it without unique and debounce")
     if "at" in options:
         options["at"] = _instant(options["at"])
     return JobRequest(
         task=fields.get("task", ""),
         args=field_value(fields, "args", list, "a list"),
         kwargs=field_value(fields, "kwargs", dict, "an object"),
-        options={**options, "unique": key},
+        options=options if key is None else {**options, "unique": key, "unique_for": IDEMPOTENCY_SECONDS},
     )
 
 

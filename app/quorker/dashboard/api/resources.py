@@ -1,5 +1,5 @@
-"""Defines the handlers for queues, tasks, workers, recurring jobs, batches, locks, limits and
-members."""
+"""Defines the handlers for queues, tasks, workers, recurring jobs, batches, locks, limits, tenants
+and members."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import Final, TypeVar
 
-from quorker.admin import audit, changes, reads
+from quorker.admin import audit, changes, reads, rules
 from quorker.admin.kinds import Kind
 from quorker.admin.member_reports import read_workers
 from quorker.admin.members import change_member, leaders_view, member_rows
@@ -15,7 +15,7 @@ from quorker.admin.records import Page
 from quorker.admin.text import queue_shares
 from quorker.dashboard.api.parsing import field_value, read_limit, read_object
 from quorker.dashboard.api.responses import document
-from quorker.dashboard.api.schemas import NEW_STORE_LIMITS, STORE_LIMITS
+from quorker.dashboard.api.schemas import NEW_STORE_LIMITS, SCHEMAS, STORE_LIMITS
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.quorum import survives
 from quorker.dashboard.pages.timetable import schedule_words
@@ -66,6 +66,32 @@ async def recurring(request: SiteRequest) -> object:
 async def limits(request: SiteRequest) -> object:
     rows = await request.run(reads.limits(*_optional_paging(request)))
     return await _listed(request, "limits", rows, document)
+
+
+async def limit_rules(request: SiteRequest) -> object:
+    return await _listed(request, "rules", await request.run(rules.limit_rules(*_paging(request))), document)
+
+
+async def held_keys(request: SiteRequest) -> object:
+    return await _listed(request, "keys", await request.run(rules.held_keys(*_paging(request))), document)
+
+
+async def tenants(request: SiteRequest) -> object:
+    return await _listed(request, "tenants", await request.run(rules.tenants(*_paging(request))), document)
+
+
+async def tenant(request: SiteRequest) -> object:
+    return document(await request.run(rules.tenant(request.path_params["name"])))
+
+
+async def set_rule(kind: Kind, schema: str, request: SiteRequest) -> object:
+    name, settings = request.path_params["name"], await read_object(request, SCHEMAS[schema], "a rule")
+    return {"id": name, "changed": await request.run(rules.set_rule(request.actor, kind, name, settings))}
+
+
+async def reset_rule(kind: Kind, request: SiteRequest) -> object:
+    name = request.path_params["name"]
+    return {"id": name, "changed": await request.run(rules.reset_rule(request.actor, kind, name))}
 
 
 async def locks(request: SiteRequest) -> object:

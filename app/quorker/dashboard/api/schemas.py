@@ -66,6 +66,11 @@ JOB_OPTIONS: Final[Schema] = {
     "timeout": {**DURATION, "description": "Time for each attempt: seconds, or text such as 10m."},
     "retries": {**WHOLE, "description": "Retries after the first attempt."},
     "after": {**TEXT, "description": "Id of a job that has to succeed first."},
+    "tenant": {**TEXT, "description": "The customer for whom the job runs. Tenants take turns."},
+    "ordered": {**TEXT, "description": "Jobs of the task with this key run one at a time, in order."},
+    "unique": {**TEXT, "description": "A key that only one unfinished job may have."},
+    "debounce": {**DURATION, "description": "Replace the waiting job of the unique key, and wait this long."},
+    "debounce_at_most": {**DURATION, "description": "The longest time that `debounce` postpones a job."},
     "tags": _list(TEXT),
     "hide": {
         **_list(TEXT),
@@ -193,6 +198,33 @@ SCHEMAS: Final[Schema] = {
         )
     ),
     "Limits": _page(limits=_list(_object(key=TEXT, running=WHOLE, waiting=WHOLE, next_start_in_ms=WHOLE))),
+    "LimitSettings": _request(
+        (), concurrency=WHOLE, rate={**TEXT, "description": "10/s, 1/30s."}, burst=WHOLE, paused=FLAG
+    ),
+    "LimitRules": _page(
+        rules=_list(
+            _object(
+                name=TEXT,
+                concurrency=_or_null(WHOLE),
+                rate=_or_null(TEXT),
+                burst=_or_null(WHOLE),
+                paused=FLAG,
+            )
+        )
+    ),
+    "HeldKeys": _page(keys=_list(_object(key=TEXT, job_id=TEXT, waiting=WHOLE))),
+    "TenantSettings": _request((), weight=WHOLE, concurrency=WHOLE, waiting_max=WHOLE),
+    "Tenant": _object(
+        name=TEXT,
+        waiting=WHOLE,
+        running=WHOLE,
+        waiting_since_at=TIME,
+        weight=WHOLE,
+        concurrency=_or_null(WHOLE),
+        waiting_max=_or_null(WHOLE),
+        has_rule=FLAG,
+    ),
+    "Tenants": _page(tenants=_list(reference("Tenant"))),
     "Locks": _page(
         locks=_list(_object(resource=TEXT, worker=TEXT, token=WHOLE, granted_wt=WHOLE, waiting=WHOLE))
     ),

@@ -6,10 +6,11 @@ from typing import Final
 
 from starlette.responses import Response
 
-from quorker.admin import reads
+from quorker.admin import reads, rules
 from quorker.admin.member_reports import read_workers
 from quorker.dashboard.pages.pausing import WORKER_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
+from quorker.dashboard.pages.rules import result_of
 from quorker.dashboard.routing import SiteRequest, route
 
 JOBS_SHOWN: Final = 50
@@ -33,13 +34,16 @@ async def workers(request: SiteRequest) -> Response:
 
 
 async def limits(request: SiteRequest) -> Response:
-    """Show the limit keys by name, and the jobs of the key that `name` selects."""
+    """Show the held keys, rules and limit keys, and the jobs of the key that `name` selects."""
     start, key = request.parameter("start"), request.parameter("name")
     return await page(
         request,
         "limits.html",
         rows=await request.run(reads.limits(ROWS, start)),
         rules=await request.run(reads.limit_rules(ROWS, start)),
+        overrides=await request.run(rules.limit_rules(ROWS, request.parameter("rules"))),
+        held=await request.run(rules.held_keys(ROWS, request.parameter("held"))),
+        result=await result_of(request, rules.LIMIT),
         key=key,
         jobs_of=await request.run(reads.jobs_of_limit(key, JOBS_SHOWN)) if key else None,
     )

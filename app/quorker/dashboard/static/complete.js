@@ -8,6 +8,7 @@ const NAMES = {
   task: "name, or a pattern: send_*",
   queue: "name of the queue",
   tag: "one of the job's tags",
+  tenant: "the job's tenant",
   error: "part of the last error",
   "args.": "an argument: args.user.id:42",
   after: "enqueued after: 2h, 13:30, 2026-12-09",

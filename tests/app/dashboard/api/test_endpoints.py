@@ -47,7 +47,7 @@ async def test_every_operation_answers_as_described(shop, open_dashboard, has_jo
             if path == "/events":
                 continue  # it never ends: see test_streams.py
             address = document["servers"][0]["url"] + path.format(
-                **names, queue="mail", task="welcome", member_id=9
+                **names, queue="mail", task="welcome", member_id=9, name="acme"
             )
             body = operation.get("requestBody", {"content": {"application/json": {"example": None}}})
             example = body["content"]["application/json"]["example"]

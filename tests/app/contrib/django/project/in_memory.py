@@ -80,6 +80,19 @@ def test_rate_limit_holds_back_only_the_same_customer(quorker):
     assert len(quorker.jobs(state="succeeded")) == 3
 
 
+@task
+@task_options(tenant="{customer}", ordered="{customer}", unique="sync:{customer}", debounce=5)
+def synchronize(customer, revision):
+    return revision
+
+
+def test_django_task_has_a_tenant_an_order_and_a_debounce(quorker):
+    first, second = synchronize.enqueue("ann", 1), synchronize.enqueue("ann", 2)
+    assert (first.id, quorker.run(4), quorker.run(1)) == (second.id, 0, 1)
+    job = app.monitoring.job(first.id)
+    assert (job.result, job.summary.tenant, job.limit_key) == (2, "ann", f"{synchronize.module_path}/ann")
+
+
 def test_copy_of_a_task_keeps_its_options(quorker):
     job = app.monitoring.job(send_receipt.using(priority=3).enqueue(7).id)
     assert (job.summary.priority, job.summary.queue, job.retry.max, job.timeout) == (3, "mail", 2, 30)

@@ -1,0 +1,172 @@
+"""`quorker tenant` and `quorker limit` list tenants and limit keys, and change their rules."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, TypeAlias
+
+from quorker.admin import reads, rules
+from quorker.admin.kinds import Kind
+from quorker.admin.reads import run
+from quorker.admin.rows import LimitRow
+from quorker.admin.rules import HeldKeyRow, RuleRow, TenantRow
+from quorker.admin.text import age_text, duration_text
+from quorker.cli.options import ClientOptions, PageOptions, client_program
+from quorker.cli.output import Columns, print_note, print_result
+from quorker.cli.resources import print_page, read_back
+from quorker.cli.values import option
+
+TenantName: TypeAlias = Annotated[str, option("Name of the tenant, or '*' for the defaults of all tenants.")]
+LimitName: TypeAlias = Annotated[
+    str, option("A key such as export/acme, or a task or group such as export for each of its keys.")
+]
+Concurrency: TypeAlias = Annotated[int | None, option("Jobs that may run at a time.")]
+
+
+async def _set(client: ClientOptions, kind: Kind, name: str, **settings: object) -> None:
+    given = {setting: value for setting, value in settings.items() if value is not None}
+    change = rules.set_rule(client.actor, kind, name, given)
+    async with client.connect(writes=True) as connection:
+        changed = await run(connection, change)
+        warning = await read_back("the rule is set", lambda: run(connection, rules.why_unused(kind, name)))
+    text = f"{kind.noun} {name}: {rules.settings_text(given)}"
+    print_result(client.output, {"id": name, "changed": changed}, text)
+    if warning:
+        print_note(warning)
+
+
+async def _reset(client: ClientOptions, kind: Kind, name: str) -> None:
+    change = rules.reset_rule(client.actor, kind, name)
+    async with client.connect(writes=True) as connection:
+        changed = await run(connection, change)
+    text = f"{kind.noun} {name}: {'its rule is removed' if changed else 'it has no rule'}"
+    print_result(client.output, {"id": name, "changed": changed}, text)
+
+
+def _or_dash(value: object) -> object:
+    return "-" if value is None else value
+
+
+# Tenants ----------------------------------------------------------------------------------------
+
+TENANT_COLUMNS: Final[Columns[TenantRow]] = {
+    "TENANT": lambda row: row.name,
+    "WAITING": lambda row: row.waiting,
+    "RUNNING": lambda row: row.running,
+    "OLDEST": lambda row: age_text(row.waiting_since_wt),
+    "WEIGHT": lambda row: row.weight,
+    "CONCURRENCY": lambda row: _or_dash(row.concurrency),
+    "WAITING MAX": lambda row: _or_dash(row.waiting_max),
+}
+tenant_program = client_program("tenant", "List tenants, and set their weights, concurrency and quotas.")
+
+
+@tenant_program.command(name="ls")
+async def list_tenants(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List the tenants that have unfinished jobs or a rule.
+
+    WAITING counts the jobs that have never started. OLDEST is the longest wait of a ready job.
+    """
+    await print_page(client, rules.tenants, TENANT_COLUMNS, page)
+
+
+@tenant_program.command(name="set")
+async def set_tenant(
+    name: TenantName,
+    /,
+    *,
+    weight: Annotated[int | None, option("Share of the slots: 3 gets three times as many as 1.")] = None,
+    concurrency: Concurrency = None,
+    waiting_max: Annotated[int | None, option("Refuse new jobs while this many wait to start.")] = None,
+    client: ClientOptions = ClientOptions(),
+) -> None:
+    """Change settings of a tenant, also for the jobs that wait. Other settings are kept."""
+    await _set(client, rules.TENANT, name, weight=weight, concurrency=concurrency, waiting_max=waiting_max)
+
+
+@tenant_program.command(name="reset")
+async def reset_tenant(name: TenantName, /, *, client: ClientOptions = ClientOptions()) -> None:
+    """Remove the rule of a tenant, so that the defaults apply."""
+    await _reset(client, rules.TENANT, name)
+
+
+# Limits -----------------------------------------------------------------------------------------
+
+
+def _next_start(row: LimitRow) -> str:
+    if row.paused or row.held_by:
+        return "paused" if row.paused else f"held by {row.held_by}"
+    return f"in {duration_text(row.next_start_in_ms)}" if row.next_start_in_ms else "now"
+
+
+LIMIT_COLUMNS: Final[Columns[LimitRow]] = {
+    "KEY": lambda row: row.key,
+    "RUNNING": lambda row: row.holders,
+    "WAITING": lambda row: row.waiting,
+    "NEXT START": _next_start,
+}
+RULE_COLUMNS: Final[Columns[RuleRow]] = {
+    "NAME": lambda row: row.name,
+    "CONCURRENCY": lambda row: _or_dash(row.concurrency),
+    "RATE": lambda row: _or_dash(row.rate),
+    "BURST": lambda row: _or_dash(row.burst),
+    "PAUSED": lambda row: "yes" if row.paused else "no",
+}
+HELD_COLUMNS: Final[Columns[HeldKeyRow]] = {
+    "KEY": lambda row: row.key,
+    "HELD BY": lambda row: row.job_id,
+    "WAITING": lambda row: row.waiting,
+}
+limit_program = client_program("limit", "List, change and pause concurrency and rate limits.")
+
+
+@limit_program.command(name="ls")
+async def list_limits(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List limit keys with their running and waiting jobs.
+
+    NEXT START is when the rate allows another job. Jobs may still wait for a running one.
+    """
+    await print_page(client, reads.limits, LIMIT_COLUMNS, page)
+
+
+@limit_program.command(name="rules")
+async def list_rules(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List the rules that override the limits in the code."""
+    await print_page(client, rules.limit_rules, RULE_COLUMNS, page)
+
+
+@limit_program.command(name="held")
+async def list_held(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
+    """List the ordered keys that wait until a failed job is requeued or deleted."""
+    await print_page(client, rules.held_keys, HELD_COLUMNS, page)
+
+
+@limit_program.command(name="set")
+async def set_limit(
+    name: LimitName,
+    /,
+    *,
+    concurrency: Concurrency = None,
+    rate: Annotated[str | None, option("Starts in a period: 10/s, 100/m, 1/30s.")] = None,
+    burst: Annotated[int | None, option("With --rate: jobs that may start at once. Default: 1.")] = None,
+    client: ClientOptions = ClientOptions(),
+) -> None:
+    """Override the limits in the code, also for the jobs that wait, until `limit reset`."""
+    await _set(client, rules.LIMIT, name, concurrency=concurrency, rate=rate, burst=burst)
+
+
+@limit_program.command
+async def pause(name: LimitName, /, *, client: ClientOptions = ClientOptions()) -> None:
+    """Start no more jobs of a key or group. Running jobs finish."""
+    await _set(client, rules.LIMIT, name, paused=True)
+
+
+@limit_program.command
+async def resume(name: LimitName, /, *, client: ClientOptions = ClientOptions()) -> None:
+    """Let the jobs of a paused key or group start again."""
+    await _set(client, rules.LIMIT, name, paused=False)
+
+
+@limit_program.command(name="reset")
+async def reset_limit(name: LimitName, /, *, client: ClientOptions = ClientOptions()) -> None:
+    """Remove a rule and its pause, so that the limits in the code apply again."""
+    await _reset(client, rules.LIMIT, name)

@@ -1,0 +1,91 @@
+"""Serves the page of the tenants, and the forms that change the rules of tenants and limit keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from starlette.responses import Response
+
+from quorker.admin import rules
+from quorker.admin.kinds import Kind
+from quorker.admin.parsing import argument
+from quorker.admin.records import Page
+from quorker.dashboard.forms import read_form
+from quorker.dashboard.pages.rendering import ROWS, page, redirect
+from quorker.dashboard.routing import SiteRequest, route
+from quorker_core.errors import InvalidInput
+
+LABELS: Final = {
+    "weight": "Weight",
+    "concurrency": "Jobs that may run at a time",
+    "waiting_max": "Jobs that may wait",
+    "rate": "Rate, such as 10/s or 1/30s",
+    "burst": "Jobs that the new rate lets start at once",
+}
+
+
+async def tenants(request: SiteRequest) -> Response:
+    """Show the tenants by name, or the tenant that `name` selects."""
+    if name := request.parameter("name"):
+        rows = Page((await request.run(rules.tenant(name)),), "")
+    else:
+        rows = await request.run(rules.tenants(ROWS, request.parameter("start")))
+    result = await result_of(request, rules.TENANT)
+    return await page(request, "tenants.html", rows=rows, name=name, result=result)
+
+
+async def result_of(request: SiteRequest, kind: Kind) -> str:
+    """Return the message about the change that led to this page, or ""."""
+    if request.parameter("done") == "set":
+        why = await request.run(rules.why_unused(kind, request.parameter("name")))
+        return f"The rule is set, but {why}." if why else "The rule is set."
+    return "The rule is removed." if request.parameter("done") == "reset" else ""
+
+
+async def show_form(
+    kind: Kind, request: SiteRequest, entered: Mapping[str, str] | None = None, error: str = ""
+) -> Response:
+    """Show the form for a rule, or the text that was `entered` with its `error`."""
+    name = request.parameter("name")
+    return await page(
+        request,
+        "rule.html",
+        400 if error else 200,
+        kind=kind,
+        name=name,
+        labels={each: LABELS[each] for each in rules.SETTINGS[kind] if each in LABELS},
+        current=await request.run(rules.own_settings(kind, name)) if name else {},
+        entered=entered or {},
+        error=error,
+    )
+
+
+async def change(kind: Kind, request: SiteRequest) -> Response:
+    """Change the settings whose fields are filled in."""
+    form = await read_form(request)
+    name = request.parameter("name") or form["name"].strip()
+    texts = {each: form.get(each, "").strip() for each in rules.SETTINGS[kind]}
+    try:
+        settings = {each: argument(text) for each, text in texts.items() if text}
+        await request.run(rules.set_rule(request.actor, kind, name, settings))
+    except InvalidInput as error:
+        return await show_form(kind, request, form, str(error))
+    return redirect(request, kind.path, name=name, done="set")
+
+
+async def reset(kind: Kind, request: SiteRequest) -> Response:
+    """Remove the rule that the parameter `name` selects."""
+    await request.run(rules.reset_rule(request.actor, kind, request.parameter("name")))
+    return redirect(request, kind.path, done="reset")
+
+
+ROUTES: Final = (
+    route("/tenants", get=tenants),
+    *(
+        route(f"{kind.path}/rule", get=partial(show_form, kind), post=partial(change, kind))
+        for kind in rules.SETTINGS
+    ),
+    *(route(f"{kind.path}/reset", post=partial(reset, kind)) for kind in rules.SETTINGS),
+)

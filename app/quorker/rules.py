@@ -1,0 +1,184 @@
+"""`app.tenants` and `app.limits` change the rules of tenants and limit keys while jobs wait. Their
+changes are recorded in the audit trail."""
+
+from __future__ import annotations
+
+import builtins
+from datetime import datetime
+from typing import TYPE_CHECKING, TypedDict, TypeVar, Unpack
+
+from quorker.admin.records import Page, from_reply
+from quorker.client.operations import Host, Operation, run_async, run_sync
+from quorker.limits import Rate
+from quorker.options import known_options
+from quorker.runtime.late_imports import LateModule
+from quorker.values.checks import author_or_default
+from quorker_core.frozen import record
+
+if TYPE_CHECKING:
+    from quorker.admin import rules
+    from quorker.admin.rows import Row
+else:  # `import quorker` loads this module, and most processes never change a rule
+    rules = LateModule("quorker.admin.rules")
+
+T = TypeVar("T")
+AnyRow = TypeVar("AnyRow", bound="Row")
+
+
+class TenantSettings(TypedDict, total=False):
+    """The settings that `app.tenants.set` accepts."""
+
+    weight: int
+    """The tenant's share of the slots. Default: 1."""
+    concurrency: int
+    """How many of the tenant's jobs may run at a time."""
+    waiting_max: int
+    """How many of the tenant's jobs may wait for their first start. Beyond that, enqueueing raises
+    `Rejected` with the reason "over_quota"."""
+
+
+class LimitSettings(TypedDict, total=False):
+    """The settings that `app.limits.set` accepts."""
+
+    concurrency: int
+    """How many jobs of each key may run at a time."""
+    rate: Rate | str
+    """How many jobs of each key may start in a period: `"10/s"`, or a `Rate` without a key."""
+    paused: bool
+    """Whether the jobs must wait. Running jobs finish."""
+
+
+@record
+class TenantInfo:
+    """Describes a tenant, with the settings that apply to it. None means no limit.
+
+    `waiting` counts the jobs that have never started. `waiting_since` is when the oldest job became
+    ready to start. `has_rule` is False if all settings are defaults.
+    """
+
+    name: str
+    waiting: int
+    running: int
+    waiting_since: datetime | None
+    weight: int
+    concurrency: int | None
+    waiting_max: int | None
+    has_rule: bool
+
+
+@record
+class LimitRule:
+    """The rule of a limit key or of a group of keys. A setting that it does not override is None.
+    `rate` is text such as "10/s"."""
+
+    name: str
+    concurrency: int | None
+    rate: str | None
+    burst: int | None
+    paused: bool
+
+
+@record
+class HeldKey:
+    """An ordered key whose `waiting` jobs cannot start until the failed or quarantined job `job_id`
+    is requeued or deleted."""
+
+    key: str
+    job_id: str
+    waiting: int
+
+
+class Tenants:
+    """The tenants of the cluster, by name. The name "*" stands for the defaults of all tenants.
+    Methods that begin with `a` are for async code."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+
+    def list(self) -> builtins.list[TenantInfo]:
+        """Return the tenants that have unfinished jobs or a rule, by name."""
+        return run_sync(self._host, "app.tenants.alist()", _records(TenantInfo, rules.tenants()))
+
+    async def alist(self) -> builtins.list[TenantInfo]:
+        """Like `list`, for async code."""
+        return await run_async(self._host, _records(TenantInfo, rules.tenants()))
+
+    def set(self, name: str, **settings: Unpack[TenantSettings]) -> None:
+        """Change the given settings of a tenant, and keep its other settings. They also apply to
+        the jobs that already wait. Raises `InvalidInput`."""
+        run_sync(self._host, "app.tenants.aset(...)", self._set(name, settings))
+
+    async def aset(self, name: str, **settings: Unpack[TenantSettings]) -> None:
+        """Like `set`, for async code."""
+        await run_async(self._host, self._set(name, settings))
+
+    def reset(self, name: str) -> bool:
+        """Remove the rule of a tenant, so that the defaults apply. Returns whether it had one."""
+        return run_sync(self._host, "app.tenants.areset(...)", self._reset(name))
+
+    async def areset(self, name: str) -> bool:
+        """Like `reset`, for async code."""
+        return await run_async(self._host, self._reset(name))
+
+    def _set(self, name: str, settings: TenantSettings) -> Operation[bool]:
+        given = known_options("Tenants.set", settings, TenantSettings)
+        return rules.set_rule(author_or_default(None), rules.TENANT, name, given)
+
+    def _reset(self, name: str) -> Operation[bool]:
+        return rules.reset_rule(author_or_default(None), rules.TENANT, name)
+
+
+class Limits:
+    """The rules that override the concurrency and rate of tasks at run time. Methods that begin
+    with `a` are for async code.
+
+    A name is a limit key such as "export/acme", or a task or group such as "export" for each of its
+    keys. Only jobs with `concurrency`, `mutex`, `rate` or `ordered` have a limit key.
+    """
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+
+    def list(self) -> builtins.list[LimitRule]:
+        """Return the rules, by name. `app.monitoring.limits()` returns the keys in use."""
+        return run_sync(self._host, "app.limits.alist()", _records(LimitRule, rules.limit_rules()))
+
+    async def alist(self) -> builtins.list[LimitRule]:
+        """Like `list`, for async code."""
+        return await run_async(self._host, _records(LimitRule, rules.limit_rules()))
+
+    def held(self) -> builtins.list[HeldKey]:
+        """Return the ordered keys that a failed or quarantined job holds."""
+        return run_sync(self._host, "app.limits.aheld()", _records(HeldKey, rules.held_keys()))
+
+    async def aheld(self) -> builtins.list[HeldKey]:
+        """Like `held`, for async code."""
+        return await run_async(self._host, _records(HeldKey, rules.held_keys()))
+
+    def set(self, name: str, **settings: Unpack[LimitSettings]) -> None:
+        """Change the given settings of a rule, and keep its other settings. They also apply to the
+        jobs that already wait, and last until `reset`. Raises `InvalidInput`."""
+        run_sync(self._host, "app.limits.aset(...)", self._set(name, settings))
+
+    async def aset(self, name: str, **settings: Unpack[LimitSettings]) -> None:
+        """Like `set`, for async code."""
+        await run_async(self._host, self._set(name, settings))
+
+    def reset(self, name: str) -> bool:
+        """Remove a rule, including its pause. Returns whether the rule existed."""
+        return run_sync(self._host, "app.limits.areset(...)", self._reset(name))
+
+    async def areset(self, name: str) -> bool:
+        """Like `reset`, for async code."""
+        return await run_async(self._host, self._reset(name))
+
+    def _set(self, name: str, settings: LimitSettings) -> Operation[bool]:
+        given = known_options("Limits.set", settings, LimitSettings)
+        return rules.set_rule(author_or_default(None), rules.LIMIT, name, given)
+
+    def _reset(self, name: str) -> Operation[bool]:
+        return rules.reset_rule(author_or_default(None), rules.LIMIT, name)
+
+
+def _records(kind: type[T], read: Operation[Page[AnyRow]]) -> Operation[list[T]]:
+    return [from_reply(kind, row.reply) for row in (yield from read)]

@@ -136,7 +136,7 @@ def test_no_dead_module() -> None:
 
 CORE_ALLOWED = {
     "__future__", "abc", "array", "base64", "bisect", "collections", "contextlib", "contextvars", "copy",
-    "dataclasses", "datetime", "enum",
+    "dataclasses", "datetime", "enum", "fnmatch",
     "functools", "hashlib", "heapq", "hmac", "inspect", "itertools", "math", "operator", "re", "shlex", "string", "struct", "typing",
     "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
 }  # fmt: skip

@@ -54,7 +54,7 @@ async def test_keys_keep_their_order_through_failures_and_a_killed_leader(tmp_pa
     members = LocalMembers(tmp_path, 3, "bank:app", options=["--workers", "20"])
     try:
         await members.start_all()
-        async with app.connect(list(members.addresses.values())) as opened:
+        async with app.connect(*members.addresses.values()) as opened:
             calls = [book.call(key, number) for key in range(-1, KEYS) for number in range(NUMBERS)]
             jobs = await app.aenqueue_many(calls)
             await wait_until(fill_every_slot, "every member runs jobs that wait for the kill", 200)

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from types import FrameType, SimpleNamespace
@@ -29,6 +30,7 @@ from quorker import App
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 from quorker_transport.connection import Connection
+from quorker_transport.machine import REAL, running_on
 
 Counts = dict[str, float]
 Key = tuple[int, str]
@@ -208,7 +210,9 @@ def controlled_by(clock: MockClock) -> Generator[None]:
         import_module(name)  # an App imports these only when it opens a member
     with ExitStack() as patches:
         patches.enter_context(
-            patch("quorker_transport.clock._clock_ns", lambda: int((1 + clock.current_time()) * 1e9))
+            running_on(
+                replace(REAL, monotonic_ns=lambda: int((1 + clock.current_time()) * 1e9), perf_counter=float)
+            )
         )
         # `float()` is 0.0 and, unlike a Python function, adds no calls to the counts.
         patches.enter_context(patch("time.monotonic", float))

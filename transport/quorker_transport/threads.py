@@ -12,6 +12,8 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 
 import trio
 
+from quorker_transport.machine import this_machine
+
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 _LIMIT: Final = trio.CapacityLimiter(16)
@@ -20,6 +22,8 @@ _LIMIT: Final = trio.CapacityLimiter(16)
 async def in_thread(function: Callable[[*Arguments], T], *args: *Arguments, may_abandon: bool = False) -> T:
     """Call the function in a thread. With `may_abandon`, a cancelled caller does not wait for it to
     return."""
+    if devices := this_machine().devices:
+        return await devices.in_thread(lambda: function(*args))
     return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=may_abandon, limiter=_LIMIT)
 
 

@@ -11,7 +11,6 @@ from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
-from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
 from quorker_core.counts import FAST, Histograms, Labels
@@ -29,6 +28,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.session_terms import Resolve
 from quorker_transport.connection import OnRefused
+from quorker_transport.machine import this_machine
 
 PARTS_MAX: Final = 256
 BYTES_MAX: Final = RESULT_BYTES_MAX  # of the arguments or results in one command
@@ -71,7 +71,9 @@ class SendCounts:
     def on_answer(self, command: Command, since: float, error: QuorkerError | None, calls: int = 1) -> None:
         if not isinstance(command, (EnqueueJobs, EnqueueBatch)):
             return
-        self.seconds["" if error is None else type(error).__name__].add(perf_counter() - since, calls)
+        self.seconds["" if error is None else type(error).__name__].add(
+            this_machine().perf_counter() - since, calls
+        )
         for job in command.jobs if error is None else ():
             self.jobs[self._queues[job.queue]] += 1
 
@@ -120,7 +122,7 @@ class Enqueues:
         kind, job = type(command), command.jobs[0]
         if not _is_independent(job) or not (kind is EnqueueJobs or self._sender.knows(kind)):
             return False
-        calls, now, size = self._open, perf_counter(), _size_of(job)
+        calls, now, size = self._open, this_machine().perf_counter(), _size_of(job)
         if (
             calls is None
             or (kind, timeout) != (calls.kind, calls.timeout)
@@ -143,7 +145,7 @@ class Enqueues:
 
     def _submit(self, calls: _Calls) -> None:
         command = calls.kind(tuple(calls.jobs))
-        left_ms = int((calls.since + calls.timeout - perf_counter()) * 1000)
+        left_ms = int((calls.since + calls.timeout - this_machine().perf_counter()) * 1000)
         try:
             self._sender.submit_nowait(command, partial(self._on_answer, calls, command), left_ms)
         except Exception as error:  # noqa: BLE001  # raised again in the caller whose job cannot be encoded

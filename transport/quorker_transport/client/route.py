@@ -25,6 +25,7 @@ from quorker_core.wire.requests import (
     Role,
     WireRecord,
 )
+from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import LOCALHOST, UNIX_PREFIX, Endpoint, parse_endpoint
 from quorker_transport.network.handshake import (
     ConnectionRefused,
@@ -75,7 +76,7 @@ class Route:
         on_records: Callable[[list[WireRecord]], None],
         on_up: Callable[[], None],
     ) -> None:
-        self.addresses = self._given = _in_order_of_trial(addresses, Random())
+        self.addresses = self._given = _in_order_of_trial(addresses, this_machine().random)
         self.remote: PeerIdentity | None = None  # the connected member
         self._credentials = credentials
         self._role = role
@@ -212,7 +213,7 @@ class Route:
         The pauses keep all clients of a lost member from running to the next one at once.
         """
         all_near = all(isinstance(address, Path) for address in self.addresses)
-        backoff = Backoff(Random(), NEAR_PAUSE_MAX if all_near else PAUSE_MAX)
+        backoff = Backoff(this_machine().random, NEAR_PAUSE_MAX if all_near else PAUSE_MAX)
         while True:
             for address in tuple(self.addresses):
                 began = trio.current_time()

@@ -11,8 +11,6 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from secrets import randbits
-from time import perf_counter
 from typing import Any, Final, Protocol
 
 import trio
@@ -39,6 +37,7 @@ from quorker_core.worker import Worker
 from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts, Sender
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
+from quorker_transport.machine import this_machine
 from quorker_transport.network.reachability import explained
 
 log = logging.getLogger("quorker.transport.session")
@@ -98,7 +97,7 @@ class SessionDriver:
         out_of_reach: Callable[[], Awaitable[str]],
         level: Callable[[], int] = lambda: 0,
     ) -> None:
-        self.session = ClientSession(config, randbits(NONCE_BITS), monotonic_ms())
+        self.session = ClientSession(config, this_machine().random.getrandbits(NONCE_BITS), monotonic_ms())
         self.worker: JobReceiver | None = None
         self.default_timeout = default_timeout
         self.sent = SendCounts()
@@ -112,7 +111,7 @@ class SessionDriver:
         self._closing = self._was_alone = False
 
     def open(self) -> None:
-        self.session.open(monotonic_ms(), randbits(NONCE_BITS))
+        self.session.open(monotonic_ms(), this_machine().random.getrandbits(NONCE_BITS))
         self.wake()
 
     async def wait_open(self) -> None:
@@ -164,7 +163,7 @@ class SessionDriver:
 
     def counted(self, command: Command, on_answer: Callable[[Any, QuorkerError | None], object]) -> Resolve:
         """Return a callback that records the answer in `sent`, and passes it on."""
-        since = perf_counter()
+        since = this_machine().perf_counter()
 
         def resolve(value: Any, error: QuorkerError | None) -> None:
             self.sent.on_answer(command, since, error)

@@ -31,6 +31,7 @@ from quorker_core.raft.messages import SnapshotMeta
 from quorker_transport.descriptors import SpareDescriptors
 from quorker_transport.directory.errors import NO_SPACE, advising, errors_naming, explained
 from quorker_transport.forks import call_in_forked_child
+from quorker_transport.machine import LockedDirectory, this_machine
 
 LOCK: Final = "LOCK"
 LOCK_BYTES_MAX: Final = 1 << 16
@@ -65,7 +66,7 @@ class Disk(LogStorage):
     """Holds the `LogStorage` of a locked data directory. Create it with `open`; `close` releases
     the lock."""
 
-    _files: RealFileSystem
+    _files: LockedDirectory
 
     @classmethod
     def open(
@@ -89,7 +90,7 @@ class Disk(LogStorage):
     @classmethod
     def read(
         cls,
-        files: RealFileSystem,
+        files: LockedDirectory,
         identity: Identity,
         settings: StorageSettings | None = None,
         *,
@@ -99,7 +100,7 @@ class Disk(LogStorage):
         """Open a directory that is already locked. If this raises, the lock is released."""
         settings = settings or StorageSettings()
         if not any(identity.dir_uuid):
-            identity = replace(identity, dir_uuid=os.urandom(DIR_UUID_BYTES))
+            identity = replace(identity, dir_uuid=this_machine().random.randbytes(DIR_UUID_BYTES))
         try:
             with advising(files.root), errors_naming(files.root, settings.segment_bytes):
                 disk = cls(files, identity, settings, create=create, trust=trust)
@@ -310,12 +311,14 @@ class RealFileSystem:
         return handle
 
 
-def lock_directory(root: str, terms: str = "") -> RealFileSystem:
+def lock_directory(root: str, terms: str = "") -> LockedDirectory:
     """Create the directory if needed, and lock it against other processes.
 
     `terms` is one line of text for the lock file, where other processes can read it. Raises
     `DirectoryInUse`, `ConfigurationError` or `StorageFailed`.
     """
+    if devices := this_machine().devices:
+        return devices.lock_directory(root)
     try:
         root = str(Path(root).absolute())  # not `resolve`: ".." may follow a link
         _make_directory(root)

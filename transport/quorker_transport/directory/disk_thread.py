@@ -17,6 +17,7 @@ import trio
 from quorker_core.disk.snapshot_files import SnapshotWriter
 from quorker_core.raft.messages import SnapshotMeta
 from quorker_transport.clock import monotonic_ms
+from quorker_transport.machine import this_machine
 
 PATIENCE_SECONDS: Final = 0.005
 CHECK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
@@ -50,11 +51,16 @@ class DiskCall(Generic[T]):
             self.result = result
             self._over.set()
 
+        devices = this_machine().devices
+        self._check_seconds = 0 if devices else CHECK_SECONDS
+        if devices:
+            devices.begin_disk_call(call, deliver)
+            return
         trio.lowlevel.start_thread_soon(call, lambda outcome: deliver(outcome.unwrap), "quorker-disk")
         self._over.wait(PATIENCE_SECONDS)
 
     def is_over(self) -> bool:
-        return self._over.wait(CHECK_SECONDS)
+        return self._over.wait(self._check_seconds)
 
     async def wait(self) -> None:
         """Wait for the result. This cannot be cancelled, because no file may be closed during the

@@ -166,18 +166,29 @@ def write_directory(
     aside = directory / UNFINISHED
     try:
         settings = StorageSettings(reserve_bytes=0, level=store.level, supports=NEWEST)
-        disk = Disk.open(aside, identity, settings)
-        try:
-            configuration = first_configuration(store, node_id, members)
-            disk.bootstrap(
-                SnapshotMeta(store.applied_index, FIRST_TERM, configuration), store.snapshot().chunks()
-            )
-        finally:
-            disk.close()
-        AddressBook(aside, members).save(members)
+        write_first_state(aside, identity, members, store, settings)
         for name in (*{*os.listdir(aside)} - {IDENT}, IDENT):  # last: it makes the rest a member's
             (aside / name).rename(directory / name)
         fsync_directory(str(directory))
     finally:
         with suppress(FileNotFoundError):
             shutil.rmtree(aside)
+
+
+def write_first_state(
+    directory: Path,
+    identity: Identity,
+    members: Mapping[NodeId, str],
+    store: JobStore,
+    settings: StorageSettings,
+) -> None:
+    """Write the files of a restored member into a new directory. This is not atomic."""
+    disk = Disk.open(directory, identity, settings)
+    try:
+        configuration = first_configuration(store, identity.node_id, members)
+        disk.bootstrap(
+            SnapshotMeta(store.applied_index, FIRST_TERM, configuration), store.snapshot().chunks()
+        )
+    finally:
+        disk.close()
+    AddressBook(directory, members).save(members)

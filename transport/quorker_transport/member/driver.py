@@ -32,7 +32,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
 from operator import attrgetter
-from time import perf_counter
 from typing import Any, Final, Protocol
 
 import trio
@@ -70,6 +69,7 @@ from quorker_core.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from quorker_core.wire.requests import PeerMessage
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskCall, DiskThread
+from quorker_transport.machine import this_machine
 from quorker_transport.member.history import History
 from quorker_transport.threads import in_thread
 
@@ -539,12 +539,12 @@ class Driver:
         now_ms, disk_thread = self.replica.now_ms, self._disk_thread
         if now_ms < self._write_at_ms:
             return False
-        call, writes, began = self._late or (None, self._unwritten[:], perf_counter())
+        call, writes, began = self._late or (None, self._unwritten[:], this_machine().perf_counter())
         if call is None and disk_thread.is_needed(now_ms):
             call = disk_thread.begin(self.disk.write, writes)
         if call is not None and not call.is_over():
             self._late = call, writes, began
-            self.replica.disk_latency(round((perf_counter() - began) * 1000))
+            self.replica.disk_latency(round((this_machine().perf_counter() - began) * 1000))
             self.wake()
             return False
         self._late = None
@@ -561,7 +561,7 @@ class Driver:
 
     def _on_written(self, writes: list[Persist], began: float) -> None:
         """Send what waited for these writes (rule 1 of `raft.effects`)."""
-        took = perf_counter() - began
+        took = this_machine().perf_counter() - began
         for persist in writes:
             for send in persist.then:
                 self._send(send)
@@ -594,7 +594,7 @@ class Driver:
         if not self.replica.is_leader:
             self._timed_index = 0
         elif self.replica.raft.commit_index >= self._timed_index:
-            self.commit_seconds.add(perf_counter() - self._timed_at)
+            self.commit_seconds.add(this_machine().perf_counter() - self._timed_at)
             self._timed_index = 0
 
     def _on_disk_full(self) -> None:

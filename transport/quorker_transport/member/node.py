@@ -41,6 +41,7 @@ from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
 from quorker_transport.directory.disk import Disk
 from quorker_transport.directory.snapshots import SnapshotMover
+from quorker_transport.machine import this_machine
 from quorker_transport.member import history, workers
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Client, Driver
@@ -262,7 +263,7 @@ class Node:
             "round_trip_ms": [trip for trip in trips if trip[1] is not None],
             "session": self.session_id,
             "workers": [
-                (self.session_id, VERSION, resident_mib(os.getpid())),
+                (self.session_id, VERSION, 0.0 if this_machine().devices else resident_mib(os.getpid())),
                 *self._workers.read(self.replica.store.sessions),
             ],
         }

@@ -32,9 +32,10 @@ from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, ConfState, DataLoss
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal, cluster_id_of
 from quorker_core.wire.roster import Roster
 from quorker_transport.clock import monotonic_ms, wall_ms
-from quorker_transport.directory.disk import Disk, RealFileSystem, lock_directory
+from quorker_transport.directory.disk import Disk, lock_directory
 from quorker_transport.directory.flight_recorder import Recorder, start_recorded
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
+from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
 from quorker_transport.member.identity import (
@@ -59,7 +60,7 @@ from quorker_transport.network.endpoint import (
     parse_address,
     parse_endpoint,
 )
-from quorker_transport.network.handshake import INSTANCE, Credentials
+from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import naming_this_side
@@ -140,7 +141,7 @@ async def _observed_disk(
 def _ignore(_: Node) -> None: ...
 
 
-def _read(config: NodeConfig, files: RealFileSystem, book: AddressBook) -> tuple[Disk, Found]:
+def _read(config: NodeConfig, files: LockedDirectory, book: AddressBook) -> tuple[Disk, Found]:
     """Read the data of the locked directory, which may take seconds: in a thread."""
     sizes = config.segment_bytes, config.reserve_bytes, config.low_bytes
     settings = StorageSettings(*sizes, FIRST_LEVEL, config.supports)
@@ -242,7 +243,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         config.node_id,
         election_timeout=timing.election_ms,
         heartbeat_interval=timing.heartbeat_ms,
-        seed=int.from_bytes(INSTANCE, "big"),
+        seed=int.from_bytes(this_machine().instance, "big"),
         incarnation=incarnation,
         max_inflight_bytes=INFLIGHT_BYTES,
         max_committed_bytes_per_apply=APPLY_BYTES,
@@ -285,7 +286,7 @@ class _Prepared:
             identity.node_id,
             identity.dir_uuid,
             identity.incarnation,
-            INSTANCE,
+            this_machine().instance,
             state_machine=disk.level,
             supports=config.supports,
             restore_epoch=None,

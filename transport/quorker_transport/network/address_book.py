@@ -17,6 +17,7 @@ from typing import Final
 from quorker_core.disk.filesystem import TEMPORARY
 from quorker_core.member.changes import MemberEntry, MemberTable
 from quorker_core.raft.messages import NodeId
+from quorker_transport.machine import this_machine
 
 PEERS: Final = "PEERS"
 _HEAD: Final = (
@@ -147,14 +148,18 @@ class AddressBook:
 
 
 def _read(path: Path) -> dict[NodeId, MemberAddress]:
+    devices = this_machine().devices
     try:
-        return decode_addresses(path.read_bytes())
+        return decode_addresses(devices.read_file(path) if devices else path.read_bytes())
     except OSError:
         return {}
 
 
 def _replace(path: Path, data: bytes) -> None:
     """Replace the file atomically. Its name need not be durable."""
+    if devices := this_machine().devices:
+        devices.replace_file(path, data)
+        return
     new = path.with_name(path.name + TEMPORARY)
     with new.open("wb") as file:
         file.write(data)

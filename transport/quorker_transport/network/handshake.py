@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from secrets import token_bytes
 from typing import Any, Final, Protocol
 
 import trio
@@ -16,7 +15,6 @@ import trio
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.frames import Frame, FrameReader, FrameWriter, Outgoing, WireLimits
 from quorker_core.wire.handshake import (
-    INSTANCE_BYTES,
     NONCE_BYTES,
     TLS_OPTIONS,
     Acceptor,
@@ -28,6 +26,7 @@ from quorker_core.wire.handshake import (
     Refusal,
 )
 from quorker_core.wire.requests import Role
+from quorker_transport.machine import this_machine
 from quorker_transport.network.credential_files import Secrets
 from quorker_transport.network.stream import (
     ConnectionLost,
@@ -44,8 +43,6 @@ from quorker_transport.network.tls import (
     names_node,
 )
 
-INSTANCE: Final = token_bytes(INSTANCE_BYTES)
-"""This random id distinguishes this process from one that runs on a copy of its data directory."""
 _NO_TLS: Final = Refusal(Reason.TLS_REQUIRED, f"this cluster uses TLS: name {TLS_OPTIONS}")
 
 
@@ -112,7 +109,7 @@ async def handshake_dialled(
     if private:
         credentials = replace(credentials, secrets=(), tls=None)
     tls = credentials.tls
-    hello = replace(hello, nonce=token_bytes(NONCE_BYTES))
+    hello = replace(hello, nonce=this_machine().random.randbytes(NONCE_BYTES))
     machine = Dialler(hello, credentials.valid_secrets, tags=tls is None, admit=admit)
     with _deadline(limits), _classifying_errors():
         pipe = pipe_over(stream)
@@ -147,7 +144,7 @@ async def handshake_accepted(
             pipe = encrypted = TlsPipe(pipe, credentials.tls)
             await _accept_tls(encrypted, limits)
             admit = _certified(admit, encrypted.peer_certificate(), host_of)
-        nonce = token_bytes(NONCE_BYTES)
+        nonce = this_machine().random.randbytes(NONCE_BYTES)
         machine = Acceptor(
             party,
             credentials.valid_secrets,

@@ -27,6 +27,7 @@ from quorker_core.wire.frames import Frame, Outgoing
 from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
 from quorker_core.wire.requests import RAFT, Encoder, PeerMessage, Propose, Role
 from quorker_core.wire.roster import Roster
+from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
 from quorker_transport.network.reachability import reason_of
@@ -157,7 +158,7 @@ class PeerLinks:
         self._roster = roster
         self._events = events
         self._dial = dial
-        self._random = Random(seed)
+        self._random = this_machine().random if seed is None else Random(seed)
         self._encoder = Encoder()
         self._links: dict[NodeId, _Link] = {}
         self._unflushed: dict[NodeId, _Link] = {}

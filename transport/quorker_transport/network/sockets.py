@@ -13,7 +13,7 @@ import shutil
 import socket
 import tempfile
 import weakref
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -22,6 +22,7 @@ import trio
 
 from quorker_core.errors import ConfigurationError
 from quorker_transport.forks import call_in_forked_child
+from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.threads import in_thread, look_up_in_own_threads
 
@@ -49,8 +50,10 @@ def _let_go_in_child() -> None:
 call_in_forked_child(_let_go_in_child)
 
 
-async def open_tcp(endpoint: Endpoint) -> tuple[Endpoint, list[trio.SocketListener]]:
+async def open_tcp(endpoint: Endpoint) -> tuple[Endpoint, Sequence[trio.abc.Listener[trio.abc.Stream]]]:
     """Listen; returns the endpoint with its real port too. Raises `ConfigurationError`."""
+    if devices := this_machine().devices:
+        return endpoint, devices.listen(endpoint.port)
     listeners: list[trio.SocketListener] = []
     port = endpoint.port
     for host in endpoint.bind_hosts:
@@ -173,10 +176,12 @@ async def dial_unix(path: Path) -> trio.SocketStream:
     return await trio.open_unix_socket(path)
 
 
-async def dial_tcp(endpoint: Endpoint, source: str | None = None) -> trio.SocketStream:
+async def dial_tcp(endpoint: Endpoint, source: str | None = None) -> trio.abc.Stream:
     """Resolve the name, and connect to the first address that answers. Raises OSError.
 
     `source`: the local address, which tells several members on one machine apart.
     """
+    if devices := this_machine().devices:
+        return await devices.dial(endpoint.port)
     look_up_in_own_threads()
     return await trio.open_tcp_stream(endpoint.host, endpoint.port, local_address=source)

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 import trio
 
@@ -34,6 +34,7 @@ class ConnectionLost(Exception):
     """The network ended the connection. Never leaves `quorker_transport`."""
 
 
+@runtime_checkable
 class Pipe(Protocol):
     """A stream of bytes in both directions."""
 
@@ -145,7 +146,9 @@ class StreamPipe:
 
 
 def pipe_over(stream: trio.abc.Stream) -> Pipe:
-    return SocketPipe(stream) if isinstance(stream, trio.SocketStream) else StreamPipe(stream)
+    if isinstance(stream, trio.SocketStream):
+        return SocketPipe(stream)
+    return stream if isinstance(stream, Pipe) else StreamPipe(stream)
 
 
 def innermost(error: BaseException) -> str:

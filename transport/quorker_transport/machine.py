@@ -1,0 +1,104 @@
+"""Defines the one object through which members and clients reach the machine that they run on.
+
+By default that is the real machine. The simulator gives each simulated process a `Machine` of its
+own with `running_on`. A context variable carries it, so all tasks of that process inherit it, and
+many processes can share one event loop (decision 38).
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random, SystemRandom
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from quorker_core.disk.filesystem import FileSystem
+from quorker_core.wire.handshake import INSTANCE_BYTES
+
+if TYPE_CHECKING:
+    import trio
+
+T = TypeVar("T")
+
+
+class LockedDirectory(FileSystem, Protocol):
+    """Gives access to the files of a data directory that this process has locked."""
+
+    root: str
+    notes: tuple[str, ...]  # warnings for the log
+    removed: set[int]  # handles of removed files whose space is not free yet
+
+    def shutdown(self) -> None:
+        """Close all files and release the lock."""
+        ...
+
+    def leave_as_found(self) -> None:
+        """Release a directory that could not be opened."""
+        ...
+
+
+class WallClock(Protocol):
+    """Tells the time since the epoch, as the module `time` does."""
+
+    def time_ns(self) -> int: ...
+
+
+class Devices(Protocol):
+    """Replaces the network, the disks and the threads of the operating system."""
+
+    def listen(self, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]: ...
+
+    async def dial(self, port: int) -> trio.abc.Stream: ...
+
+    def lock_directory(self, root: str) -> LockedDirectory: ...
+
+    def read_file(self, path: Path) -> bytes: ...
+
+    def replace_file(self, path: Path, data: bytes) -> None: ...
+
+    async def in_thread(self, call: Callable[[], T]) -> T: ...
+
+    def begin_disk_call(self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
+        """Make the call now or later. `deliver` then gets a function that returns its result."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """Holds the clocks, the random numbers and the devices of one process."""
+
+    monotonic_ns: Callable[[], int]
+    wall: WallClock
+    perf_counter: Callable[[], float]
+    random: Random  # also for nonces, so that of the real machine is cryptographically secure
+    instance: bytes  # tells this process from one that runs on a copy of its data directory
+    devices: Devices | None = None  # None for those of the operating system
+
+
+_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
+REAL: Final = Machine(
+    time.monotonic_ns if _CLOCK is None else partial(time.clock_gettime_ns, _CLOCK),
+    time,  # not its function, which tools such as freezegun replace later
+    time.perf_counter,
+    SystemRandom(),
+    os.urandom(INSTANCE_BYTES),
+)
+_CURRENT: Final = ContextVar("quorker machine", default=REAL)
+this_machine: Final = _CURRENT.get
+"""Returns the machine of the calling task."""
+
+
+@contextmanager
+def running_on(machine: Machine) -> Generator[None]:
+    """Run this block, and all tasks that it starts, on `machine`."""
+    token = _CURRENT.set(machine)
+    try:
+        yield
+    finally:
+        _CURRENT.reset(token)

@@ -208,6 +208,10 @@ class OpKind(StrEnum):
     STRANGE = "strange"  # send the next malformed or extreme command of a list, from number `draw` on
     SPREAD = "spread"  # enqueue a job in each of 300 queues that no worker serves, and pull from some
     ADMINISTER = "administer"  # act as an operator on a job that this client made; needs level 5
+    TENANT = "tenant"  # enqueue a backlog of one tenant, and one more job; needs level 5
+    ORDERED = "ordered"  # enqueue jobs of one ordered key; needs level 5
+    DEBOUNCE = "debounce"  # enqueue a debounced job three times; needs level 5
+    SET_RULE = "set-rule"  # change the rule of a tenant or a limit for a while; needs level 5
     MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
 
 

@@ -32,6 +32,7 @@ from quorker_sim.cases.expansion_clients import (
     using_level_5,
     with_every_operation,
     with_more_operations,
+    with_tenants,
 )
 from quorker_sim.cases.expansion_faults import (
     draw_fault,
@@ -69,6 +70,7 @@ class Profile:
     mixed: bool = False  # clients use every feature in every run
     upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
     bursts: bool = False  # clients ask in bursts
+    tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
     drawn_as: str = ""  # its name when tests picked their seeds
 
 
@@ -98,8 +100,15 @@ DAMAGED_JOBS: Final = replace(
     JOBS_CHURN, name="damaged-jobs", sizes=(3, 3, 5), faults_max=12, churn_ppm=0, damage_max=6
 )
 EVERYTHING: Final = replace(
-    JOBS_CHURN, name="everything", sizes=(3, 3, 5), chaos_ms=(2_000, 4_000), faults_max=12, mixed=True
+    JOBS_CHURN,
+    name="everything",
+    sizes=(3, 3, 5),
+    chaos_ms=(2_000, 4_000),
+    faults_max=12,
+    mixed=True,
+    tenant_ops_max=2,
 )
+TENANTS: Final = replace(JOBS, name="tenants", faults_max=8, bursts=False, tenant_ops_max=12)
 PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)  # as real clusters are
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
 UPGRADES: Final = Profile(
@@ -117,6 +126,7 @@ PROFILES: Final = {
         DAMAGE,
         DAMAGED_JOBS,
         EVERYTHING,
+        TENANTS,
         PACED,
         FILES,
         UPGRADES,
@@ -172,6 +182,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
         case = with_upgrades(case)
     if profile.jobs:
         case = using_level_5(case, always_administers=profile.mixed)
+    if profile.tenant_ops_max:
+        case = with_tenants(case, profile.tenant_ops_max)
     case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))
     is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
     return replace(case, steady=is_steady)

@@ -194,3 +194,11 @@ def using_level_5(case: Case, *, always_administers: bool) -> Case:
     if not (operator.chance(250_000) or always_administers):
         return case
     return _with_ops(case, _draw_ops(operator, case, (K.ADMINISTER,), operator.between(4, 16)))
+
+
+def with_tenants(case: Case, each_max: int) -> Case:
+    """Return the case with jobs of tenants, ordered and debounced jobs, and changes of rules."""
+    draw = Stream(case.seed, "tenants")
+    for kind in (K.TENANT, K.ORDERED, K.DEBOUNCE, K.SET_RULE):
+        case = _with_ops(case, _draw_ops(draw, case, (kind,), draw.between(1, each_max)))
+    return case

@@ -24,6 +24,7 @@ from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
+from quorker_sim.clients.tenant_requests import TenantRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.runs.replica_node import ReplicaNode
@@ -100,6 +101,7 @@ class SimClient:
             self.store_requests,
             JobRequests(self, world.case),
             StorageApiRequests(self, world.case),
+            TenantRequests(self, world.case),
         )
         self._world = world
         self._knobs = world.case.jobs or JobsKnobs()

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
-from quorker_sim.model import job_logs
+from quorker_sim.model import job_logs, tenants
 from quorker_sim.model.batches import (
     finish_creating,
     join_batch,
@@ -94,6 +94,7 @@ class ModelCommands:
             c.ExpireRecords: self._expire_records,
             c.Maintain: self._maintain,
             c.SetQueuePaused: self._pause,
+            c.SetRule: partial(tenants.set_rule, self.state),
             c.SetLimits: self._limit,
             c.ClaimDigest: lambda _: (0, None),
             c.Transaction: self._transact,
@@ -137,6 +138,8 @@ class ModelCommands:
         command: Any = c.decode(wire)
         level = self.state.level
         if level < command.LEVEL or len(wire) - 1 > c.field_count(command.__class__, level):
+            return (1, "bad_command", "")
+        if level < 5 and tenants.needs_level_5(command):
             return (1, "bad_command", "")
         handler = self._handlers.get(command.__class__)
         if handler is not None:
@@ -303,6 +306,8 @@ class ModelCommands:
         expected = (job.failures + 1, job.deliveries, job.spec.batch_id, job.parent)
         if actual != expected:
             raise self.differ(f"grant of {grant.job_id}", actual, expected)
+        if tenants.is_debounced(job.spec) and grant.args != job.spec.args:
+            raise self.differ(f"arguments of {job.id}", grant.args, job.spec.args, tenants.NEWEST_ARGUMENTS)
         job.token = self.take_token("jobs", grant.token)
 
     def _is_full(self, jobs: int, needed: Collection[str]) -> bool:
@@ -319,7 +324,11 @@ class ModelCommands:
         parents = [job.parent_id for job in command.jobs]
         if self._is_full(len(parents), parents):
             return (*FULL, "")
-        refusal = parent_refusal(self.state, command.jobs) or joining_refusal(self.state, command.jobs)
+        refusal = (
+            parent_refusal(self.state, command.jobs)
+            or tenants.quota_refusal(self.state, command.jobs)
+            or joining_refusal(self.state, command.jobs)
+        )
         if refusal is not None:
             return (1, refusal, "")
         if self.actual[0]:
@@ -360,15 +369,18 @@ class ModelCommands:
 
     def _make(self, spec: c.NewJob, job_id: str, made: list[str], *, by_slot: bool = False) -> str:
         state = self.state
-        holder = state.key_holder(spec.unique_key)
+        holder = tenants.holder_for(state, spec)
         if spec.unique_key and not by_slot and job_id != holder and (holder or job_id in state.jobs):
             raise self.differ(f"job of {spec.unique_key}", job_id, holder or "a new one", "one job per key")
+        if holder and tenants.is_debounced(spec):
+            tenants.debounce(state, state.jobs[holder], spec)
         if holder:
             return holder
         if job_id in state.jobs:
             raise self.differ("id of a new job", job_id, "a new one", TOKENS)
         parent = made[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else spec.parent_id
         job = state.jobs[job_id] = ModelJob(job_id, spec, parent, state.change(), state.term, by_slot)
+        tenants.note_new_job(state, job)
         job.start_by = state.rules_of(job_id).by_wt
         job.waited = is_at_limit(state, state.rules_of(job_id))
         if spec.unique_key:
@@ -390,7 +402,11 @@ class ModelCommands:
         state, jobs = self.state, (*command.jobs, *command.callbacks)
         if self._is_full(len(jobs), [job.parent_id for job in jobs]):
             return (*FULL, "")
-        refusal = parent_refusal(state, jobs) or key_refusal(state, command.jobs, command.callbacks)
+        refusal = (
+            parent_refusal(state, jobs)
+            or tenants.quota_refusal(state, jobs)
+            or key_refusal(state, command.jobs, command.callbacks)
+        )
         if refusal is not None:
             state.note("batch of jobs refused")
             self.promise = "one job per key" if refusal == "key_held" else WHOLE

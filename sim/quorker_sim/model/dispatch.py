@@ -6,8 +6,16 @@ from collections.abc import Iterator
 
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_sim.model.lifecycle import enter, expire_if_late, remove_from_queues, resolve, schedule_in
-from quorker_sim.model.limits import count_start, first_startable, has_capacity, is_at_limit
+from quorker_sim.model.limits import (
+    count_start,
+    first_startable,
+    has_capacity,
+    is_at_limit,
+    is_behind,
+    is_stopped,
+)
 from quorker_sim.model.state import RUNNABLE, ModelJob, ModelSession, ModelState
+from quorker_sim.model.turns import are_turns_taken, next_in_turn
 
 
 def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
@@ -59,7 +67,7 @@ def prefetch(
 
 def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> bool:
     """Return whether the next job of the queue may be granted before it has a slot."""
-    entry = first_startable(state, queue)
+    entry = None if are_turns_taken(state, queue) else first_startable(state, queue)
     job = state.jobs.get(entry[2]) if entry else None
     if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
         return False
@@ -69,7 +77,7 @@ def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> 
 
 def take_next(state: ModelState, queue: str) -> ModelJob | None:
     """Remove and return the first job that can run, dropping stale entries before it."""
-    while (entry := first_startable(state, queue)) is not None:
+    while (entry := next_in_turn(state, queue)) is not None:
         state.queues[queue].remove(entry)
         job = state.jobs.get(entry[2])
         if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
@@ -204,7 +212,7 @@ def grant_job(state: ModelState, session: ModelSession, job: ModelJob) -> None:
 
 def what_forbids(state: ModelState, job_id: str) -> str:
     """Return the promise that starting this job would break, or ""."""
-    job, rules = state.jobs.get(job_id), state.rules_of(job_id)
+    job = state.jobs.get(job_id)
     if job_id in state.too_late or (job is not None and 0 < job.start_by <= state.wt):
         return "not too late [J23]"
     if job is None:
@@ -217,6 +225,15 @@ def what_forbids(state: ModelState, job_id: str) -> str:
         return "callbacks come last [J20]"
     if job.state == "Succeeded":
         return "completed once [J7]"
+    return _what_limits(state, job)
+
+
+def _what_limits(state: ModelState, job: ModelJob) -> str:
+    rules = state.rules_of(job.id)
+    if is_behind(state, job.id):
+        return "in the order of its key [F3]"
+    if is_stopped(state, rules) or (rules != job.spec.start and not has_capacity(state, rules)):
+        return "rules hold at once [F5]"
     if is_at_limit(state, rules):
         return "within its limit [J21]"
     return "" if has_capacity(state, rules) else "within its rate [J22]"

@@ -1,4 +1,4 @@
-"""Models concurrency limits and rates.
+"""Models concurrency limits, rates and the order of keys.
 
 The next job is found by walking its queue: it is the first that no limit blocks and that passes no
 job of the same key. Rates follow the textbook generic cell rate algorithm.
@@ -6,18 +6,46 @@ job of the same key. Rates follow the textbook generic cell rate algorithm.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from quorker_core.jobs.commands.catalogue import StartRules
-from quorker_sim.model.state import ModelJob, ModelState
+from quorker_sim.model.state import ModelJob, ModelState, QueueEntry
 
 
-def first_startable(state: ModelState, queue: str) -> tuple[int, int, str] | None:
+def first_startable(state: ModelState, queue: str) -> QueueEntry | None:
+    return next(startable(state, queue), None)
+
+
+def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
     held_up: set[str] = set()
     for entry in state.queues[queue]:
         rules = state.rules_of(entry[2])
+        if (rules.ordered and is_behind(state, entry[2])) or (state.rules and is_stopped(state, rules)):
+            continue
         if not rules.key or (rules.key not in held_up and has_capacity(state, rules)):
-            return entry
-        held_up.add(rules.key)
-    return None
+            yield entry
+        else:
+            held_up.add(rules.key)
+
+
+def is_behind(state: ModelState, job_id: str) -> bool:
+    """Return whether an earlier job is in the line of this job's ordered key."""
+    since, key = state.jobs[job_id].in_line_since, state.rules_of(job_id).key
+    return any(
+        0 < job.in_line_since < since and state.rules_of(job.id).key == key for job in state.jobs.values()
+    )
+
+
+def is_stopped(state: ModelState, rules: StartRules) -> bool:
+    """Return whether a job's key is paused, or its tenant is at its concurrency limit."""
+    most = state.setting("tenant", rules.tenant, "concurrency")
+    return bool(state.setting("limit", rules.key, "paused") or 0 < most <= running_of(state, rules.tenant))
+
+
+def running_of(state: ModelState, tenant: str) -> int:
+    held = [held for session in state.sessions.values() for held in session.held if isinstance(held, str)]
+    held += [lent.job_id for lent in state.fetched.values()]
+    return sum(state.rules_of(job_id).tenant == tenant for job_id in held)
 
 
 def has_capacity(state: ModelState, rules: StartRules) -> bool:

@@ -8,7 +8,8 @@ names, or else `witness [C1]`. Beyond single replies the model judges:
 * counters, retention and expiry are the same everywhere [J12, J18];
 * callbacks of a batch always come, once, after its members' ends [J20];
 * limits, rates and latest starts hold for each start [J21, J22, J23];
-* jobs are evicted for new ones only when nothing needs them any more [J24].
+* jobs are evicted for new ones only when nothing needs them any more [J24];
+* tenants take turns, keys keep their order, and debounce and changed rules apply [F1 to F5].
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ class ReferenceModel(ModelCommands):
             self.recurring.set_back(back_ms, state.wt, index)
         state.begin_entry()
         open_keys(state)
+        state.taken_in_turn = iter(outcome.taken_in_turn)
         state.evicted = iter(outcome.evicted)
         self.collections.lt = state.lt
         replies = iter(outcome.replies)
@@ -150,6 +152,8 @@ class ReferenceModel(ModelCommands):
         promise = what_forbids(state, grant.job_id) if grant is not None else ""
         if grant is None and expected and state.is_callback(state.jobs[expected[1]]):
             promise = "callbacks come [J20]"
+        elif grant is None and expected and state.rules_of(expected[1]).tenant:
+            promise = "no slot idles for fairness [F2]"
         actual = None if grant is None else (to, grant.job_id)
         return self.differ("grants", actual, expected, promise or ANY_ANSWER)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands.catalogue import NewJob, PrefetchJobs, StartRules
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
@@ -24,6 +24,7 @@ RELEASES: Final = {
 BATCH: Final = "batch#"
 PENDING: Final = "Pending"
 CLOCK_ERROR_MS: Final = 1000  # the clocks of healthy members may differ by this much
+QueueEntry: TypeAlias = tuple[int, int, str]  # -priority, place, job
 
 
 @dataclass
@@ -55,6 +56,9 @@ class ModelJob:
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
+    created_wt: int = 0
+    in_line_since: int = 0  # when it joined the line of its ordered key; 0 outside it
+    debounce_record: tuple[str, int] | None = None  # in its history, from the last debounce
     history: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
     progress: tuple[int | float | str | None, ...] | None = None
@@ -158,7 +162,7 @@ class ModelState:
         self.untaken_ms = 0  # without it, workers also get jobs whose task they lack
         self.changes = 0
         self.jobs: dict[str, ModelJob] = {}
-        self.queues: dict[str, list[tuple[int, int, str]]] = defaultdict(list)  # -priority, place, job
+        self.queues: dict[str, list[QueueEntry]] = defaultdict(list)
         self.paused: set[str] = set()
         self.paused_workers: set[str] = set()
         self.sessions: dict[int, ModelSession] = {}
@@ -174,6 +178,12 @@ class ModelState:
         self.shut: set[str] = set()  # keys whose rate blocks starts
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
         self.too_late: set[str] = set()  # jobs that ended unstarted
+        self.rules: dict[tuple[str, str], dict[str, Any]] = {}  # settings by kind and name
+        self.has_tenants = False
+        self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # all that have used a key
+        self.taken_in_turn: Iterator[str] = iter(())  # the store's choices among tenants
+        self.passed: dict[str, dict[tuple[str, str, QueueEntry], Counter[str]]] = defaultdict(dict)
+        """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
         self.evicts = False
         self.reserve_percent = DEFAULT_LIMITS.reserve_percent
         self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
@@ -234,7 +244,23 @@ class ModelState:
 
     def rules_of(self, job_id: str) -> StartRules:
         job = self.jobs.get(job_id)
-        return StartRules() if job is None or job.spec.start is None else job.spec.start
+        rules = StartRules() if job is None or job.spec.start is None else job.spec.start
+        if not self.rules or not rules.key:
+            return rules
+        rate, rate_ms, burst = self.setting("limit", rules.key, "rate") or (
+            rules.rate,
+            rules.rate_ms,
+            rules.burst,
+        )
+        limit = self.setting("limit", rules.key, "concurrency") or rules.limit
+        return rules._replace(limit=limit, rate=rate, rate_ms=rate_ms, burst=burst)
+
+    def setting(self, kind: str, name: str, what: str) -> Any:
+        """Return a setting of a tenant or limit key, or else of its default or group, or else 0."""
+        if not name or not self.rules:
+            return 0
+        wider = "*" if kind == "tenant" else name.split("/", maxsplit=1)[0]
+        return (self.rules.get((kind, wider), {}) | self.rules.get((kind, name), {})).get(what, 0)
 
     @property
     def has_all_locks(self) -> bool:

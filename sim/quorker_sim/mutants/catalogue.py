@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, upgrades
+from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, tenants, upgrades
 from quorker_sim.mutants.mutant import Mutant
 
 AREAS: Final = {
@@ -30,6 +30,7 @@ AREAS: Final = {
     "damage": raft.DAMAGE,
     "batches": jobs.BATCHES,
     "starts": jobs.STARTS,
+    "tenants": tenants.FAIRNESS,
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
     "bursts": bursts.BURSTS,

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.tables.lifecycle import ENDED, FAILURES
 from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import QUEUES
 
@@ -47,7 +47,9 @@ class OwedJobs:
 
     def _waits_for_another(self, job: Job) -> bool:
         if job.state != "Awaiting":
-            return job.state == "Enqueued" and (job.spec.queue not in QUEUES or self._waits_for_a_fetch(job))
+            return job.state == "Enqueued" and (
+                job.spec.queue not in QUEUES or self._waits_for_a_fetch(job) or self._is_held(job)
+            )
         if job.spec.parent_id.startswith(BATCH_REFERENCE):
             return self._waits_for_batch(job)
         parent = self._store.jobs.get(job.spec.parent_id)
@@ -69,6 +71,20 @@ class OwedJobs:
             each.state not in ENDED and (each.id in self._foreign or self._waits_for_good(each))
             for each in members
         )
+
+    def _is_held(self, job: Job) -> bool:
+        """Return whether a pause, a fetched job of its tenant or a stuck first job of its ordered
+        key holds the job back."""
+        store, rules = self._store, job.spec.start
+        if rules is None:
+            return False
+        first = store.jobs.get(store.ordered_keys.first_ahead_of(job))
+        if first and (first.state in FAILURES or first.id in self._foreign or self._waits_for_good(first)):
+            return True
+        is_limited = rules.tenant and store.run_rules.effective("tenant", rules.tenant).concurrency
+        if is_limited and any(store.leases[token].tenant == rules.tenant for token in store.leases.fetched):
+            return True
+        return store.run_rules.effective("limit", rules.key).paused
 
     def _waits_for_a_fetch(self, job: Job) -> bool:
         """Return whether a fetched job holds this job's limit key. Its fetcher may never report."""

@@ -11,7 +11,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.raft.messages import EntryKind
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, TENANTS, expand
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.strange import MALFORMED
 from quorker_sim.runs.jobs_cluster import JobsCluster
@@ -73,6 +73,9 @@ class Sent:
 @pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
+    with_tenants = JobsCluster(expand(0, TENANTS), Trace())
+    with_tenants.run()
+    sent.take(with_tenants)
     for seed in count():
         case = replace(expand(seed, LONG_JOBS), dead_in_calm=0)
         cluster = JobsCluster(case, Trace())

@@ -1,0 +1,43 @@
+"""Defines planted bugs in the turns of tenants, ordered keys, debounce and rules at run time."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorker_core.jobs.rules import debounce, enqueue
+from quorker_core.jobs.tables import ordered_keys
+from quorker_core.jobs.tables.limiters import Limiters
+from quorker_core.jobs.tables.tenants import Tenant
+from quorker_core.jobs.tables.turns import Turns
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.expansion import TENANTS, expand
+from quorker_sim.mutants.jobs import MODEL
+from quorker_sim.mutants.mutant import always, around, bug, instead
+
+IDLE: Final = "no slot idles for fairness [F2]"
+
+
+def with_tenants(seed: int) -> Case:
+    return expand(seed, TENANTS)
+
+
+FAIRNESS: Final = (
+    bug("turns-are-not-counted", "A tenant that starts a job keeps its turn.",
+        instead(Turns, "serve_first", always(None)),
+        oracles=("tenants take turns [F1]",), budget=40, case=with_tenants),
+    bug("weights-are-limits", "A tenant runs no more jobs than its weight, although slots are free.",
+        instead(Tenant, "is_blocked", property(lambda tenant:
+            tenant.running >= (tenant.rule.concurrency or tenant.rule.weight or 1))),
+        oracles=(IDLE, *MODEL), budget=25, case=with_tenants),
+    bug("retries-lose-their-place", "An ordered job leaves its line while it waits for a retry.",
+        around(ordered_keys, "keeps_place", lambda keeps, rules, state: state != "Scheduled" and keeps(rules, state)),
+        oracles=("in the order of its key [F3]", *MODEL), budget=25, case=with_tenants),
+    bug("debounce-keeps-the-first-arguments", "A debounced enqueue only delays the waiting job.",
+        instead(debounce, "replace_args", lambda tables, job, args: job),
+        oracles=("newest arguments run [F4]",), budget=25, case=with_tenants),
+    bug("rules-miss-the-backlog", "A limit key that has jobs keeps its former rule.",
+        instead(Limiters, "set_rule", always(None)),
+        oracles=("rules hold at once [F5]", IDLE, "store invariant", *MODEL), budget=25, case=with_tenants),
+    bug("quotas-are-ignored", "A tenant gets new jobs beyond its quota.",
+        instead(enqueue, "check_quotas", always(None)), oracles=MODEL, budget=40, case=with_tenants),
+)  # fmt: skip

@@ -1,0 +1,58 @@
+"""The oracles of tenants, order, debounce and rules accept the store, and reject planted bugs."""
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.cases.expansion import TENANTS, expand
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.runs.cluster import run_case
+from tests.support.store_and_model import Pair, rejects
+
+
+def test_tenant_that_keeps_its_turn_is_rejected():
+    pair = Pair()
+    first, second, _ = pair.jobs(3, start=c.StartRules(tenant="a"))
+    pair.jobs(1, start=c.StartRules(tenant="b"))
+    with planted(MUTANTS["turns-are-not-counted"]):
+        pair.worker(1)
+        pair.complete(first)
+        rejects(lambda: pair.complete(second), promise="tenants take turns [F1]")
+
+
+def test_idle_slot_is_rejected():
+    pair = Pair()
+    pair.jobs(2, start=c.StartRules(tenant="a"))
+    with planted(MUTANTS["weights-are-limits"]):
+        rejects(lambda: pair.worker(2), promise="no slot idles for fairness [F2]")
+
+
+def test_start_out_of_order_is_rejected():
+    pair = Pair()
+    first, _ = pair.jobs(2, start=c.StartRules("k", ordered="hold"))
+    pair.worker(2)
+    failure = c.FailJob(first, pair.token(first), "Error", "why", "")
+    with planted(MUTANTS["retries-lose-their-place"]):
+        rejects(lambda: pair.do(failure), promise="in the order of its key [F3]")
+
+
+def test_outdated_arguments_are_rejected():
+    pair = Pair()
+    with planted(MUTANTS["debounce-keeps-the-first-arguments"]):
+        for args in (b"old", b"new"):
+            pair.jobs(1, args=args, unique_key="u", start=c.StartRules(debounce=True))
+    rejects(lambda: pair.worker(1), promise="newest arguments run [F4]")
+
+
+def test_start_against_a_rule_is_rejected():
+    pair = Pair()
+    pair.jobs(2, start=c.StartRules("k", 2))
+    with planted(MUTANTS["rules-miss-the-backlog"]):
+        pair.do(c.SetRule("limit", "k", concurrency=1))
+    rejects(lambda: pair.worker(2), promise="rules hold at once [F5]")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_runs_with_tenants_break_no_promise(seed):
+    assert run_case(expand(seed, TENANTS)).violation is None

@@ -80,6 +80,7 @@ nav:
       - playground.md
   - Guides:
       - tasks.md
+      - large-values.md
       - workers.md
       - scheduling.md
       - workflows.md

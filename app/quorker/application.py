@@ -95,6 +95,7 @@ from quorker.values.checks import (
     milliseconds,
     timeout_in_seconds,
 )
+from quorker.values.folders import register_folder
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.typed_values import typed_result
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
@@ -109,6 +110,8 @@ if TYPE_CHECKING:  # the less an import of quorker loads, the sooner worker proc
     from quorker_transport.member.config import Profile
     from quorker_transport.network.tls import TlsPaths
 
+LARGE_VALUES_GRACE_SECONDS: Final = 86_400
+LARGE_VALUES_GRACE_MS_MIN: Final = 600_000
 CONNECT_SECONDS: Final = 30.0
 ENQUEUE_SECONDS: Final = 5.0  # a web request cannot wait for longer
 
@@ -129,6 +132,9 @@ class App(WorkerHooks):
         name: The name of the application, and by default of its cluster.
         imports: The modules that register tasks. Members, workers and worker processes import them.
         payload_bytes_max: The size limit for a job's arguments, and for its result.
+        large_values: The folder or bucket for arguments and results above `payload_bytes_max`, as
+            an absolute path or an fsspec URL. Without it, such values are refused.
+        large_values_grace: How long the file of a large value is kept after its job is gone.
         enqueue_timeout: How long a call that enqueues may wait for the cluster before it raises
             `NotApplied` or `Unknown`. The default is 5 seconds in web servers, and otherwise the
             timeout of the connection.
@@ -143,6 +149,8 @@ class App(WorkerHooks):
         *,
         imports: Sequence[str] = (),
         payload_bytes_max: int = PAYLOAD_BYTES_MAX,
+        large_values: str | Path | None = None,
+        large_values_grace: Duration = LARGE_VALUES_GRACE_SECONDS,
         enqueue_timeout: Duration | None = None,
         runs_in: RunsIn | None = None,
     ) -> None:
@@ -156,6 +164,13 @@ class App(WorkerHooks):
         self.payload_bytes_max = checked_option(
             "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.WIDE_PAYLOAD_MAX)
         )
+        self.large_values = "" if large_values is None else register_folder(large_values)
+        self.large_values_grace_ms = milliseconds(large_values_grace, "App(large_values_grace)")
+        if self.large_values_grace_ms < LARGE_VALUES_GRACE_MS_MIN:
+            raise InvalidInput(
+                f"App(large_values_grace) is {large_values_grace!r}: give at least 10 minutes, so that no file "
+                f"is removed while its job is being enqueued"
+            )
         self.enqueue_seconds = (
             None if enqueue_timeout is None else read_waiting_time(enqueue_timeout, "App(enqueue_timeout)")
         )

@@ -16,6 +16,7 @@ from quorker.admin.records import instant
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
+from quorker.client.large_values import store_arguments
 from quorker.client.operations import (
     Host,
     Operation,
@@ -327,6 +328,7 @@ def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain])
 
     def submit(jobs: tuple[NewJob, ...]) -> Operation[list[str]]:
         nonlocal batch_id
+        jobs = yield from store_arguments(jobs)
         batch_id, members, callbacks = yield from create(
             replace(command, jobs=jobs[:size], callbacks=jobs[size:])
         )

@@ -15,6 +15,7 @@ from quorker.admin.records import JobLog, Progress, instant, job_log, job_progre
 from quorker.admin.restoring import restore_job
 from quorker.client.bulk_enqueue import require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
+from quorker.client.large_values import load
 from quorker.client.operations import (
     Host,
     Operation,
@@ -339,7 +340,7 @@ def result_of(found: Mapping[str, Any], read: ReadResult) -> Operation[Any]:
     """Return the result of a finished job. Raises `JobFailed` or `JobCancelled`."""
     job_id = found["id"]
     if found["state"] == "Succeeded":
-        return read(found["task"], decode_result(found["result"] or b""))
+        return read(found["task"], decode_result((yield from load(found["result"]))))
     state = yield QueryRequest("state", {"job_id": job_id})
     if state is None:
         raise JobNotFound(f"job {job_id} expired while its result was read")

@@ -13,6 +13,7 @@ from quorker.retry import MANAGED
 from quorker.runtime.late_imports import cron_rules
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.values.payload import call_values
+from quorker.values.references import refuse_large
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -143,6 +144,7 @@ def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
             f"recurring job {recurring_id!r}: its schedule decides when its jobs run, so the call cannot have delay=, at= "
             f"or after=, and cannot be debounced"
         )
+    refuse_large(job.args, f"recurring job {recurring_id!r}")
     command: SetRecurring = SetDatedRecurring(recurring_id, job, *timing)
     if not timing.start_wt and not timing.end_wt:  # clusters below level 5 know only this command
         command = SetRecurring(

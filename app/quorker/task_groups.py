@@ -112,6 +112,7 @@ class TaskGroup:
             return
         self._stand_in.apps.append(app)
         self._stand_in.payload_bytes_max = app.payload_bytes_max
+        self._stand_in.large_values = app.large_values
         for declare in self._declarations:
             declare(app)
 

@@ -23,6 +23,7 @@ from typing import (
 
 from quorker.client.gateway import Gateway, Submit
 from quorker.client.job_maker import JobMaker
+from quorker.client.large_values import with_large_arguments
 from quorker.client.operations import Host, Operation, make_jobs, run_async, run_sync, why_not_made
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import RunOnAsyncio, with_job_hooks
@@ -34,6 +35,8 @@ from quorker.runtime.app_origin import AppIdentity, require_same_cluster
 from quorker.runtime.hints import no_attribute
 from quorker.runtime.loop_choice import Loop
 from quorker.task_options import UsingOptions
+from quorker.values.folders import LARGE_BYTES_MAX
+from quorker.values.references import LargeValue
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 
@@ -49,6 +52,8 @@ class AppHost(Host, Protocol):
 
     name: str
     payload_bytes_max: int
+    large_values: str
+    large_values_grace_ms: int
     enqueue_seconds: float | None
     # From these, a worker process learns how to build the same App:
     identity: AppIdentity
@@ -71,6 +76,11 @@ class AppHost(Host, Protocol):
     def during_worker(self, run_on_asyncio: RunOnAsyncio) -> AbstractAsyncContextManager[None]: ...
     def add_gateway(self, gateway: Gateway) -> None: ...
     def remove_gateway(self, gateway: Gateway) -> None: ...
+
+
+def result_limit(app: AppHost) -> int:
+    """Return the size limit in bytes for what the app's tasks return."""
+    return LARGE_BYTES_MAX if app.large_values else app.payload_bytes_max
 
 
 @dataclass(frozen=True, slots=True, eq=False, init=False)
@@ -153,7 +163,7 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
-        if job.unique_key or self.host.filters_for(self.name).is_for_clients:
+        if job.unique_key or type(job.args) is LargeValue or self.host.filters_for(self.name).is_for_clients:
             return await run_async(self.host, self._enqueuing(job))
         command = EnqueueJobs((job,)) if batch is None else self._command(job)
         try:  # the most frequent call: an operation would take three more steps of the event loop
@@ -233,7 +243,13 @@ class Task(Generic[P, R]):
         """Return the job that `enqueue` would make. Raises `BadPayload` for wrong arguments."""
         if self.options.parent_id and self.options.parent_id.startswith("#"):
             self._require_block()
-        return self._maker.make(args, kwargs, self.host.payload_bytes_max)
+        host = self.host
+        if not host.large_values:
+            return self._maker.make(args, kwargs, host.payload_bytes_max)
+        job = self._maker.make(args, kwargs, LARGE_BYTES_MAX)
+        return (
+            job if len(job.args) <= host.payload_bytes_max else with_large_arguments(job, host.large_values)
+        )
 
     def _require_block(self) -> None:
         """Raise `InvalidInput` unless this job joins an open batch. That is necessary because its

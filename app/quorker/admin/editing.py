@@ -23,6 +23,7 @@ from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
 from quorker.values.hidden import SHOWN, without_hidden
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
+from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
 from quorker_core.jobs.tables.lifecycle import FAILED, QUARANTINED, WAITING
@@ -129,6 +130,8 @@ def why_not(found: JobDetailRow) -> str:
     """Return why a job cannot be edited, or "" if it can."""
     if found.state not in (*WAITING, FAILED, QUARANTINED):
         return f"it is {found.state}"
+    if reference_in(found.args):
+        return "its arguments are a large value in a file. Cancel the job and enqueue a new one"
     args, kwargs = found.shown_arguments()
     if args is None or kwargs is None:
         return "its arguments are in a format that the dashboard cannot read"

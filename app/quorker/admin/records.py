@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
 from quorker.values.payload import DEPTH_MAX, call_values, decode_result, measure_depth
+from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 
@@ -185,7 +186,10 @@ def job_details(found: Mapping[str, Any]) -> JobDetails:
 
 def result_value(packed: bytes | None) -> Any:
     """Return the decoded result of a job. Return the raw bytes if another program wrote them in
-    another format, or if the value is nested too deeply."""
+    another format, or if the value is nested too deeply. A large result appears as a text with the
+    size and path of its file."""
+    if reference := reference_in(packed):
+        return str(reference)
     try:
         value = decode_result(packed or b"")
         return value if measure_depth(value, "result") <= DEPTH_MAX + 2 else packed

@@ -57,7 +57,9 @@ class ArgumentEncoder:
             self._takes_objects = takes_objects(self._function)
         if not self._takes_objects:
             return encode_call(args, kwargs, bytes_max=bytes_max)
-        packed = encode_call(*primitive_arguments(self._function, args, kwargs), bytes_max=bytes_max)
+        packed = encode_call(
+            *primitive_arguments(self._function, args, kwargs, bytes_max), bytes_max=bytes_max
+        )
         # A conversion that fails only on the worker would be retried for hours.
         typed_arguments(self._function, *decode_call(packed))
         return packed

@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
+from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import Held, why_lost
 from quorker.client.unique_jobs import submit_unique
 from quorker.errors import JobNotFound
@@ -23,6 +25,7 @@ from quorker.filters import (
     call_hooks,
     call_hooks_blocking,
 )
+from quorker.values.references import LargeValue
 from quorker_core.errors import Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
@@ -34,6 +37,7 @@ OperationRequest: TypeAlias = Request | CallHooks | Future[Any]
 Operation: TypeAlias = Generator[OperationRequest, Any, T]
 
 PAGE_ROWS: Final = 500
+_args_of: Final = attrgetter("args")
 
 
 class Host(Protocol):
@@ -130,6 +134,8 @@ def submit_jobs(
 ) -> Operation[list[str]]:
     """Send one command with jobs that have passed their filters. Returns the ids in order, and
     appends the value of `JobHandle.existed` for each job to `existed`."""
+    if LargeValue in map(type, map(_args_of, jobs)):
+        jobs = yield from store_arguments(jobs)
     answers: list[bool | None] = [False] * len(jobs)
     try:
         if any(job.unique_key for job in jobs):

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from quorker.client.gateway import QueryRequest
+from quorker.client.large_values import load
 from quorker.client.operations import Operation
 from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.jobs import JobHandle, ReadResult, error_of, known_text, no_such_job, read_job, wait_finished
@@ -49,7 +50,7 @@ def read_results(
             rows |= yield from _read_rows([row["id"] for row in unfinished])
         row = rows[job_id]
         if row is not None and row["state"] == SUCCEEDED:
-            results.append(read(row["task"], decode_result(row["result"] or b"")))
+            results.append(read(row["task"], decode_result((yield from load(row["result"])))))
             continue
         error = no_such_job(job_id) if row is None else error_of(job_id, row["state"], row)
         if not return_exceptions:

@@ -13,11 +13,12 @@ from quorker.admin.records import from_reply
 from quorker.client.gateway import async_library, refuse_blocking
 from quorker.options import known_options
 from quorker.retry import own_headers
-from quorker.tasks import AppHost
+from quorker.tasks import AppHost, result_limit
 from quorker.testing.draining import Draining, DrainPlan
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState, checked_states, milliseconds
 from quorker.values.failure import sole_member
+from quorker.values.folders import load
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
@@ -152,7 +153,7 @@ class AppUnderTest:
         if limit < 1:
             raise InvalidInput(f"limit is {limit}: allow at least one attempt")
         declare(self._app, gateway.connection, self._declared)
-        result_bytes_max = self._app.payload_bytes_max
+        result_bytes_max = result_limit(self._app)
         queues = self._app.task_queues if self._queues is None else self._queues
         until_lt = None if ms is None else self._memory.lt + ms
         self._is_draining = True
@@ -250,7 +251,7 @@ class JobRow:
 
 def _job_row(details: dict[str, Any]) -> JobRow:
     """Convert the store's reply to the query `job_details` to a `JobRow`."""
-    args, kwargs = decode_call(details["args"]) if details["args"] else ([], {})
+    args, kwargs = decode_call(load(details["args"])) if details["args"] else ([], {})
     # The failure that caused a retry is in the history, before the next state.
     failures = [state["data"] for state in details["history"] if "error_type" in state["data"]]
     return from_reply(
@@ -259,7 +260,7 @@ def _job_row(details: dict[str, Any]) -> JobRow:
         args=tuple(args),
         kwargs=kwargs,
         state=details["state"] or "",
-        result=decode_result(details["result"] or b"") if details["state"] == SUCCEEDED else None,
+        result=decode_result(load(details["result"] or b"")) if details["state"] == SUCCEEDED else None,
         headers=own_headers(tuple(details["headers"].items())),
         history=tuple([state["name"] for state in reversed(details["history"])]),
     )

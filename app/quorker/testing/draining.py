@@ -29,6 +29,7 @@ from quorker.testing.stepped_loop import (
     open_stepped_loop,
     outside_of_loops,
 )
+from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, Run
@@ -217,7 +218,7 @@ class InlineExecutor:
         """Run one attempt. Raises what the function raises."""
         await self._count(task.name)
         enter_job(job.context)
-        args, kwargs = typed_arguments(task.function, *decode_call(job.grant.args))
+        args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
         if task.runs_in == "trio":
             result = await task.job_function()(*args, **kwargs)
         else:

@@ -13,6 +13,8 @@ from typing import Any, Final, NoReturn, cast
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker.errors import BadPayload
+from quorker.values.folders import LARGE_BYTES_MAX
+from quorker.values.references import LargeValue, reference_in
 from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
 
 _codec: Any = msgpack
@@ -56,13 +58,14 @@ def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_m
         # Without nesting and floats, everything that can be packed can be unpacked.
         packed = _packed(_packer.pack, (args, {**kwargs}))
     else:
-        packed = _pack([list(args), dict(kwargs)], "the arguments")
+        packed = _pack([list(args), dict(kwargs)], "the arguments", bytes_max)
     if packed is None:
         _refuse(_first_fault_of_call(args, kwargs), "the arguments", "cannot be encoded")
     if len(packed) > bytes_max:
+        _refuse_beyond_files("the arguments", len(packed), bytes_max)
         raise BadPayload(
             f"the arguments are {len(packed)} bytes, at most {bytes_max} (App(payload_bytes_max=...)): every member "
-            f"keeps them in memory and on disk; store large data elsewhere and pass its key"
+            f"keeps them in memory and on disk; set App(large_values=...), or store large data elsewhere and pass its key"
         )
     return packed
 
@@ -90,7 +93,9 @@ def readable_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
 
 def call_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any] | None]:
     """Return the arguments in a row of the store. Both are None if they were cut, or written by
-    another program."""
+    another program. Large arguments appear as one text with the size and path of their file."""
+    if reference := reference_in(row["args"]):
+        return [str(reference)], {}
     if row["args_size"] > len(row["args"]):
         return None, None
     try:
@@ -105,10 +110,11 @@ def _has_other_keys(keywords: Any) -> bool:
 
 def encode_result(value: object, *, bytes_max: int) -> bytes:
     """Return the bytes of a result. Raises `BadPayload`."""
-    packed = NO_RESULT if value is None else _pack(value, "result")
+    packed = NO_RESULT if value is None else _pack(value, "result", bytes_max)
     if packed is None:
         _refuse(_first_fault(value, "result", 0), "result", "cannot be encoded")
     if len(packed) > bytes_max:
+        _refuse_beyond_files("the result", len(packed), bytes_max)
         raise BadPayload(
             f"the result is {len(packed)} bytes, at most {bytes_max} (App(payload_bytes_max=...)): "
             f"store it elsewhere and return its key"
@@ -121,12 +127,13 @@ def decode_result(data: bytes) -> Any:
     return _unpack(data, "the result of this job") if data else None
 
 
-def measure_depth(value: object, where: str) -> int:
+def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
     """Return how many containers lie inside each other, counted up to a little beyond the limit.
 
     Raises `BadPayload` if the value is far larger than any payload. That must be known before it is
     encoded: a small value that refers to the same parts again and again can expand to gigabytes.
-    Every item takes a byte at least, so this walk ends after `EXPANDED_BYTES_MAX` items.
+    Every item takes a byte at least, so this walk ends after `EXPANDED_BYTES_MAX` items, or after
+    `bytes_max` items if that is more.
     """
     level: list[Any] = [value]
     size = 0
@@ -138,9 +145,9 @@ def measure_depth(value: object, where: str) -> int:
             elif type(each) not in _NUMBERS:
                 inside += _contents(each)
         size += sum(map(len, inside))
-        if size > EXPANDED_BYTES_MAX:
+        if size > EXPANDED_BYTES_MAX and size > bytes_max:
             raise BadPayload(
-                f"{where}: more than {EXPANDED_BYTES_MAX} bytes when encoded (or it contains itself), far above "
+                f"{where}: more than {max(EXPANDED_BYTES_MAX, bytes_max)} bytes when encoded (or it contains itself), far above "
                 f"App(payload_bytes_max=...): store large data elsewhere and pass its key"
             )
         if not inside:
@@ -161,9 +168,9 @@ def _contents(value: Any) -> tuple[Collection[Any], ...]:
     return ()
 
 
-def _pack(value: object, where: str) -> bytes | None:
+def _pack(value: object, where: str, bytes_max: int) -> bytes | None:
     """Return the packed value, or None if something in it must be refused."""
-    if measure_depth(value, where) == _LEVELS_MAX:
+    if measure_depth(value, where, bytes_max) == _LEVELS_MAX:
         return None
     packed = _packed(_codec.packb, value)
     if packed is None:
@@ -205,9 +212,19 @@ def _is_too_deep(value: Any) -> bool:
 
 def _unpack(data: bytes, what: str) -> Any:
     try:
-        return _codec.unpackb(data, strict_map_key=False)
+        return _codec.unpackb(data.data if type(data) is LargeValue else data, strict_map_key=False)
     except (ValueError, TypeError, _codec.exceptions.UnpackException) as error:
+        if reference := reference_in(data):
+            raise BadPayload(f"{what}: the large value {reference} is not available here") from None
         raise BadPayload(f"{what} cannot be decoded: {error or type(error).__name__}") from error
+
+
+def _refuse_beyond_files(what: str, size: int, bytes_max: int) -> None:
+    if bytes_max == LARGE_BYTES_MAX:
+        raise BadPayload(
+            f"{what}: {size} bytes, but even a large value has at most {bytes_max}: store the data elsewhere "
+            f"and pass its key"
+        )
 
 
 def _refuse(fault: str | None, where: str, why: str) -> NoReturn:

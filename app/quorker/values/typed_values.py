@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import is_dataclass
 from datetime import date, time, timedelta
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias, Union, get_args, get_origin, get_type_hints
 
@@ -66,9 +66,11 @@ def takes_objects(function: Function) -> bool:
     return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
 
 
-def primitive_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+def primitive_arguments(
+    function: Function, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int = 0
+) -> Arguments:
     """Return the arguments with objects as primitive data. Raises `BadPayload`."""
-    return _converted(_types_of(function), args, kwargs, _to_primitive)
+    return _converted(_types_of(function), args, kwargs, partial(_to_primitive, bytes_max=bytes_max))
 
 
 def typed_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
@@ -82,7 +84,7 @@ def packed_result(function: Function, value: Any, bytes_max: int) -> bytes:
     """Return the bytes of the result of a job. Raises `ResultNotStored`, which nothing retries: the
     job has done its work."""
     try:
-        return encode_result(primitive_result(function, value), bytes_max=bytes_max)
+        return encode_result(primitive_result(function, value, bytes_max), bytes_max=bytes_max)
     except Exception as error:  # noqa: BLE001  # properties and serializers of its class may raise anything
         why = str(error) if isinstance(error, QuorkerError) else repr(error)
         raise ResultNotStored(
@@ -138,12 +140,12 @@ def _may_be_stored(kind: type[Any]) -> bool:
     )
 
 
-def primitive_result(function: Function, value: Any) -> Any:
+def primitive_result(function: Function, value: Any, bytes_max: int = 0) -> Any:
     """Return the result as primitive data, if the annotation names an object. Raises
     `ConfigurationError` for a coroutine."""
     require_no_coroutine(value)
     wanted = _types_of(function).result
-    return value if wanted is None else _to_primitive(value, wanted, "result")
+    return value if wanted is None else _to_primitive(value, wanted, "result", bytes_max)
 
 
 def typed_result(function: Function, value: Any) -> Any:
@@ -208,10 +210,10 @@ def is_object(leaf: Any) -> bool:
     return is_dataclass(leaf) or issubclass(leaf, values) or any(hasattr(leaf, mark) for mark in _MARKS)
 
 
-def _to_primitive(value: Any, wanted: Any, where: str) -> Any:
+def _to_primitive(value: Any, wanted: Any, where: str, bytes_max: int = 0) -> Any:
     if wanted is None or value is None or isinstance(wanted, _Tuples):
         return value
-    measure_depth(value, where)  # the conversion copies every part as often as it occurs
+    measure_depth(value, where, bytes_max)  # the conversion copies every part as often as it occurs
     try:
         return _msgspec(where, wanted).to_builtins(value, builtin_types=(bytes,), enc_hook=_dumped)
     except (TypeError, ValueError, RecursionError) as error:

@@ -26,7 +26,9 @@ from quorker.runtime.django_support import close_django_connections, django_requ
 from quorker.runtime.importing import locate_function
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure
+from quorker.values.folders import load
 from quorker.values.payload import NO_RESULT, decode_call
+from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, Run
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
@@ -56,7 +58,8 @@ class FilteredAttempt:
         job."""
         enter_job(self._job)
         self._began = trio.current_time()
-        performing = Performing(self._job, self._grant.args)
+        args = self._grant.args
+        performing = Performing(self._job, await _load(args) if args[:1] == MARK else args)
         for before, after in self._chain.around_attempts:
             if before is not None:
                 await call_hook(before, performing)
@@ -135,13 +138,19 @@ class Executor:
     """Runs attempts. Raises the errors of functions, unless they ran in a worker process."""
 
     def __init__(
-        self, pool: ChildPool, asyncio_loop: AsyncioLoop, answer_request: AnswerRequest, result_bytes_max: int
+        self,
+        pool: ChildPool,
+        asyncio_loop: AsyncioLoop,
+        answer_request: AnswerRequest,
+        result_bytes_max: int,
+        large_values: str = "",
     ) -> None:
         self._pool = pool
         self._asyncio_loop = asyncio_loop
         self.run_on_asyncio = asyncio_loop.run
         self._answer_request = answer_request
         self._result_bytes_max = result_bytes_max
+        self._large_values = large_values
         # Slots limit the threads of tasks. Hanging ones would use up trio's 40, which the worker
         # needs.
         self._threads = trio.CapacityLimiter(math.inf)
@@ -153,7 +162,8 @@ class Executor:
             call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
             return await self._pool.run(call, answer, partial(_add_notes, job), run)
         enter_job(job.context)
-        args, kwargs = typed_arguments(task.function, *decode_call(job.grant.args))
+        packed = await _load(job.grant.args) if job.grant.args[:1] == MARK else job.grant.args
+        args, kwargs = typed_arguments(task.function, *decode_call(packed))
         if runs_in == "trio":
             result = await task.job_function()(*args, **kwargs)
         elif runs_in == "asyncio":
@@ -206,7 +216,14 @@ class Executor:
             result_bytes_max=self._result_bytes_max,
             timeout=timeout_seconds(grant),
             grant=grant,
+            large_values=self._large_values,
         )
+
+
+async def _load(reference: bytes) -> bytes:
+    return await trio.to_thread.run_sync(
+        load, reference, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1)
+    )
 
 
 def _add_notes(job: GrantedJob, notes: Notes) -> None:

@@ -35,7 +35,9 @@ from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, l
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
 from quorker.values.failure import describe, error_line, failure_to_wire, raised_failure, timed_out
+from quorker.values.folders import load, register_folder
 from quorker.values.payload import decode_call
+from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.app_loading import AppSetup, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
@@ -335,7 +337,10 @@ class WorkerProcess:
         job_log = PipeJobLog(self._pipe)
         try:
             task, read_result = find_task(call, self._app)
-            args, kwargs = typed_arguments(task, *decode_call(grant.args))
+            if call.large_values:  # An App that a factory makes may not exist in this process.
+                register_folder(call.large_values)
+            packed = load(grant.args) if grant.args[:1] == MARK else grant.args
+            args, kwargs = typed_arguments(task, *decode_call(packed))
             parent = Parent(grant, self._gateway, read_result)
             stopping = WorkerShutdown(self._gateway)
             enter_job(job_context(grant, job_log.writer, parent, stopping, time.monotonic()))

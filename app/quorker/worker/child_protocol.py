@@ -68,6 +68,7 @@ class ChildCall(NamedTuple):
     result_bytes_max: int
     timeout: float | None  # seconds, counted after the import of its module
     grant: Sequence[Any]  # the fields of a `JobGrant`
+    large_values: str = ""  # the folder of the App
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:

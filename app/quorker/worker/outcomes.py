@@ -94,7 +94,7 @@ def command_of(outcome: Outcome, grant: JobGrant) -> Command:
     it if another worker has the job."""
     match outcome:
         case Succeed():  # to take it apart here would cost more than the command
-            return CompleteJob(grant.job_id, grant.token, outcome.packed)
+            return CompleteJob(grant.job_id, grant.token, bytes(outcome.packed))
         case Fail(failure, may_retry, delay_ms):
             error = failure.kind, failure.message, failure.trace
             return FailJob(grant.job_id, grant.token, *error, final=not may_retry, delay_ms=delay_ms)

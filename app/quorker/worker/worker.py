@@ -25,7 +25,7 @@ from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succee
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
 from quorker.runtime.importing import ModuleLocation, Postponed, locate_function
-from quorker.tasks import AppHost, RegisteredTask
+from quorker.tasks import AppHost, RegisteredTask, result_limit
 from quorker.telemetry import sentry
 from quorker.values.failure import Failure, raised_failure, timed_out
 from quorker.values.printable import printable
@@ -39,6 +39,7 @@ from quorker.worker.attempts import (
 )
 from quorker.worker.backlog import Backlog, GrantedJob, RecentJobs, Run
 from quorker.worker.children import Done
+from quorker.worker.large_values import store_result, sweep_regularly
 from quorker.worker.loops import (
     CLEAN_UP_SECONDS,
     ReusedScope,
@@ -90,9 +91,10 @@ async def open_worker(
         Preload(_sync_modules(app), answer) if settings.preload else None,
     )
     async with open_asyncio_loop() as asyncio_loop, app.during_worker(asyncio_loop.run), pooling as pool:
-        executor = Executor(pool, asyncio_loop, answer, app.payload_bytes_max)
+        executor = Executor(pool, asyncio_loop, answer, result_limit(app), app.large_values)
         async with serve_jobs(gateway, app, executor, settings) as worker:
             worker.counts.processes_ended = pool.ended
+            worker.start_sweeping()
             yield worker
 
 
@@ -209,6 +211,11 @@ class Worker:
         """Run the jobs that arrive at the handle, in tasks of this nursery."""
         self._handle, self._nursery = handle, nursery
         nursery.start_soon(self._receive)
+
+    def start_sweeping(self) -> None:
+        """Remove unused large values in the background, if the app has a folder for them."""
+        if url := self._app.large_values:
+            self._nursery.start_soon(sweep_regularly, self._gateway, url, self._app.large_values_grace_ms)
 
     def on_cancel(self, token: int, reason: str) -> None:
         """Stop the job with this token, because it was deleted or its lease is lost."""
@@ -387,10 +394,12 @@ class Worker:
                 outcome: Outcome = Succeed(ended.result)
             else:
                 outcome = await self._decide(job, chain, ended)
+            if self._app.large_values and isinstance(outcome, Succeed):
+                outcome = await self._within_limit(grant, outcome)
             self._count(job, outcome, began)
             self._job_logs.close(grant)
             if isinstance(outcome, Succeed) and not chain.applied:
-                self._complete(grant, outcome.packed)
+                self._complete(grant, bytes(outcome.packed))
             else:
                 await self._report(job, outcome, chain)
         except BaseException:
@@ -400,6 +409,12 @@ class Worker:
             raise
         finally:
             self._forget(grant)
+
+    async def _within_limit(self, grant: JobGrant, outcome: Succeed) -> Outcome:
+        """Return the outcome to report, after moving a large result to a file."""
+        if len(outcome.packed) <= self._app.payload_bytes_max:
+            return outcome
+        return await store_result(self._gateway, self._app.large_values, grant.job_id, outcome.packed)
 
     def _make_context(self, job: GrantedJob) -> JobContext:
         """Return the context of a job. The job's threads call this too, even after its end."""
@@ -476,7 +491,7 @@ class Worker:
             self.on_cancel(grant.token, "the signal that stops the worker has ended one of its processes")
         if job.stop_reason and not isinstance(ended, Done):
             return GiveBack(job.postpone_ms)  # The store refuses it if another worker has the job.
-        return await elect(chain, grant, job.context(), ended, self._app.payload_bytes_max)
+        return await elect(chain, grant, job.context(), ended, result_limit(self._app))
 
     def _count(self, job: GrantedJob, outcome: Outcome, began: float) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""

@@ -178,7 +178,7 @@ async def test_open_sessions_never_expire(memory: MemoryStore) -> None:
 async def test_clock_moves_only_on_request(memory: MemoryStore) -> None:
     connection = memory.connect()
     (job_id,) = await enqueue(connection, NewJob("task", delay_ms=3_600_000))
-    assert (await connection.query("clock", {})).value == {"lt": 0, "wt": FIRST_WT}
+    assert (await connection.query("clock", {})).value == {"lt": 0, "wt": FIRST_WT, "epoch": 0}
     memory.advance(3_599_999)
     assert await state_of(connection, job_id) == "Scheduled"
     memory.advance(1)

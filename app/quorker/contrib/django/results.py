@@ -11,6 +11,7 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 from django.utils.timezone import make_naive
 
+from quorker.client.large_values import load
 from quorker.client.operations import Operation, read_anywhere
 from quorker.context import JobContext
 from quorker.contrib.django.tasks_api import (
@@ -41,7 +42,10 @@ def read_details(job_id: str) -> Operation[dict[str, Any]]:
     details: dict[str, Any] | None = yield from read_anywhere("job_details", {"job_id": job_id})
     if details is None:
         raise TaskResultDoesNotExist(job_id)
-    return details
+    return details | {
+        "args": (yield from load(details["args"])),
+        "result": (yield from load(details["result"])),
+    }
 
 
 def task_at(path: str) -> AnyTask:

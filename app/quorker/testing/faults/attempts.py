@@ -13,6 +13,7 @@ from quorker.tasks import RegisteredTask
 from quorker.testing.faults.caller import Caller, LostProcess, Process, Strikes
 from quorker.testing.faults.plan import call_text
 from quorker.values.failure import Failure, timed_out
+from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, Run
@@ -41,7 +42,7 @@ class GreenletExecutor:
         """Run one attempt. Raises what the function raises."""
         grant = job.grant
         enter_job(job.context)
-        args, kwargs = typed_arguments(task.function, *decode_call(grant.args))
+        args, kwargs = typed_arguments(task.function, *decode_call(load(grant.args)))
         label = call_text(task.name, args, kwargs)
         caller = Caller(self._run, self._process, label, task.name, grant.job_id)
         timeout = timeout_seconds(grant) if task.runs_in == "process" else None

@@ -15,6 +15,7 @@ from quorker.client.lock_requests import Held
 from quorker.testing.faults.caller import Caller, here
 from quorker.testing.faults.plan import call_text
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock
@@ -227,5 +228,5 @@ def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
 
 
 def _jobs_text(jobs: Sequence[NewJob]) -> str:
-    first = "".join(call_text(job.task, *decode_call(job.args)) for job in jobs[:1])
+    first = "".join(call_text(job.task, *decode_call(load(job.args))) for job in jobs[:1])
     return first if len(jobs) == 1 else f"{len(jobs)} jobs, first {first}" if jobs else "an empty batch"

@@ -280,8 +280,8 @@ def _limit_fields(tables: Tables, of: Limiter) -> Fields:
 
 
 def clock(tables: Tables) -> Fields:
-    """Return log time and wall time of the last applied entry, in ms."""
-    return {"lt": tables.lt, "wt": tables.wt}
+    """Return log time and wall time of the last applied entry, in ms, and the restore epoch."""
+    return {"lt": tables.lt, "wt": tables.wt, "epoch": tables.epoch}
 
 
 def store_limits(tables: Tables) -> Fields:

@@ -1,0 +1,109 @@
+"""Reads and writes the files of large values in a folder or bucket, through fsspec.
+
+All reads and writes here block. `quorker.client.large_values` runs them in threads.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any, Final
+
+from quorker.values.references import LargeValue, Reference, reference_in
+from quorker_core.errors import ConfigurationError, InvalidInput, abridged
+
+LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
+_urls: list[str] = []  # of all Apps in this process
+
+
+def register_folder(location: object) -> str:
+    """Allow this process to read large values from a folder, and return its URL or path."""
+    url = str(location) if isinstance(location, (str, os.PathLike)) else ""
+    if url in _urls:
+        return url
+    if "://" not in url and not os.path.isabs(url):
+        raise InvalidInput(
+            f"App(large_values) is {abridged(repr(location))}: write an absolute path, or a URL such as "
+            f'"s3://bucket/jobs", so that all processes use the same place'
+        )
+    if find_spec("fsspec") is None:
+        raise ConfigurationError("App(large_values=...) needs fsspec: install quorker[large]")
+    _urls.append(url)
+    return url
+
+
+def write(url: str, path: str, data: bytes) -> Reference:
+    """Write a new file durably. No job refers to it yet, so nobody reads a partial file."""
+    files, root = _open(url)
+    name = f"{root}/{path}"
+    files.makedirs(name.rpartition("/")[0], exist_ok=True)
+    files.pipe_file(name, data)
+    if getattr(files, "local_file", False):
+        for levels in range(path.count("/") + 2):
+            _fsync(name.rsplit("/", levels)[0])
+    return Reference(path, len(data), _checksum(data))
+
+
+def load(packed: bytes) -> bytes:
+    """Return stored arguments or a stored result in a form that can be decoded. Raises `OSError`
+    if the file of a large value is missing or damaged."""
+    reference = reference_in(packed)
+    if reference is None:
+        return packed
+    problem = "this process has no App(large_values=...)"
+    for url in _urls:  # File names are random, so only the right folder has this one.
+        try:
+            return LargeValue.of(packed, _read(url, reference))
+        except FileNotFoundError:
+            problem = "the file is missing; do all processes share the folder of App(large_values=...)?"
+    raise FileNotFoundError(f"the large value {reference} cannot be read: {problem}")
+
+
+def paths_below(url: str, directory: str) -> list[str]:
+    """Return the paths of all files below a directory of the folder."""
+    files, root = _open(url)
+    files.invalidate_cache()
+    return [name.removeprefix(f"{root}/") for name in files.find(f"{root}/{directory}")]
+
+
+def remove(url: str, paths: list[str]) -> None:
+    """Remove files in this order, and the directory of a job's result once it is empty."""
+    files, root = _open(url)
+    for path in paths:
+        with suppress(FileNotFoundError):
+            files.rm_file(f"{root}/{path}")
+        if "/result=" in path and getattr(files, "local_file", False):
+            with suppress(OSError):
+                files.rmdir(f"{root}/{path}".rpartition("/")[0])
+
+
+def _read(url: str, reference: Reference) -> bytes:
+    files, root = _open(url)
+    data: bytes = files.cat_file(
+        f"{root}/{reference.path}", start=0, end=min(reference.size, LARGE_BYTES_MAX)
+    )
+    if _checksum(data) != reference.sha256:
+        raise OSError(f"the large value {reference} is damaged: restore the file, or enqueue the job again")
+    return data
+
+
+def _open(url: str) -> tuple[Any, str]:
+    """Return the file system and the folder's path in it. fsspec caches it for each process."""
+    files, root = import_module("fsspec").url_to_fs(url)
+    return files, root.rstrip("/")
+
+
+def _checksum(data: bytes) -> str:
+    import hashlib  # It loads OpenSSL, which most worker processes do not need.
+
+    return hashlib.sha256(data).hexdigest()
+
+
+def _fsync(name: str) -> None:
+    handle = os.open(name, os.O_RDONLY)
+    try:
+        os.fsync(handle)
+    finally:
+        os.close(handle)

@@ -1,0 +1,194 @@
+"""Large arguments and results go to files, which stay exactly as long as a job needs them."""
+
+import asyncio
+import threading
+from dataclasses import dataclass
+
+import pytest
+
+from quorker import App, Retry
+from quorker.admin.editing import edit_job
+from quorker.admin.reads import find_job
+from quorker.client.operations import run_sync
+from quorker.errors import BadPayload, JobFailed
+from quorker.values import folders
+from quorker.values.references import Reference, reference_in
+from quorker.worker import large_values
+from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.jobs.store import JobStore
+
+LARGE = b"x" * 100_000
+HOUR_MS = 3_600_000
+
+
+@dataclass
+class Page:
+    text: str
+
+
+def double(data):
+    return data * 2
+
+
+async def adouble(page: Page) -> Page:
+    return Page(page.text * 2)
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(folders, "_urls", [])
+    return tmp_path / "values"
+
+
+@pytest.fixture
+def app(folder):
+    return App("large", large_values=folder)
+
+
+@pytest.fixture
+def task(app):
+    return app.task(retry=Retry(max=0), retention=7200)(double)
+
+
+@pytest.fixture
+def jobs(app, task):
+    with app.testing() as jobs:
+        yield jobs
+
+
+def files(folder):
+    return [path for path in folder.rglob("*") if path.is_file()]
+
+
+def sweep(app, grace_ms=0):
+    for _ in range(2):
+        run_sync(app, "", large_values.sweep(app.large_values, grace_ms))
+
+
+@pytest.mark.slow
+def test_values_reach_worker_processes_and_asyncio_tasks(app, task, folder, tmp_path):
+    typed = app.task(runs_in="asyncio")(adouble)
+
+    async def call():
+        return await (await typed.aenqueue(Page("x" * 3_000_000))).aresult(90)
+
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        assert task.enqueue(LARGE * 30).result(90) == LARGE * 60
+        assert asyncio.run(call()) == Page("x" * 6_000_000)
+        sweep(app)
+    assert len(files(folder)) == 4
+
+
+def test_every_way_to_enqueue_writes_large_values_only(app, task, jobs, folder):
+    small = task.enqueue(b"x")
+    made = [small.then(task.call(LARGE)), task.call(LARGE).enqueue(), *app.enqueue_many([task.call(LARGE)])]
+    with app.batch() as batch:
+        made.append(batch.add(task.call(LARGE)))
+    task.call(LARGE)  # as in a transaction that is rolled back
+    jobs.drain()
+    assert app.results([small, *made]) == [b"xx", *[LARGE * 2] * 4]
+    assert len(files(folder)) == 8
+
+
+def test_files_stay_for_a_requeue_and_go_a_grace_period_after_their_job(app, task, jobs, folder):
+    job = task.enqueue(LARGE)
+    jobs.drain()
+    sweep(app)
+    job.requeue()
+    jobs.drain()
+    sweep(app)
+    assert (job.result(), len(files(folder))) == (LARGE * 2, 2)
+    stored = files(folder)
+    jobs.advance(3 * 3600)
+    sweep(app, HOUR_MS)
+    assert all(path.exists() for path in stored)
+    jobs.advance(3601)
+    run_sync(app, "", large_values.sweep_if_due(app.large_values, HOUR_MS))
+    assert files(folder) == []
+
+
+def test_the_file_of_a_duplicate_goes_and_those_on_all_pages_stay(app, task, jobs, folder, monkeypatch):
+    monkeypatch.setattr(large_values, "PAGE_ROWS", 1)
+    made = [task.using(unique=key).enqueue(LARGE) for key in "aabc"]
+    sweep(app)
+    assert len(files(folder)) == 3
+    jobs.drain()
+    assert app.results(made) == [LARGE * 2] * 4
+
+
+def test_another_cluster_leaves_the_files_alone(task, jobs, folder):
+    task.enqueue(LARGE)
+    other = App("large", large_values=folder)
+    with other.testing():
+        sweep(other)
+    assert len(files(folder)) == 1
+
+
+def test_a_restored_cluster_reads_but_never_removes_former_files(app, task, jobs, folder, monkeypatch):
+    job = task.enqueue(LARGE)
+    former = files(folder)
+    monkeypatch.setattr(JobStore, "epoch", property(lambda _: 1), raising=False)
+    jobs.drain()
+    assert job.result() == LARGE * 2
+    jobs.advance(3 * 3600)
+    sweep(app)
+    assert files(folder) == former
+
+
+def test_a_url_works_and_the_event_loop_does_not_write(folder, monkeypatch):
+    app, threads, write = App("large", large_values=f"memory://{folder}"), [], folders.write
+    monkeypatch.setattr(folders, "write", lambda *args: threads.append(threading.get_ident()) or write(*args))
+    task = app.task(double)
+    with app.testing() as jobs:
+        job = asyncio.run(task.aenqueue(LARGE))
+        jobs.drain()
+        assert job.result() == LARGE * 2
+        jobs.advance(400 * 86_400)
+        sweep(app)
+    assert threads[0] != threading.get_ident()
+    assert folders.paths_below(app.large_values, "") == []
+
+
+def test_a_folder_that_cannot_be_written_is_reported(task, jobs, folder, monkeypatch):
+    monkeypatch.setattr(large_values, "WRITE_PAUSES", (0, 0))
+    folder.touch()
+    with pytest.raises(NotApplied, match="could not be written"):
+        task.enqueue(LARGE)
+    job = task.enqueue(LARGE[:50_000])
+    with pytest.raises(JobFailed, match="did its work"):  # noqa: PT012
+        jobs.drain()
+        job.result()
+
+
+def test_damaged_and_missing_files_are_reported(task, jobs, folder):
+    job = task.enqueue(LARGE[:50_000])
+    jobs.drain()
+    (path,) = files(folder)
+    path.write_bytes(path.read_bytes()[:-1] + b"y")
+    with pytest.raises(BadPayload, match="damaged"):
+        job.result()
+    path.unlink()
+    with pytest.raises(BadPayload, match="missing"):
+        job.result()
+
+
+def test_front_ends_show_the_size_and_refuse_edits(app, task, jobs):
+    job = task.enqueue(LARGE)
+    with pytest.raises(Rejected, match="large value"):
+        run_sync(app, "", edit_job("ann", job.id, ["x"], None))
+    jobs.drain()
+    row = run_sync(app, "", find_job(job.id))
+    assert row.shown_arguments()[0][0].startswith("<100,008 bytes in ")
+    assert row.shown_result().startswith("<200,005 bytes in ")
+
+
+def test_bad_input_is_refused(app, task):
+    with pytest.raises(BadPayload, match="recurring job"):
+        app.recurring("* * * * *", args=[LARGE])(task)
+    with pytest.raises(BadPayload, match="even a large value"):
+        task.call(bytes(folders.LARGE_BYTES_MAX))
+    with pytest.raises(InvalidInput, match="absolute path"):
+        App("large", large_values="values")
+    with pytest.raises(InvalidInput, match="10 minutes"):
+        App("large", large_values_grace=1)
+    assert reference_in(Reference("../outside", 1, "0" * 64).encode()) is None

@@ -17,6 +17,7 @@ import os
 from collections.abc import Callable, Generator
 from concurrent import futures
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote
@@ -32,10 +33,14 @@ T = TypeVar("T")
 FileOperation: TypeAlias = Generator[QueryRequest | Submit | futures.Future[Any], Any, T]
 HASH: Final = "quorker:large-values"
 THREADS: Final = 16
+in_virtual_time: Final = ContextVar("quorker_in_virtual_time", default=False)
+"""This is true while a test drains its jobs. Its clock would jump while a thread works."""
 
 
 def in_thread(function: Callable[..., T], *args: Any) -> FileOperation[T]:
     """Call a blocking function without blocking an event loop."""
+    if in_virtual_time.get():
+        return function(*args)
     value: T = yield _threads(os.getpid()).submit(function, *args)
     return value
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
+from quorker.client.large_values import in_virtual_time
 from quorker.context import enter_job
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
@@ -82,6 +83,7 @@ class Draining:
             self._executor = InlineExecutor(
                 loop, self._plan.result_bytes_max, self._plan.attempts_max, self._stop
             )
+            in_virtual_time.set(True)
             return await self._serve(app)
 
     async def _serve(self, app: AppHost) -> int:

@@ -32,7 +32,7 @@ class Reference(NamedTuple):
 
 
 def reference_in(packed: bytes | None) -> Reference | None:
-    """Return the reference in stored arguments or a stored result, or None for an ordinary value."""
+    """Return the reference in stored arguments or a stored result, or None if there is none."""
     found = _FORMAT.fullmatch(packed or b"")
     return None if found is None else Reference(found[1].decode(), int(found[2]), found[3].decode())
 

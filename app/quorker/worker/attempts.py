@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol, cast
 
 import trio
 
+from quorker.client.large_values import in_virtual_time
 from quorker.context import JobContext, Notes, StopState, enter_job, timeout_seconds
 from quorker.filters import (
     CallHooks,
@@ -221,6 +222,8 @@ class Executor:
 
 
 async def _load(reference: bytes) -> bytes:
+    if in_virtual_time.get():
+        return load(reference)
     return await trio.to_thread.run_sync(
         load, reference, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1)
     )

@@ -1,9 +1,9 @@
 """Stores large results, and removes the files of large values that no job refers to.
 
 A sweep lists the cluster's directory and asks the job store which files are in use. So it does not
-matter how a file lost its job, or whether it ever had one. An unused file first gets a marker, whose
-name has the log time. A later sweep removes the file if it is still unused after the grace period.
-That protects the files of commands that are on their way, and those of jobs in recent backups.
+matter how a file lost its job, or whether it ever had one. An unused file first gets a marker with
+the log time in its name. A later sweep removes the file if it is still unused after the grace
+period. That protects the files of commands that are on their way, and of jobs in recent backups.
 """
 
 from __future__ import annotations

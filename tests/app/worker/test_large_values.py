@@ -82,7 +82,7 @@ def test_values_reach_worker_processes_and_asyncio_tasks(app, task, folder, tmp_
 def test_every_way_to_enqueue_writes_large_values_only(app, task, jobs, folder):
     small = task.enqueue(b"x")
     made = [small.then(task.call(LARGE)), task.call(LARGE).enqueue(), *app.enqueue_many([task.call(LARGE)])]
-    with app.batch() as batch:
+    with app.batch("pages") as batch:
         made.append(batch.add(task.call(LARGE)))
     task.call(LARGE)  # as in a transaction that is rolled back
     jobs.drain()

@@ -168,6 +168,6 @@ def fields_to_wire(values: Sequence[Any], defaults: Sequence[Any]) -> Wire:
 
 def _nested_to_wire(value: Any) -> Any:
     if type(value) is not tuple:
-        return to_wire(value)
+        return value if isinstance(value, bytes) else to_wire(value)  # It may be a subclass of bytes.
     items: tuple[Any, ...] = value  # pyright: ignore[reportUnknownVariableType]  # of anything
     return [item if type(item) in _SCALARS else _nested_to_wire(item) for item in items]

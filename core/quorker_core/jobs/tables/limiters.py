@@ -57,7 +57,7 @@ class LimitQueue:
         self.head: tuple[int, int, str] | None = None
         self.offer: Offer | None = None
         self.party = NO_TENANT
-        self.turns: Turns | None = None
+        self.turns: Turns[tuple[int, int]] | None = None
 
     def update_head(self) -> None:
         """Update `head` and the queue's `limit_heads` after a change of `entries`."""
@@ -73,10 +73,6 @@ class LimitQueue:
 
     def all_rows(self) -> Iterator[tuple[int, int]]:
         return iter(merge(self.rows, self.behind) if self.behind else self.rows)
-
-    def offer_of(self, row: tuple[int, int]) -> Offer:
-        urgency, position = row
-        return urgency, position, self.key, self.entries[position].id
 
     def copy(self) -> LimitQueue:
         """Return a copy of the waiting jobs for a snapshot."""
@@ -202,7 +198,7 @@ class Limiters:
             return
         head = limit_queue.rows.head
         if limit_queue.turns or (head and limit_queue.entries[head[1]].tenant != job.tenant):
-            self._tenants.add_offer(self.turns_within(limit_queue), job.tenant, limit_queue.offer_of(row))
+            self._tenants.add_offer(self.turns_within(limit_queue), job.tenant, row)
         limit_queue.rows.add(row)
 
     def _extract(self, limit_queue: LimitQueue, row: tuple[int, int]) -> LimitedJob:
@@ -213,28 +209,30 @@ class Limiters:
         else:
             limit_queue.rows.remove(row)
             if limit_queue.turns:
-                self._tenants.remove_offer(limit_queue.turns, job.tenant, limit_queue.offer_of(row))
+                self._tenants.remove_offer(limit_queue.turns, job.tenant, row)
                 limit_queue.turns = limit_queue.turns if limit_queue.rows else None
         return limit_queue.entries.pop(row[1])
 
-    def turns_within(self, limit_queue: LimitQueue) -> Turns:
+    def turns_within(self, limit_queue: LimitQueue) -> Turns[tuple[int, int]]:
         """Return the turns of a limit queue. If it has none, its one tenant gets the first lane."""
         if limit_queue.turns is None:
-            turns = limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
-            first, *others = map(limit_queue.offer_of, limit_queue.rows)
+            limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
+            first = next(iter(limit_queue.rows))
             tenant = limit_queue.entries[first[1]].tenant
-            self._tenants.add_offer(turns, tenant, first)
-            turns.lanes[tenant, ""].offers = OrderedRows([first, *others])
+            self._tenants.add_offer(limit_queue.turns, tenant, first)
+            limit_queue.turns.lanes[
+                tenant, ""
+            ].offers = limit_queue.rows.copy()  # far quicker than adding each
         return limit_queue.turns
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
         """Offer the next job of a limit queue to dispatch, if its key allows a start."""
-        queue, turns, head = limit_queue.queue, limit_queue.turns, limit_queue.rows.head
-        offer = turns.first() if turns else limit_queue.offer_of(head) if head else None
-        job = limit_queue.entries[offer[1]] if offer else None
-        if job is None or not limiter.admits(job.limit, job.has_rate):
-            offer, party = None, NO_TENANT
-        else:
+        queue, turns = limit_queue.queue, limit_queue.turns
+        row = turns.first() if turns else limit_queue.rows.head
+        offer, party = None, NO_TENANT
+        job = limit_queue.entries[row[1]] if row else None
+        if row and job and limiter.admits(job.limit, job.has_rate):
+            offer = (*row, limiter.key, job.id)
             party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
         if turns:
             queue.turns.set_share(("", limiter.key), Share(limiter.holders))

@@ -189,7 +189,7 @@ class Queue:
         self.priorities: list[int] = []
         self.length = self.limited = self.tenant_leases = 0
         self.limit_heads: OrderedRows[tuple[int, int, str]] = OrderedRows()
-        self.turns = Turns((name, ""))
+        self.turns: Turns[Offer] = Turns((name, ""))
         self.open_limits: OrderedRows[Offer] = OrderedRows()
         self.in_lanes: OrderedRows[Offer] = OrderedRows()
         self.fetched: dict[int, str] = {}

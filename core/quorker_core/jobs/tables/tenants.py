@@ -12,7 +12,7 @@ from quorker_core.jobs.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.run_rules import Rule, RunRules
-from quorker_core.jobs.tables.turns import Offer, Place, Share, Turns
+from quorker_core.jobs.tables.turns import OfferT, Place, Share, Turns
 
 TENANT_BYTES: Final = 1000
 LANE_BYTES: Final = 700
@@ -90,13 +90,13 @@ class Tenants:
             Share(running) if tenant is None else Share(running, tenant.rule.weight or 1, tenant.is_blocked)
         )
 
-    def add_offer(self, turns: Turns, name: str, offer: Offer) -> None:
+    def add_offer(self, turns: Turns[OfferT], name: str, offer: OfferT) -> None:
         if name and (name, "") not in turns.lanes:
             self.of(name).places.add(turns.place)
             self.bytes += LANE_BYTES
         turns.add((name, ""), offer, self.share(name, turns.place))
 
-    def remove_offer(self, turns: Turns, name: str, offer: Offer) -> None:
+    def remove_offer(self, turns: Turns[OfferT], name: str, offer: OfferT) -> None:
         turns.remove((name, ""), offer)
         if name and (name, "") not in turns.lanes:
             self.by_name[name].places.remove(turns.place)

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.run_rules import RULE_KIND
 from quorker_core.jobs.tables.queues import Queues
 from quorker_core.jobs.tables.run_rules import Rule, RunRules
 from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, segments
-from quorker_core.jobs.tables.turns import Party
+from quorker_core.jobs.tables.turns import Party, Turns
 
 OUTDATED_RULE_ROW: Final = 134
 TURNS_ROW: Final = 135
@@ -32,7 +32,7 @@ class TurnRows(Table):
         queues, outdated = self._queues, sorted(self._outdated()) if self._rules.sweeps else []
         limited = (each for limiter in queues.limiters.by_key.values() for each in limiter.queues.values())
         # The turns within a key decide what it offers to its queue, so they come first.
-        used = [each.turns for each in limited if each.turns]
+        used: list[Turns[Any]] = [each.turns for each in limited if each.turns]
         used += [queue.turns for queue in queues.values() if queue.turns.now]
         copies = [
             (

@@ -8,7 +8,7 @@ party that arrives counts as just served, so it can neither save up credit nor j
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from quorker_core.jobs.ordered import OrderedRows
 
@@ -16,6 +16,8 @@ STRIDE: Final = 3_603_600  # Small weights divide it, and it exceeds the square 
 
 Offer: TypeAlias = tuple[int, int, str, str]
 """A job that its limit key allows to start: (-priority, position, limit key, job id)."""
+OfferT = TypeVar("OfferT", bound=Offer | tuple[int, int])
+"""Within one limit key, an offer is only (-priority, position)."""
 Party: TypeAlias = tuple[str, str]
 """Who takes turns: (tenant, ""), or ("", limit key) for a key with jobs of several tenants."""
 Place: TypeAlias = tuple[str, str]
@@ -34,13 +36,13 @@ class Share(NamedTuple):
     is_blocked: bool = False
 
 
-class Lane:
+class Lane(Generic[OfferT]):
     """Holds the offers of one party. `served` is the virtual time of its last turn."""
 
     __slots__ = ("offers", "rank", "served", "share")
 
     def __init__(self, served: int, share: Share) -> None:
-        self.offers: OrderedRows[Offer] = OrderedRows()
+        self.offers: OrderedRows[OfferT] = OrderedRows()
         self.served = served
         self.share = share
         self.rank: Rank | None = None
@@ -50,7 +52,7 @@ def rank_of(party: Party, urgency: int, position: int, served: int, share: Share
     return urgency, share.running // share.weight, served + STRIDE // share.weight, position, party
 
 
-class Turns:
+class Turns(Generic[OfferT]):
     """Ranks the parties that have offers in one place. `now` is the virtual clock.
 
     A queue keeps its jobs without a tenant outside the lanes, so that they pay nothing for turns.
@@ -62,16 +64,16 @@ class Turns:
     def __init__(self, place: Place) -> None:
         self.place = place
         self.now = self.outside_served = 0
-        self.lanes: dict[Party, Lane] = {}
+        self.lanes: dict[Party, Lane[OfferT]] = {}
         self.ranks: OrderedRows[Rank] = OrderedRows()
 
-    def add(self, party: Party, offer: Offer, share: Share) -> None:
+    def add(self, party: Party, offer: OfferT, share: Share) -> None:
         if party not in self.lanes:
             self.lanes[party] = Lane(self.now, share)
         self.lanes[party].offers.add(offer)
         self._rerank(party)
 
-    def remove(self, party: Party, offer: Offer) -> None:
+    def remove(self, party: Party, offer: OfferT) -> None:
         offers = self.lanes[party].offers
         offers.remove(offer)
         self._rerank(party)
@@ -90,7 +92,7 @@ class Turns:
     def _rerank(self, party: Party) -> None:
         lane, rank = self.lanes[party], None
         if lane.offers.head is not None and not lane.share.is_blocked:
-            urgency, position, _, _ = lane.offers.head
+            urgency, position = lane.offers.head[0], lane.offers.head[1]
             rank = rank_of(party, urgency, position, lane.served, lane.share)
         if rank == lane.rank:
             return
@@ -100,7 +102,7 @@ class Turns:
             self.ranks.add(rank)
         lane.rank = rank
 
-    def first(self) -> Offer | None:
+    def first(self) -> OfferT | None:
         """Return the offer whose turn it is, or None if no lane may start a job."""
         return self.lanes[self.ranks.head[-1]].offers.head if self.ranks.head else None
 

@@ -5,6 +5,7 @@ A careful `LoneStore` also checks after every entry that a restored snapshot dec
 
 from collections import Counter
 from functools import partial
+from random import Random
 
 import pytest
 
@@ -294,3 +295,50 @@ def test_level_4_refuses_the_new_options():
     assert {lone.reply(c.EnqueueJobs((each,)))[1] for each in (job("a"), ordered(), debounced(1))} == {
         "bad_command"
     }
+
+
+# All together -------------------------------------------------------------------------------------
+
+
+def any_job(draw):
+    tenant, key = draw.choice(("", "a", "b", "c")), draw.choice(("g/1", "g/2", "g/3"))
+    kinds = (
+        job(tenant),
+        job(tenant, key, limit=draw.randint(1, 3)),
+        job(tenant, key, rate=1, rate_ms=3),
+        job(tenant, key, ordered=draw.choice(("hold", "continue"))),
+        debounced(1, 2, tenant),
+    )
+    return draw.choice(kinds)._replace(queue=draw.choice("pq"), priority=draw.choice((0, 0, 1)))
+
+
+def any_command(draw, store):
+    found, number = draw.choice([*store.jobs.values()]), draw.randint(0, 2)
+    commands = [
+        *[c.EnqueueJobs((any_job(draw), any_job(draw)))] * 2,
+        draw.choice((c.DeleteJob, c.RequeueJob, c.RestoreJob))(found.id),
+        c.SetRule("tenant", draw.choice("*ab"), concurrency=number, weight=draw.randint(0, 3)),
+        c.SetRule(
+            "limit", draw.choice(("g", "g/1")), rate=number, rate_ms=number, paused=draw.random() < 0.2
+        ),
+        c.AddToQueue(queue=draw.choice("pq"), job_id=found.id),
+        c.FetchNext(("p", "q")),
+        c.ReleaseDue(),
+    ]
+    for each in store.leases.values():
+        failure = c.FailJob(each.job_id, each.token, "Error", "why", "", final=not number, delay_ms=1)
+        commands.append(draw.choice((c.CompleteJob(each.job_id, each.token), failure)))
+    return draw.choice(commands)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_restored_store_decides_alike_after_any_commands(lone, monkeypatch, seed):
+    monkeypatch.setattr(run_rules, "SWEPT_MAX", 1)
+    draw = Random(seed)
+    lone.enqueue(*[any_job(draw) for _ in range(8)])
+    lone.worker("p", "q", slots=3)
+    for _ in range(50):
+        lone.advance(1)
+        lone.entry(*[(0, any_command(draw, lone.store)) for _ in range(2)])
+    assert lone.take_grants()

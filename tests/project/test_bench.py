@@ -116,3 +116,10 @@ def test_goals_are_judged_against_the_best_peer_of_the_same_round(load, capsys):
     assert not report([peers | {"quorker-1": figures(300, 1.7)}])
     assert not report([peers | {"quorker-1": figures(280, 1.5)}])
     assert "fastest peer, one member | 1.40 | at least 1.5 | no |" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_checks_of_fairness_pass_in_a_small_store(load: Load) -> None:
+    fairness = load("fairness")
+    assert fairness.small_tenant_is_next("a shared rate", 100)
+    assert fairness.group_opens_in_pieces(600)

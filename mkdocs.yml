@@ -141,6 +141,7 @@ nav:
       - contributing.md
       - Simulator:
           - simulation.md
+          - chaos.md
           - scenarios.md
           - simulated-run.md
       - Notebooks:

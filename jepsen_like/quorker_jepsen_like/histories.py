@@ -6,10 +6,12 @@ texts in EDN lines.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, Final, cast
 
 
@@ -113,6 +115,12 @@ def _ended(
 
 def _operation(call: Line, result: Any, called: int, returned: int | None) -> Operation:
     return Operation(call.process, call.function, call.value, result, called, returned, call.key)
+
+
+def write_history(path: Path, timed: Iterable[tuple[float, Line]], began: float) -> None:
+    """Write each line as a JSON object, with its time in seconds since `began`."""
+    rows = ({"time": round(at - began, 6), **asdict(line)} for at, line in timed)
+    path.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
 
 # Histories of others ----------------------------------------------------------------------------

@@ -46,12 +46,20 @@ def run() -> int:
 
 def read_clock_from(descriptor: int) -> None:
     """Patch `time.time_ns` in this process to add the offset that the open file holds."""
-    right = time.time_ns
+    time.time_ns = ShiftedClock(descriptor).time_ns
 
-    def read() -> int:
-        return right() + int.from_bytes(os.pread(descriptor, _BYTES, 0), sys.byteorder, signed=True)
 
-    time.time_ns = read
+class ShiftedClock:
+    """Reads the wall time plus the offset in the open file of a `WallClock`."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._right = time.time_ns
+
+    def time_ns(self) -> int:
+        return self._right() + int.from_bytes(
+            os.pread(self._descriptor, _BYTES, 0), sys.byteorder, signed=True
+        )
 
 
 def _lose_log() -> None:

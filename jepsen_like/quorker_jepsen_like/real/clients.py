@@ -99,11 +99,12 @@ class Client:
 @dataclass(slots=True)
 class Record:
     """Records the calls and answers of all clients. In `lines`, each call has its own process
-    number."""
+    number. `timed` has these lines and those of enqueues, with the time of each."""
 
     asked: CallOutcomes = field(default_factory=CallOutcomes)
     lines: list[Line] = field(default_factory=list[Line])
     requeued: Counter[str] = field(default_factory=Counter[str])
+    timed: list[tuple[float, Line]] = field(default_factory=list[tuple[float, Line]])
     _numbers: count[int] = field(default_factory=lambda: count(1))
 
     def number(self) -> int:
@@ -117,6 +118,7 @@ class Record:
 
         def note(kind: Kind, value: Any) -> None:
             self.lines.append(Line(process, kind, function, value, key))
+            self.timed.append((trio.current_time(), self.lines[-1]))
 
         note(Kind.INVOKE, argument)
         try:
@@ -162,9 +164,10 @@ class Workload:
             nursery.start_soon(client.run)
         async with trio.open_nursery() as calls:
             for op in self._case.ops:
-                calls.start_soon(self._perform, op, started)
+                calls.start_soon(self.perform, op, started)
 
-    async def _perform(self, op: Op, started: float) -> None:
+    async def perform(self, op: Op, started: float) -> None:
+        """Perform an operation at its time, which counts from `started`."""
         await trio.sleep_until(started + self._pace.seconds(op.at_ns))
         client = self.clients[op.node]
 
@@ -206,14 +209,22 @@ class Workload:
         numbers = [self.record.number() for _ in range(amount)]
         requested.unknown.update(numbers)  # until an answer comes
         jobs = tuple(self._new_job(number) for number in numbers)
+
+        def note(kind: Kind, value: object) -> None:
+            self.record.timed.append((trio.current_time(), Line(numbers[0], kind, "enqueue", value)))
+
+        note(Kind.INVOKE, numbers)
         try:
             ids = await connection.submit(EnqueueJobs(jobs), timeout=patience)
         except Unknown:
+            note(Kind.INFO, numbers)
             return
         except NotApplied:
+            note(Kind.FAIL, numbers)
             requested.refused.update(numbers)
         else:
             requested.acknowledged.update(zip(ids, numbers, strict=True))
+            note(Kind.OK, ids)
             known_jobs.extend(ids)
         requested.unknown.difference_update(numbers)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -83,7 +83,7 @@ class LinkedCluster(ProcessCluster):
         found: list[tuple[int, int]] = []
 
         async def ask(node: int) -> None:
-            status = await self.status(node)
+            status = await self.status(node) if node in self.addresses else None
             if status is not None and status.leader == node:
                 found.append((status.term, node))
 
@@ -93,10 +93,14 @@ class LinkedCluster(ProcessCluster):
         return max(found)[1] if found else None
 
 
-@asynccontextmanager
-async def linked_cluster(directory: Path, count: int) -> AsyncGenerator[LinkedCluster]:
+def linked_cluster(directory: Path, count: int) -> AbstractAsyncContextManager[LinkedCluster]:
     """Start members with links between them, and stop both when the block ends."""
-    cluster = LinkedCluster(directory, count)
+    return running_linked(LinkedCluster(directory, count))
+
+
+@asynccontextmanager
+async def running_linked(cluster: LinkedCluster) -> AsyncGenerator[LinkedCluster]:
+    """Start the links and members of this cluster, and stop both when the block ends."""
     async with trio.open_nursery() as nursery:
         await cluster.links.open(nursery)
         try:

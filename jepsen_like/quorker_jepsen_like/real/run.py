@@ -10,6 +10,7 @@ starts.
 from __future__ import annotations
 
 import argparse
+import shutil
 import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,7 +26,7 @@ from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord, Verdict, completions, counted, is_lost, is_stuck
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_jepsen_like import linearizability
-from quorker_jepsen_like.histories import Line, Operation, operations
+from quorker_jepsen_like.histories import Line, Operation, operations, write_history
 from quorker_jepsen_like.kill_single import judge_calls, read_jobs
 from quorker_jepsen_like.linearizability import FencedLock, Judgement, TextMap
 from quorker_jepsen_like.linearizability import Verdict as Order
@@ -137,11 +138,15 @@ async def run_real(
         await cluster.wait_leader()
         workload = Workload(case, cluster.links, pace)
         nemesis = RealNemesis(cluster, workload.clients, case, pace)
-        async with trio.open_nursery() as clients:
-            await _run_faults(cluster, workload, nemesis, clients, pace.seconds(case.chaos_ns))
-            clients.cancel_scope.cancel()
+        began = trio.current_time()
+        try:
+            async with trio.open_nursery() as clients:
+                await _run_faults(cluster, workload, nemesis, clients, pace.seconds(case.chaos_ns))
+                clients.cancel_scope.cancel()
+        finally:
+            write_history(directory / "history.jsonl", workload.record.timed, began)
         await cluster.wait_leader()
-        verdict = await _judge_cluster(cluster, workload)
+        verdict = await judge_cluster(cluster, workload)
         return RealRun(scenario.name, dict(nemesis.struck), await cluster.wait_applied_equally(), verdict)
 
 
@@ -161,7 +166,7 @@ async def _run_faults(
         await cluster.recover()
 
 
-async def _judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdict:
+async def judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdict:
     """Check that every member answers and every job finishes, and return the verdict."""
     async with trio.open_nursery() as nursery:
         for node in cluster.addresses:
@@ -187,13 +192,16 @@ def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float, say: Say) -
     guarantees hold."""
     pace = pace_of(scenario.case, chaos_seconds_max)
     say(f"{scenario.name}, seed {seed}: times are multiplied by {pace.stretch:.2f}")
-    with tempfile.TemporaryDirectory(prefix="quorker-real-") as directory:
-        found = trio.run(run_real, scenario, seed, Path(directory), chaos_seconds_max)
+    directory = tempfile.mkdtemp(prefix="quorker-real-")
+    say(f"  if the run fails, its history, logs and data stay in {directory}")
+    found = trio.run(run_real, scenario, seed, Path(directory), chaos_seconds_max)
     say(f"  {'faults':<60}{', '.join(f'{kind} {count}' for kind, count in found.struck.items())}")
     for line in found.verdict.lines():
         say(line)
     broken = found.verdict.broken
     say(f"  {'guarantees':<60}{'; '.join(broken) or 'all hold'}")
+    if not broken:
+        shutil.rmtree(directory)
     return not broken
 
 

@@ -269,11 +269,15 @@ def test_locks_of_killed_clients_are_judged() -> None:
 
 
 @pytest.mark.parametrize(("missing", "code"), [(0, EXIT_OK), (1, EXIT_REFUSED)])
-def test_exit_code_shows_the_verdict(missing: int, code: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exit_code_shows_the_verdict(
+    missing: int, code: int, monkeypatch: pytest.MonkeyPatch, tmp_path
+) -> None:
     async def ended(*_: object) -> real_run.RealRun:
         await trio.lowlevel.checkpoint()
         records = {} if missing else {JOB: GOOD_RECORD}
         return real_run.RealRun("partition-leader", {}, 1, judge(record_of(), records, [GOOD_RUN]))
 
     monkeypatch.setattr(real_run, "run_real", ended)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     assert real_run.main(["partition-leader"]) == code
+    assert len(list(tmp_path.glob("quorker-real-*"))) == missing

@@ -1,0 +1,132 @@
+"""Runs real members under faults that are drawn from a seed.
+
+    python -m quorker_jepsen_like.chaos.run --seed 7
+
+Each run keeps its history, logs, data and report in a new directory. Exit code 1 means that a
+guarantee was broken, or that the cluster did not recover.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import tempfile
+import traceback
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from random import Random
+from typing import Final
+
+import trio
+
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED
+from quorker_jepsen_like.chaos.cluster import ChaosCluster
+from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults, inject
+from quorker_jepsen_like.chaos.report import Observations, write_report
+from quorker_jepsen_like.histories import write_history
+from quorker_jepsen_like.real.case import Pace
+from quorker_jepsen_like.real.clients import Workload
+from quorker_jepsen_like.real.nemesis import running_linked
+from quorker_jepsen_like.real.run import judge_cluster
+from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+
+CLIENTS: Final = 3
+CALLS_PER_SECOND: Final = 20
+SAMPLE_SECONDS: Final = 0.3
+SECONDS_PER_FAULT_MAX: Final = 120
+FAULTS_MAX: Final = 50
+REPLACEMENTS_MAX: Final = 10  # Each pair of members needs two proxies.
+OPS: Final = (OpKind.PROPOSE, OpKind.PROPOSE, OpKind.ENQUEUE, OpKind.READ_LINEAR, OpKind.LOCK)
+
+
+def run_seed(seed: int, faults: Sequence[Fault], directory: Path) -> Observations:
+    """Run the faults in an empty directory, and leave the evidence there however the run ends."""
+    (directory / "plan.json").write_text(json.dumps([asdict(fault) for fault in faults], indent=1))
+    seen = Observations(broken=["the run did not finish"])
+    try:
+        trio.run(_run, seed, faults, directory, seen)
+    except Exception:  # noqa: BLE001  # The run counts as failed, and the report has the error.
+        seen.details.append(traceback.format_exc())
+    finally:
+        write_history(directory / "history.jsonl", seen.history, seen.began)
+        write_report(directory, f"Seed {seed}", seen)
+    return seen
+
+
+async def _run(seed: int, faults: Sequence[Fault], directory: Path, seen: Observations) -> None:
+    cluster = ChaosCluster(directory, _replacements(faults), seed)
+    try:
+        with trio.fail_after(SECONDS_PER_FAULT_MAX * (len(faults) + 1)):
+            async with running_linked(cluster):
+                await _test(cluster, seed, faults, seen)
+    finally:
+        seen.ended = trio.current_time()
+
+
+async def _test(cluster: ChaosCluster, seed: int, faults: Sequence[Fault], seen: Observations) -> None:
+    await cluster.wait_leader()
+    workload = Workload(Case(jobs=JobsKnobs(clients=CLIENTS, colocated=0)), cluster.links, Pace(1))
+    seen.began, seen.history = trio.current_time(), workload.record.timed
+    async with trio.open_nursery() as background:
+        background.start_soon(_watch_leader, cluster, seen)
+        await workload.run(seen.began, background)
+        async with trio.open_nursery() as calls, trio.open_nursery() as calling:
+            calling.start_soon(_call_forever, workload, Random(seed), calls)
+            for fault in faults:
+                await inject(cluster, fault, seen.faults)
+            await cluster.wait_leader()
+            calling.cancel_scope.cancel()
+        background.cancel_scope.cancel()
+    verdict = await judge_cluster(cluster, workload)
+    seen.details += verdict.lines()
+    await cluster.wait_applied_equally()
+    seen.broken = verdict.broken
+
+
+async def _call_forever(workload: Workload, random: Random, calls: trio.Nursery) -> None:
+    """Start calls without waiting for earlier ones, so that an outage shows in the latencies."""
+    while True:
+        await trio.sleep(random.expovariate(CALLS_PER_SECOND))
+        op = Op(0, random.choice(OPS), random.randint(1, CLIENTS))
+        calls.start_soon(workload.perform, op, trio.current_time())
+
+
+async def _watch_leader(cluster: ChaosCluster, seen: Observations) -> None:
+    while True:
+        asked = trio.current_time()
+        if leader := await cluster.leader():
+            seen.leaders.append((asked, leader))
+        await trio.sleep(SAMPLE_SECONDS)
+
+
+def _replacements(faults: Sequence[Fault]) -> int:
+    return sum(fault.kind is FaultKind.REPLACE for fault in faults)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m quorker_jepsen_like.chaos.run", description=__doc__)
+    parser.add_argument("--seed", type=int, nargs="+", default=[1], help="one run for each seed")
+    parser.add_argument("--faults", type=int, default=2 * len(FaultKind), help="faults in each run")
+    parser.add_argument("--only", nargs="+", choices=list(map(str, FaultKind)), default=list(FaultKind))
+    parser.add_argument("--out", type=Path, default=Path("chaos-runs"), help="where the runs are kept")
+    given = parser.parse_args(arguments)
+    if not 1 <= given.faults <= FAULTS_MAX:
+        parser.error(f"--faults {given.faults}: give 1 to {FAULTS_MAX}, and use more seeds for more faults")
+    plans = {seed: draw_faults(seed, given.faults, list(map(FaultKind, given.only))) for seed in given.seed}
+    if max(map(_replacements, plans.values())) > REPLACEMENTS_MAX:
+        parser.error(f"--faults {given.faults}: a run can replace {REPLACEMENTS_MAX} members, so give fewer")
+    given.out.mkdir(parents=True, exist_ok=True)
+    code = EXIT_OK
+    for seed, faults in plans.items():
+        directory = Path(tempfile.mkdtemp(prefix=f"seed-{seed}-", dir=given.out.absolute()))
+        broken = run_seed(seed, faults, directory).broken
+        print(
+            f"seed {seed}: {'; '.join(broken) or 'all guarantees hold'}: {directory}/report.html", flush=True
+        )
+        code = EXIT_REFUSED if broken else code
+    return code
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

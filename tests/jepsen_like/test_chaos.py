@@ -1,0 +1,71 @@
+"""Seeded faults really hit the members, and every run leaves its evidence."""
+
+import json
+from random import Random
+
+import pytest
+
+from quorker_jepsen_like.chaos import run
+from quorker_jepsen_like.chaos.disk import VolatileFiles
+from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults
+from quorker_jepsen_like.chaos.report import Call, Observations, calls_of
+from quorker_jepsen_like.histories import Kind, Line
+from quorker_transport.directory.disk import lock_directory
+
+
+def test_a_seed_repeats_its_faults_and_has_every_kind():
+    faults = draw_faults(1, len(FaultKind))
+    assert faults == draw_faults(1, len(FaultKind)) != draw_faults(2, len(FaultKind))
+    assert {fault.kind for fault in faults} == set(FaultKind)
+
+
+def test_writes_are_readable_at_once_and_reach_the_file_only_in_a_sync(tmp_path):
+    random, path, expected, torn = Random(1), tmp_path / "data" / "file", bytearray(), []
+    files = VolatileFiles(lock_directory(str(path.parent)), random, lambda _: torn.append(path.read_bytes()))
+    handle = files.create("file")
+    for _ in range(30):
+        at, data = random.randrange(9000), random.randbytes(random.randint(1, 5000))
+        files.pwrite(handle, data, at)
+        expected = expected.ljust(at, b"\0")
+        expected[at : at + len(data)] = data
+        assert files.pread(handle, 20_000, 7) == expected[7:]
+    assert path.read_bytes() == b""
+    files.fdatasync(handle)
+    files.shutdown()
+    assert torn[0] not in (b"", expected)
+    assert path.read_bytes() == expected
+
+
+def test_a_call_without_an_answer_lasts_until_the_end():
+    history = [
+        (11, Line(1, Kind.INVOKE, "put")),
+        (12, Line(2, Kind.INVOKE, "get")),
+        (13, Line(2, Kind.OK, "get")),
+    ]
+    assert calls_of(Observations(10, 20, history)) == [
+        Call("put", Kind.INFO, 1, 9000),
+        Call("get", Kind.OK, 2, 1000),
+    ]
+
+
+@pytest.mark.slow
+def test_a_run_that_raises_fails_and_still_has_a_report(tmp_path, monkeypatch):
+    async def broken(*_):
+        raise RuntimeError("<no leader>")
+
+    monkeypatch.setattr(run, "_run", broken)
+    assert run.main(["--out", str(tmp_path)]) == 1
+    (report,) = tmp_path.glob("*/report.html")
+    assert "FAILED" in report.read_text()
+    assert "&lt;no leader&gt;" in report.read_text()
+
+
+@pytest.mark.slow
+def test_members_survive_a_wrong_clock_a_power_cut_and_a_replacement(tmp_path):
+    kinds = FaultKind.CLOCK, FaultKind.POWER_CUT, FaultKind.REPLACE
+    seen = run.run_seed(1, [Fault(kind, 0, 0.2, 0.2, 3600) for kind in kinds], tmp_path)
+    assert seen.broken == [], "\n".join(seen.details)
+    assert "unsynced bytes were lost" in seen.faults[1].detail
+    assert "member 4 replaced" in (tmp_path / "report.html").read_text()
+    history = map(json.loads, (tmp_path / "history.jsonl").read_text().splitlines())
+    assert ("enqueue", "ok") in {(line["function"], line["kind"]) for line in history}

@@ -166,11 +166,13 @@ class Connection(Protocol):
         on_cancel: Callable[[int, str], None],
         division: SlotAllocation = STRICT_ORDER,
         tasks: Sequence[str] = (),
+        durable: Sequence[tuple[str, int]] = (),
     ) -> AbstractAsyncContextManager[WorkerHandle]:
         """Subscribe to queues with `slots` jobs at a time.
 
         The first queue is the most urgent, unless `division` says otherwise. `on_cancel(token,
         reason)` is called when a running job must stop. `tasks`: task names to show, within
-        `bounds.task_names`.
+        `bounds.task_names`. `durable` has the name and version of each durable task. Below level 5
+        their jobs are granted without `JobGrant.steps`, and the worker must postpone them.
         """
         ...

@@ -26,6 +26,7 @@ from quorker_core.jobs.rules import (
     restore,
     run_rules,
     sessions,
+    steps,
 )
 from quorker_core.jobs.rules.handlers import Handler, handlers_at
 from quorker_core.jobs.tables.limits import Limits
@@ -37,7 +38,7 @@ Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], comman
 
 HANDLER_MODULES: Final = (
     audit, control, enqueue, leases, locks, maintenance, prefetch, recurring, restore, run_rules,
-    sessions, storage_api,
+    sessions, steps, storage_api,
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
 
@@ -106,7 +107,18 @@ LEVEL_5: Final = replace(
     handlers=handlers_at(5),
     decode=commands.decode,
     rows=LEVEL_4.rows
-    | {"RULE", "SWEEP", "ORDERED_KEY", "TENANT_ENTRIES", "OUTDATED_RULE", "TURNS", "PACKED_JOB"},
+    | {
+        "RULE",
+        "SWEEP",
+        "ORDERED_KEY",
+        "TENANT_ENTRIES",
+        "OUTDATED_RULE",
+        "TURNS",
+        "PACKED_JOB",
+        "PROGRESS",
+        "STEP",
+        "SIGNAL",
+    },
     weights=MEASURED_WEIGHTS,
     keeps_unique_jobs=True,
     evicts_failed_last=True,

@@ -32,11 +32,13 @@ from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, time_out
 from quorker_core.jobs.rules.locks import expire_locks
 from quorker_core.jobs.rules.run_rules import sweep
+from quorker_core.jobs.rules.step_waits import end_due_waits
 from quorker_core.jobs.rules.transitions import enter
 from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.tables import Tables
 
+KEPT_BATCH_MS: Final = 24 * 3600 * 1000
 _INSTANT: Final = itemgetter(0)
 
 
@@ -211,6 +213,9 @@ def evict_batches(tables: Tables, limit: int) -> int:
         reference = batch.reference
         if expires_lt > tables.lt or spent >= limit or reference in tables.unresolved:
             break
+        if reference in tables.steps.kept:  # A durable job can still read it.
+            tables.batches.change(batch, batch._replace(expires_lt=tables.lt + KEPT_BATCH_MS))
+            continue
         spent += 1 + delete_waiting(tables, reference, limit - spent)
         if reference in tables.index.children:
             break  # the next batch continues with them
@@ -220,9 +225,9 @@ def evict_batches(tables: Tables, limit: int) -> int:
 
 
 def next_start(tables: Tables) -> int | None:
-    """Return the earliest wall time (ms) at which a scheduled job is due or a waiting job misses
-    its start deadline, or None."""
-    firsts = (tables.index.schedule.head, tables.start_by.timers.head)
+    """Return the earliest wall time (ms) at which a scheduled job or a wait is due, or a job
+    misses its start deadline, or None."""
+    firsts = (tables.index.schedule.head, tables.start_by.timers.head, tables.steps.by_wt.head)
     return min(map(_INSTANT, filter(None, firsts)), default=None)
 
 
@@ -243,7 +248,7 @@ def release_due(tables: Tables, command: ReleaseDue) -> Reply:
         reason = f"retry {job.failures}" if job.failures else "due"
         job = enter(tables, job, ENQUEUED, reason)
         tables.append_to_queue(job.spec.queue, job.spec.priority, job_id)
-    return done(expired + len(due) + resolve(tables, limit))
+    return done(expired + len(due) + end_due_waits(tables, limit) + resolve(tables, limit))
 
 
 @handles(ClaimDigest)

@@ -82,5 +82,5 @@ BURSTS: Final = (
         instead(storage_api, "_fetched", lambda tables, token: tables.leases.get(token)),
         oracles=("entries make sense", *MODEL), case=bursting),
     bug("fetched-jobs-are-reported", "Reports for granted jobs accept the token of a fetched one.",
-        instead(leases, "_held", _held_by_any_call), oracles=FENCED, case=bursting),
+        instead(leases, "held_by", _held_by_any_call), oracles=FENCED, case=bursting),
 )  # fmt: skip

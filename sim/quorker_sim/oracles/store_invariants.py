@@ -213,6 +213,13 @@ def _limits(store: Tables) -> Iterator[str]:
     for line, entry in [(each, entry) for each in lines for entry in each.entries.values()]:
         job = store.jobs[entry.id]
         rules, is_behind = job.spec.start, bool(store.ordered_keys.first_ahead_of(job))
-        expected = rules and (rules.key, job.id, rules.limit, rules.rate > 0, rules.tenant, is_behind)
+        expected = rules and (
+            rules.key,
+            job.id,
+            rules.limit,
+            rules.rate > 0 and not job.is_woken,
+            rules.tenant,
+            is_behind,
+        )
         if (line.key, *entry) != expected:
             yield f"line of {line.key} in {line.queue.name} has {entry}, which has {rules}"

@@ -30,7 +30,7 @@ from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import encode_entry
 from quorker_core.jobs.levels import NEWEST, RULES, Rules
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import job_formats, records, table
+from quorker_core.jobs.tables import job_formats, records, steps, table
 from quorker_core.jobs.tables.limits import Limits
 
 HERE = Path(__file__).parent
@@ -83,6 +83,9 @@ def row_lines(rules: Rules) -> Iterator[str]:
         if name not in later:
             yield f"row {name} {value}"
     named = {**vars(job_log), **vars(new_job), **vars(records), "Limits": Limits}
+    if commands.WriteStep.OP in rules.commands:
+        stored = commands.StepRecord, commands.JobEnd, steps.Progress, steps.Signal
+        named |= {each.__name__: each for each in stored}
     for _, value in sorted(named.items()):
         if value is records.Recurring and commands.SetDatedRecurring.OP not in rules.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"

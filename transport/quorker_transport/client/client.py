@@ -264,8 +264,9 @@ class Client:
         on_cancel: Callable[[int, str], None],
         division: SlotAllocation = STRICT_ORDER,
         tasks: Sequence[str] = (),
+        durable: Sequence[tuple[str, int]] = (),
     ) -> AbstractAsyncContextManager[JobReceiver]:
-        return self.driver.work(queues, slots, on_cancel, division, tasks)
+        return self.driver.work(queues, slots, on_cancel, division, tasks, durable)
 
     # ------------------------------------------------------------------ broadcasts
 

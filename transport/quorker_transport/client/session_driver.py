@@ -268,12 +268,13 @@ class SessionDriver:
         on_cancel: OnCancel,
         division: SlotAllocation = STRICT_ORDER,
         tasks: Sequence[str] = (),
+        durable: Sequence[tuple[str, int]] = (),
     ) -> AsyncGenerator[JobReceiver]:
         if self.worker is not None:
             raise ConfigurationError(
                 "this connection already works on queues: open another one for a second worker"
             )
-        self.worker = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks))
+        self.worker = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks), durable)
         try:
             self.worker.subscribe()
             yield self.worker
@@ -310,6 +311,7 @@ class JobReceiver:
         on_cancel: OnCancel,
         division: SlotAllocation,
         tasks: tuple[str, ...],
+        durable: Sequence[tuple[str, int]] = (),
     ) -> None:
         self.on_arrival: Callable[[list[JobGrant]], None] | None = None  # instead of `receive`
         self._driver = driver
@@ -317,6 +319,8 @@ class JobReceiver:
         self._slots = slots
         self._division = division
         self._tasks = tasks
+        self._durable = dict(durable)
+        self._is_durable_refused = False  # The cluster's level was too low for durable tasks.
         self._on_cancel = on_cancel
         self._worker = Worker()
         self._completions = Completions(driver, self._on_answered)
@@ -343,10 +347,11 @@ class JobReceiver:
         weights, own_slots = self._division
         slots = min(self._slots + self._lent.total(), SESSION_SLOTS_MAX)
         by_queue = [own + self._lent[name] for name, own in zip(self._queues, own_slots, strict=False)]
+        durable = () if self._is_durable_refused else tuple(self._durable.items())
         command = Subscribe(
-            self._queues, 0 if self._worker.stopped else slots, weights, tuple(by_queue), self._tasks
+            self._queues, 0 if self._worker.stopped else slots, weights, tuple(by_queue), self._tasks, durable
         )
-        self._driver.submit_nowait(command, self._on_subscribed)
+        self._driver.submit_nowait(command, partial(self._on_subscribed, command))
 
     def change(self, queues: tuple[str, ...], slots: int, division: SlotAllocation = STRICT_ORDER) -> None:
         """Replace the worker's queues and slots. The worker keeps the jobs that it already has."""
@@ -368,15 +373,22 @@ class JobReceiver:
         if not self._worker.stopped:
             self._request_slots()
 
-    def _on_subscribed(self, _: Any, error: QuorkerError | None) -> None:
+    def _on_subscribed(self, command: Subscribe, _: Any, error: QuorkerError | None) -> None:
         """Handle the reply to a subscription. After an error the worker stays idle, unless its
         session has expired: the next session subscribes again."""
+        if command.durable and needs_higher_level(command, error):
+            self._is_durable_refused = True
+            self._request_slots()
+            return
         self._subscribed = error is None
         if isinstance(error, Rejected) and error.reason != "session_expired":
             log.error("the cluster refused this worker, so it gets no jobs: %s", error)
 
     def on_grants(self, grants: Iterable[JobGrant]) -> None:
         started = self._worker.on_granted(grants)
+        if self._is_durable_refused and any(grant.task in self._durable for grant in started):
+            self._is_durable_refused = False  # The level may have risen since.
+            self._request_slots()
         if started and self.on_arrival is not None:
             self.on_arrival(started)
         elif started:

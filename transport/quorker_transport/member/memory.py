@@ -258,12 +258,13 @@ class MemoryConnection:
         on_cancel: OnCancel,
         division: SlotAllocation = STRICT_ORDER,
         tasks: Sequence[str] = (),
+        durable: Sequence[tuple[str, int]] = (),
     ) -> AsyncGenerator[JobReceiver]:
         """Subscribe to queues during the block. Afterwards, the session still holds unfinished
         jobs."""
         if self._receiver is not None:
             raise ConfigurationError("this connection already works on queues: connect another one")
-        self._receiver = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks))
+        self._receiver = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks), durable)
         try:
             self._receiver.subscribe()
             yield self._receiver

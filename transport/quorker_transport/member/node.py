@@ -174,8 +174,9 @@ class Node:
         on_cancel: Callable[[int, str], None],
         division: SlotAllocation = STRICT_ORDER,
         tasks: Sequence[str] = (),
+        durable: Sequence[tuple[str, int]] = (),
     ) -> AbstractAsyncContextManager[JobReceiver]:
-        return self.own.work(queues, slots, on_cancel, division, tasks)
+        return self.own.work(queues, slots, on_cancel, division, tasks, durable)
 
     async def change_member(self, change: MemberChange, *, timeout: float | None = None) -> None:
         """Change the members of the cluster; returns once the change is in force.

@@ -259,6 +259,7 @@ MEMBER: Final = text("value", 0, VALUE_CHARS_MAX)
 MAYBE_MEMBER: Final = maybe(MEMBER)
 NAME: Final = text("name", 1, NAME_CHARS_MAX)
 REASON: Final = text("reason", 0, REASON_CHARS_MAX)
+PLACE: Final = text("place", 0, 2048)
 STATE: Final = text("state name", 1, 64)
 WEIGHT: Final = whole("weight", 1, WEIGHT_MAX)
 SLOTS: Final = whole("slots", 1, SESSION_SLOTS_MAX)
@@ -275,6 +276,9 @@ MEMBERS: Final = many("values", MEMBER, 0, VALUES_PER_COMMAND_MAX)
 HEADER: Final = pair("headers", text("header", 1, 100), text("header", 0, 1000))
 HEADERS: Final = many("headers", HEADER, 0, HEADERS_MAX)
 TAGS: Final = many("tags", text("tag", 1, 64), 0, TAGS_MAX)
+VERSIONS: Final = many(
+    "durable tasks", pair("durable tasks", TASK, whole("version", 1, INT64_MAX)), 0, TASK_NAMES_MAX
+)
 _TASKS: Final = many("tasks", TASK, 0, TASK_NAMES_MAX)
 
 

@@ -17,6 +17,8 @@ from quorker_core.jobs.commands.job_log import *
 from quorker_core.jobs.commands.new_job import *
 from quorker_core.jobs.commands.recurring import *
 from quorker_core.jobs.commands.run_rules import *
+from quorker_core.jobs.commands.steps import *
+from quorker_core.jobs.commands.steps_grant import *
 from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
 

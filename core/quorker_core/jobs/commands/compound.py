@@ -31,7 +31,7 @@ from quorker_core.jobs.commands.bounds import (
 from quorker_core.jobs.commands.declaration import COMMANDS, Command, Urgency, declare
 from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire, new_jobs_from_wire
 from quorker_core.jobs.commands.storage_api import Precondition, StorageCall
-from quorker_core.jobs.commands.wire_form import from_numbered
+from quorker_core.jobs.commands.wire_form import FromLevel, from_numbered
 
 SESSION_TTL_MIN_MS: Final = 1000
 SESSION_TTL_MAX_MS: Final = 24 * 3600 * 1000
@@ -110,7 +110,7 @@ class Subscribe(Command):
 
     With `weights`, the slots are shared among the queues by weight instead. `slots_by_queue` limits
     how many jobs of each queue run at a time. `tasks` names the tasks that the worker can run, and
-    is empty if they are unknown.
+    is empty if they are unknown. `durable` has the name and version of each durable task.
     """
 
     queues: QueueNames
@@ -122,6 +122,7 @@ class Subscribe(Command):
         tuple[int, ...], bounds.many("slots by queue", bounds.SLOTS, 0, bounds.QUEUES_PER_COMMAND_MAX)
     ] = ()
     tasks: Annotated[tuple[str, ...], bounds.task_names] = ()
+    durable: Annotated[tuple[tuple[str, int], ...], bounds.VERSIONS, FromLevel(5)] = ()
 
 
 class SlotAllocation(NamedTuple):
@@ -240,10 +241,11 @@ class DeleteJobs(Command):
 @declare(75)
 class RequeueJob(Command):
     """Put a job at the tail of its queue, and return whether it changed. An ended job gets all its
-    attempts back."""
+    attempts back. A durable job drops the step record at `from_step` and all later ones."""
 
     job_id: JobId
     expected_states: StateNames = ()
+    from_step: Annotated[str, bounds.PLACE, FromLevel(5)] = ""
 
 
 @declare(76)

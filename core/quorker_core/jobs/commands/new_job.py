@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from operator import is_, itemgetter
 from typing import Annotated, Any, Final, NamedTuple
 
-from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands import bounds, steps_grant
 from quorker_core.jobs.commands.bounds import (
     ON,
     ON_EXCEED,
@@ -171,7 +171,7 @@ class NewJob(NamedTuple):
 options_of: Final = itemgetter(slice(NewJob._fields.index("args") + 1, None))
 """Returns the fields of a `NewJob` that follow its task and its arguments."""
 _DEFAULT_OPTIONS: Final = options_of(NewJob(""))
-_GRANT_HEADERS: Final = bounds.many("headers", bounds.HEADER, 0, bounds.HEADERS_MAX + 1)  # with the tenant
+_GRANT_HEADERS: Final = bounds.many("headers", bounds.HEADER, 0, bounds.HEADERS_MAX + 2)  # with the store's
 
 
 class JobGrant(NamedTuple):
@@ -197,6 +197,11 @@ class JobGrant(NamedTuple):
     def tenant(self) -> str:
         """Return the job's tenant, or "" if it has none."""
         return dict(self.headers).get(TENANT_HEADER, "")
+
+    @property
+    def steps(self) -> steps_grant.StepsGrant | None:
+        """Return what the run of a durable job needs to know, or None for any other job."""
+        return steps_grant.steps_in(self.headers)
 
 
 def new_job_from_wire(value: Any) -> NewJob:

@@ -72,7 +72,7 @@ class Step(NamedTuple):
     error: Annotated[str, bounds.text("error", 0, bounds.REASON_CHARS_MAX)] = ""
 
 
-def step_from_wire(value: Any) -> Step:
+def _step_from_wire(value: Any) -> Step:
     """Decode a `Step`, or raise `BadCommand`."""
     return from_wire(Step, bounds.array("step", value))
 
@@ -147,4 +147,4 @@ class AdvanceRecurring(RecurringCommand):
     A step that was already applied has no effect.
     """
 
-    steps: Annotated[tuple[Step, ...], bounds.many("steps", step_from_wire, 1, STEPS_MAX)]
+    steps: Annotated[tuple[Step, ...], bounds.many("steps", _step_from_wire, 1, STEPS_MAX)]

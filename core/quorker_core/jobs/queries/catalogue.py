@@ -14,6 +14,7 @@ from quorker_core.jobs.queries import (
     monitoring,
     recurring,
     search,
+    steps,
     tenants,
 )
 from quorker_core.jobs.queries.form import Query, QueryError
@@ -30,6 +31,7 @@ QUERIES: Final[dict[str, Query]] = {
     **recurring.QUERIES,
     **batches.QUERIES,
     **search.QUERIES,
+    **steps.QUERIES,
     **tenants.QUERIES,
 }
 

@@ -251,7 +251,7 @@ def _parent_fields(tables: Tables, of: Job) -> Fields | None:
     """Return the parent with its state *now*; None when the job is no continuation."""
     named = dict(of.current.data) if of.current and of.current.name == AWAITING else {}
     parent_id = of.spec.parent_id or named.get("parent_id") or named.get("ParentId")
-    if type(parent_id) is not str:
+    if type(parent_id) is not str or of.is_parked:
         return None
     return {"id": parent_id, "state": tables.state_of_parent(parent_id)}
 

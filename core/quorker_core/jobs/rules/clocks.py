@@ -37,7 +37,9 @@ def due_data(tables: Tables, due_wt: int, delay_ms: int | None) -> StateData:
 
 def next_delay(tables: Tables) -> int | None:
     """Return the earliest log time at which a delay has passed, whatever the wall clock says."""
-    first = tables.index.delays.head
+    first, wait = tables.index.delays.head, tables.steps.by_lt.head
+    if wait and (not first or wait[0] < first[0]):
+        return wait[0] + CLOCK_ERROR_MS
     return first[0] + CLOCK_ERROR_MS if first else None
 
 

@@ -10,6 +10,7 @@ from itertools import islice
 
 from quorker_core.jobs.commands.catalogue import (
     CancelBatch,
+    CancelJob,
     DeleteJob,
     DeleteJobs,
     EditJob,
@@ -24,8 +25,16 @@ from quorker_core.jobs.rules.capacity import check_capacity, check_queue_capacit
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import revoke
+from quorker_core.jobs.rules.step_lifecycle import cancel_started, check_rewind, prepare_requeue
 from quorker_core.jobs.rules.transitions import KEEP, enter, enter_all, replace_args
-from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, ENQUEUED, FAILURES, SCHEDULED, WAITING
+from quorker_core.jobs.tables.lifecycle import (
+    DELETED,
+    ENDED,
+    ENQUEUED,
+    FAILURES,
+    SCHEDULED,
+    WAITING,
+)
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import Job, StateData
 from quorker_core.jobs.tables.tables import Tables
@@ -64,17 +73,36 @@ def _delete(tables: Tables, jobs: Sequence[Job], reason: str) -> None:
     enter_all(tables, jobs, DELETED, reason, data, orders)
 
 
+@handles(CancelJob)
+def cancel_job(tables: Tables, command: CancelJob) -> Reply:
+    job = tables.jobs.get(command.job_id)
+    if job is None or not _is_expected(job, command):
+        return _unexpected(job, command)
+    return YES if cancel_all(tables, [job], "deleted by hand") else NO
+
+
+def cancel_all(tables: Tables, jobs: Sequence[Job], reason: str, spared: frozenset[str] = ENDED) -> int:
+    """Close the durable jobs that have started, and delete the others unless their state is among
+    `spared`. Return the number of cancelled jobs."""
+    others = [job for job in jobs if job.state not in spared and not tables.steps.has_started(job.id)]
+    _delete(tables, others, reason)
+    return len(others) + sum(cancel_started(tables, job) for job in jobs if tables.steps.has_started(job.id))
+
+
 @handles(RequeueJob)
 def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
     """Put a job at the tail of its queue now, and reply whether anything changed."""
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
         return _unexpected(job, command)
-    if job.state == ENQUEUED and tables.queues.entries_of(job):
+    if job.state == ENQUEUED and tables.queues.entries_of(job) and not command.from_step:
         return NO
     refusal = check_queue_capacity(tables, {job.spec.queue: None})
+    if command.from_step:
+        refusal = refusal or check_rewind(tables, job, command.from_step)
     if refusal is not None:
         return refusal
+    prepare_requeue(tables, job, command.from_step)
     job = _restart(tables, job, ENQUEUED, "requeued")
     tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)
     return YES
@@ -87,6 +115,7 @@ def reschedule_job(tables: Tables, command: RescheduleJob) -> Reply:
         return _unexpected(job, command)
     delay_ms = command.delay_ms if command.at_wt is None else None
     due_wt = max(1, command.at_wt or 0 if delay_ms is None else tables.wt + delay_ms)
+    prepare_requeue(tables, job)
     _restart(tables, job, SCHEDULED, "rescheduled", due_data(tables, due_wt, delay_ms), due_wt)
     return YES
 
@@ -108,6 +137,10 @@ def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
         return rejected("not_found", f"there is no job {command.job_id}")
     if job.state not in editable or job.id in tables.index.fetched:
         return rejected("wrong_state", job.state)
+    if tables.steps.of(job.id).records:
+        return rejected(
+            "has_steps", f"job {job.id} has recorded steps with its arguments: enqueue a new job instead"
+        )
     growth = len(command.args) - len(job.spec.args)
     refusal = check_capacity(tables, 0, (job.id,)) if growth > 0 else None
     if refusal is not None:
@@ -118,11 +151,11 @@ def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
     return OK
 
 
-def _is_expected(job: Job, command: DeleteJob | DeleteJobs | RequeueJob | RescheduleJob) -> bool:
+def _is_expected(job: Job, command: CancelJob | DeleteJob | DeleteJobs | RequeueJob | RescheduleJob) -> bool:
     return not command.expected_states or job.state in command.expected_states
 
 
-def _unexpected(job: Job | None, command: DeleteJob | RequeueJob | RescheduleJob) -> Reply:
+def _unexpected(job: Job | None, command: CancelJob | DeleteJob | RequeueJob | RescheduleJob) -> Reply:
     if job is None:
         return rejected("not_found", f"there is no job {command.job_id}")
     return rejected("wrong_state", job.state)
@@ -174,13 +207,12 @@ def set_limits(tables: Tables, command: SetLimits) -> Reply:
 
 @handles(CancelBatch)
 def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
-    """Delete some unfinished members of a batch. Reply with their number, and with the cursor for
+    """Cancel some unfinished members of a batch. Reply with their number, and with the cursor for
     the next command or None."""
     if command.batch_id not in tables.batches:
         return rejected("not_found", f"there is no batch {command.batch_id}")
     members = tables.index.batches.get(command.batch_id, Timeline())
     limit = tables.limits.piece
     page = list(islice(members.after(command.after), limit))
-    unfinished = [job for _, job_id in page if (job := tables.jobs[job_id]).state not in ENDED]
-    _delete(tables, unfinished, "deleted with its batch")
-    return done((len(unfinished), page[-1][0] if len(page) == limit else None))
+    cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], "deleted with its batch")
+    return done((cancelled, page[-1][0] if len(page) == limit else None))

@@ -20,6 +20,7 @@ from quorker_core.jobs.commands.new_job import TENANT_HEADER, JobGrant, StartRul
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.isolation import is_suspect, postpone_suspect, session_for_suspect
+from quorker_core.jobs.rules.step_lifecycle import begin_run, has_version, steps_grant
 from quorker_core.jobs.rules.transitions import enter, enter_all, forget_records, release_key, retake_key
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
@@ -127,8 +128,13 @@ def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another:
     if job is None:
         return False
     jobs = [job]
-    if not session.may_have(job.spec.task):
-        able = _one_with_task(tables, session, queue, job.spec.task)
+    is_too_old = job.id in tables.steps and not has_version(tables, session, job)
+    if is_too_old or not session.may_have(job.spec.task):
+        able = (
+            _one_with_version(tables, queue, job)
+            if tables.steps.has_started(job.id)
+            else _one_with_task(tables, session, queue, job.spec.task)
+        )
         if able is None:
             defer(tables, job)
             return True
@@ -164,7 +170,7 @@ def _take_followers(tables: Tables, session: Session, queue: Queue, first: Job) 
         job = None if job_id in taken else tables.jobs.get(job_id)
         if job is None or job.spec.start or not is_takeable(job) or not session.may_have(job.spec.task):
             break
-        if job.lost:  # it may be a suspect
+        if job.lost or job.id in tables.steps:  # It may be a suspect, or need a newer worker.
             break
         taken[job_id] = job
     del taken[first.id]
@@ -190,6 +196,11 @@ def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) ->
         return able or session
     takers = (each for each in tables.sessions.values() if each.asked and queue.name in each.queues)
     return session if any(each.may_have(task) for each in takers) else None
+
+
+def _one_with_version(tables: Tables, queue: Queue, job: Job) -> Session | None:
+    in_line = (tables.sessions[session_id] for session_id in queue.ready)
+    return next((each for each in in_line if has_version(tables, each, job)), None)
 
 
 def defer(tables: Tables, job: Job) -> None:
@@ -236,6 +247,8 @@ def grant(
     tables: Tables, session: Session, queue_name: str, jobs: Sequence[Job], kind: LeaseKind
 ) -> list[JobGrant]:
     """Grant jobs to a session: each becomes Processing, with a new token and a lease."""
+    if session.versions:
+        jobs = [begin_run(tables, session, job) for job in jobs]
     tokens, worker = tables.next_tokens(len(jobs)), ("worker", session.name)
     leases = [
         _start(tables, session, queue_name, job, token, kind) for job, token in zip(jobs, tokens, strict=True)
@@ -244,7 +257,7 @@ def grant(
     data = [(worker, ("token", token)) for token in tokens]
     running = enter_all(tables, jobs, PROCESSING, "", data, orders, tokens=tokens)
     tables.leases.add(leases)
-    return [_granted(job, job.token, queue_name, kind) for job in running]
+    return [_granted(tables, job, job.token, queue_name, kind) for job in running]
 
 
 def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: int, kind: LeaseKind) -> Lease:
@@ -275,17 +288,19 @@ def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
     some."""
     leases = [tables.leases[token] for token in sorted(session.leases)]
     return [
-        _granted(tables.jobs[lease.job_id], lease.token, lease.queue, lease.kind)
+        _granted(tables, tables.jobs[lease.job_id], lease.token, lease.queue, lease.kind)
         for lease in leases
         if lease.kind in BUSY_KINDS
     ]
 
 
-def _granted(job: Job, token: int, queue_name: str, kind: LeaseKind) -> JobGrant:
+def _granted(tables: Tables, job: Job, token: int, queue_name: str, kind: LeaseKind) -> JobGrant:
     spec = job.spec
     headers = spec.headers
     if spec.start and spec.start.tenant:
         headers += ((TENANT_HEADER, spec.start.tenant),)
+    if job.id in tables.steps and tables.steps.has_started(job.id):
+        headers += (steps_grant(tables, job).header,)
     return JobGrant(
         job.id, token, queue_name, spec.task, spec.args, job.failures + 1, spec.timeout_ms,
         job.created_wt, job.deliveries, headers, spec.batch_id, spec.parent_id, kind is _PREFETCHED,
@@ -315,14 +330,16 @@ def started_under(tables: Tables, job: Job) -> str:
     tables.start_by.put(job.id, 0)
     if rules.key and tables.run_rules:
         rules = tables.run_rules.effective("limit", rules.key).applied_to(rules)
-    if rules.rate:
+    if rules.rate and not job.is_woken:
         tables.queues.limiters.spend(rules, tables.lt)
     return rules.key
 
 
 def undo_start(tables: Tables, job: Job, lease: Lease) -> None:
     """Restore the start deadline of a job that its worker postponed, and its unique key if that is
-    free."""
+    free. A durable job may have run steps, so it must not expire."""
+    if tables.steps.has_started(job.id):
+        return
     tables.start_by.put(job.id, lease.start_by_wt)
     if lease.had_key:
         retake_key(tables, job.id, job.spec)

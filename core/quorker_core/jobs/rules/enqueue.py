@@ -8,7 +8,8 @@ and deleted when that has become impossible. One entry resolves a bounded number
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import groupby, islice
 from operator import attrgetter
@@ -28,6 +29,7 @@ from quorker_core.jobs.rules.capacity import (
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.quotas import check_quotas
+from quorker_core.jobs.rules.step_waits import resolve_waits
 from quorker_core.jobs.rules.transitions import (
     create,
     enter,
@@ -78,13 +80,20 @@ def enqueue_jobs(tables: Tables, command: EnqueueJobs) -> Reply:
 @handles(EnqueueFollowUps)
 def enqueue_follow_ups(tables: Tables, command: EnqueueFollowUps) -> Reply:
     """Enqueue jobs under limits that include the reserve, and return their ids."""
+    with reserve(tables):
+        return enqueue_jobs(tables, command)
+
+
+@contextmanager
+def reserve(tables: Tables) -> Generator[None]:
+    """Let the block use the capacity that is reserved for the work of running jobs."""
     limits = tables.limits
     jobs, size = (
         -(-each * limits.reserve_percent // 100) for each in (limits.max_jobs, limits.max_state_bytes)
     )
     tables.limits = replace(limits, max_jobs=jobs, max_state_bytes=size)
     try:
-        return enqueue_jobs(tables, command)
+        yield
     finally:
         tables.limits = limits
 
@@ -298,6 +307,8 @@ def resolve(tables: Tables, budget: int) -> int:
         for child in decided:
             _decide(tables, child, parent_id, state)
         spent += len(decided)
+        if parent_id in tables.steps.kept:
+            spent += resolve_waits(tables, parent_id, budget - spent)
         if spent < budget:
             tables.unresolved.pop(parent_id, None)
     return spent

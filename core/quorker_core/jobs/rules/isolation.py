@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Final
 
 from quorker_core.jobs.rules.clocks import due_data
+from quorker_core.jobs.rules.step_lifecycle import has_version
 from quorker_core.jobs.rules.transitions import enter, forget_records
 from quorker_core.jobs.tables.lifecycle import SCHEDULED
 from quorker_core.jobs.tables.records import Job, LeaseKind, Queue, Session
@@ -27,7 +28,10 @@ def is_suspect(tables: Tables, job: Job) -> bool:
 def session_for_suspect(tables: Tables, preferred: Session, queue: Queue, job: Job) -> Session | None:
     """Return a ready session that can run the job and runs no other suspect, or None."""
     ready = (tables.sessions[session_id] for session_id in queue.ready)
-    able = chain([preferred], (each for each in ready if each.may_have(job.spec.task)))
+    able = chain(
+        [preferred],
+        (each for each in ready if each.may_have(job.spec.task) and has_version(tables, each, job)),
+    )
     return next((each for each in able if not _runs_suspect(tables, each)), None)
 
 

@@ -20,10 +20,12 @@ from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, Fail
 from quorker_core.jobs.commands.job_log import EMPTY, written
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
+from quorker_core.jobs.commands.steps import EndRun, WriteStep
 from quorker_core.jobs.rules.capacity import check_capacity, evict_for
 from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.dispatch import offer_slots, undo_start
 from quorker_core.jobs.rules.handlers import handles
+from quorker_core.jobs.rules.step_lifecycle import divert_end, is_cancelled_run
 from quorker_core.jobs.rules.transitions import add_record, enter, enter_all
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
@@ -129,7 +131,7 @@ def complete_job(tables: Tables, command: CompleteJob) -> Reply:
         or lease.job_id != command.job_id
         or _complete(tables, [command.token], [command.result])
     ):
-        return _stale(tables, command.job_id, command.token)
+        return refuse_stale(tables, command.job_id, command.token)
     return OK
 
 
@@ -152,6 +154,8 @@ def _complete(tables: Tables, tokens: Iterable[int], results: Iterable[bytes]) -
             stale.append(token)
             continue
         free(tables, lease)
+        if job.id in tables.steps and divert_end(tables, job):
+            continue
         latency_ms = lease.since_wt - (could_start_wt(job, STARTED) if tables.knows_waits else job.created_wt)
         duration_ms = tables.wt - lease.since_wt
         if latency_ms < 0 or duration_ms < 0:  # the clock was set back
@@ -167,9 +171,9 @@ def _complete(tables: Tables, tokens: Iterable[int], results: Iterable[bytes]) -
 @handles(FailJob)
 def fail_job(tables: Tables, command: FailJob) -> Reply:
     """Record a failed attempt, and reply with the state that the job's retry policy leads to."""
-    held = _held(tables, command)
+    held = held_by(tables, command)
     if held is None:
-        return _stale(tables, command.job_id, command.token)
+        return refuse_stale(tables, command.job_id, command.token)
     lease, job = held
     free(tables, lease)
     tables.failed_attempts.append((job, command.error_type))
@@ -179,14 +183,16 @@ def fail_job(tables: Tables, command: FailJob) -> Reply:
         ("trace", command.trace),
         ("token", lease.token),
     )
-    return done(fail(tables, job, failure, command.message, command.final, command.delay_ms).state)
+    job = fail(tables, job, failure, command.message, command.final, command.delay_ms)
+    is_undone_first = job.is_woken and tables.steps[job.id].progress.failure
+    return done(FAILED if is_undone_first else job.state)
 
 
 @handles(ReleaseJob)
 def release_job(tables: Tables, command: ReleaseJob) -> Reply:
-    held = _held(tables, command)
+    held = held_by(tables, command)
     if held is None:
-        return _stale(tables, command.job_id, command.token)
+        return refuse_stale(tables, command.job_id, command.token)
     lease, job = held
     if not command.delay_ms:
         release(tables, lease, "released by its worker")
@@ -201,9 +207,9 @@ def release_job(tables: Tables, command: ReleaseJob) -> Reply:
 @handles(WriteJournal)
 def write_job_log(tables: Tables, command: WriteJournal) -> Reply:
     """Add progress and lines to the log of a running job. A full store refuses them."""
-    held = _held(tables, command)
+    held = held_by(tables, command)
     if held is None:
-        return _stale(tables, command.job_id, command.token)
+        return refuse_stale(tables, command.job_id, command.token)
     _, job = held
     refusal = check_capacity(tables, 0)
     if refusal is not None:
@@ -215,14 +221,16 @@ def write_job_log(tables: Tables, command: WriteJournal) -> Reply:
     return OK
 
 
-def _held(tables: Tables, command: FailJob | ReleaseJob | WriteJournal) -> tuple[Lease, Job] | None:
+def held_by(
+    tables: Tables, command: FailJob | ReleaseJob | WriteJournal | WriteStep | EndRun
+) -> tuple[Lease, Job] | None:
     """Return the lease and the job of a report, or None if its token is stale or is that of a
     storage API fetch."""
     lease, job = tables.leases.get(command.token), tables.jobs.get(command.job_id)
     return None if lease is None or job is None or job.token != command.token else (lease, job)
 
 
-def _stale(tables: Tables, job_id: str, token: int) -> Reply:
+def refuse_stale(tables: Tables, job_id: str, token: int) -> Reply:
     job = tables.jobs.get(job_id)
     if job is None:
         return rejected("not_found", f"there is no job {job_id}")
@@ -246,11 +254,10 @@ def fail(
     policy = job.spec.retry or DEFAULT_POLICY
     delay = None if final else retry_delay_ms(policy, job.id, failures)
     delay = delay if delay is None or delay_ms is None else delay_ms
-    if delay is None and policy.on_exceed == "fail":
-        return enter(tables, job, FAILED, "", failure, failures=failures)
+    if delay is None or is_cancelled_run(tables, job):
+        closing = divert_end(tables, job, failure) if job.id in tables.steps else None
+        return closing or fail_for_good(tables, job, failure)
     job = add_record(tables, job, StateRecord(FAILED, "", tables.wt, failure, tables.applied_index))
-    if delay is None:
-        return enter(tables, job, DELETED, "no attempt is left", failures=failures)
     reason = f"retry {failures} of {policy.attempts}: {message[:REASON_MESSAGE_CHARS]}"
     if delay:
         due_wt = tables.wt + delay
@@ -259,6 +266,15 @@ def fail(
     job = enter(tables, job, ENQUEUED, reason, failures=failures)
     tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)
     return job
+
+
+def fail_for_good(tables: Tables, job: Job, failure: StateData) -> Job:
+    """Let a job fail, or delete it if its policy says so. `failure` names the attempt."""
+    failures = int(dict(failure)["attempt"] or 0)
+    if (job.spec.retry or DEFAULT_POLICY).on_exceed == "fail":
+        return enter(tables, job, FAILED, "", failure, failures=failures)
+    job = add_record(tables, job, StateRecord(FAILED, "", tables.wt, failure, tables.applied_index))
+    return enter(tables, job, DELETED, "no attempt is left", failures=failures)
 
 
 def time_out(tables: Tables, token: int) -> None:

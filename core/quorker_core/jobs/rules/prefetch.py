@@ -6,7 +6,8 @@ other, and the session gets ordinary grants again once it has fewer jobs than sl
 
 A prefetched job starts later than it is granted, or not at all. A job is therefore not prefetched
 if its grant would take a slot under a limit, use a rate, end an expiry or free a unique key. Nor
-is a job that has lost a worker, which could otherwise be quarantined without ever running.
+is a job that has lost a worker, which could otherwise be quarantined without ever running, or a
+durable job, whose first step counts as begun from its grant on.
 Prefetching stops at the first such job, so the order of the queues is kept.
 """
 
@@ -51,7 +52,7 @@ def serve_prefetches(tables: Tables) -> None:
 
 def _top_up(tables: Tables, session: Session, request: PrefetchJobs) -> None:
     total = min(session.slots + request.count, tables.limits.max_session_leases)
-    tasks, shares = frozenset(request.tasks), session.shares
+    tasks, shares = frozenset(request.tasks).difference(session.versions), session.shares
     own = [tables.queues[name] for name in session.queues if name in tables.queues]
     while (count := min(total - session.busy, tables.tokens_left)) > 0:
         queues = [queue for queue in own if queue.has_next and not queue.paused]
@@ -71,7 +72,7 @@ def _next_jobs(tables: Tables, queue: Queue, tasks: frozenset[str], most: int) -
     jobs: dict[str, Job] = {}  # The storage API can put an id into a queue twice.
     for _, job_id in tables.queues.peek(queue, 1 if queue.open_limits.head else most):
         job = tables.jobs.get(job_id)
-        if job is None or job_id in jobs or not can_prefetch(job, tasks):
+        if job is None or job_id in jobs or job_id in tables.steps or not can_prefetch(job, tasks):
             break
         jobs[job_id] = job
     return [*jobs.values()]

@@ -42,7 +42,11 @@ def restore_job(tables: Tables, command: RestoreJob) -> Reply:
         return rejected("wrong_state", job.state)
     if len(job.history) < 2 or job.history[-1].name != DELETED:
         return _not_restorable(job, "has no former state in its history")
+    if tables.steps.of(job.id).progress.closing == "cancel":
+        return _not_restorable(job, "was cancelled, so its steps may have been undone")
     former = job.history[-2]
+    if job._replace(current=former).is_parked:  # A replay finds out what it still waits for.
+        former = former._replace(name=ENQUEUED)
     refusal = _check_former_state(tables, job, former) or _check_key_and_queue(tables, job, former)
     if refusal is not None:
         return refusal

@@ -22,10 +22,11 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import grant_to_wire
 from quorker_core.jobs.commands.outcome import NO, OK, YES, ApplyResult, Notice, Reply, Value, done, rejected
 from quorker_core.jobs.rules.capacity import check_queue_capacity
-from quorker_core.jobs.rules.dispatch import grant, held_grants, offer_slots, take_next, withdraw_slots
+from quorker_core.jobs.rules.dispatch import defer, grant, held_grants, offer_slots, take_next, withdraw_slots
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import lose, release
 from quorker_core.jobs.rules.locks import release_locks
+from quorker_core.jobs.rules.step_lifecycle import has_version
 from quorker_core.jobs.tables.records import BUSY_KINDS, LeaseKind, ServerPause, Session, Shares
 from quorker_core.jobs.tables.tables import Tables
 
@@ -150,6 +151,7 @@ def subscribe(tables: Tables, command: Subscribe) -> Reply:
     session.asked = command.slots if queues else 0
     session.shares = _shares(tables, session, command)
     session.declare(command.tasks)
+    session.versions = dict(command.durable)
     _give_slots(tables, session)
     return OK
 
@@ -222,6 +224,9 @@ def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
             job = take_next(tables, queue)
             if job is None:
                 break
+            if job.id in tables.steps and not has_version(tables, session, job):
+                defer(tables, job)
+                continue
             granted += map(grant_to_wire, grant(tables, session, name, [job], LeaseKind.PULLED))
     return done(tuple(granted))
 

@@ -269,13 +269,15 @@ def forget_records(tables: Tables, job: Job, count: int) -> Job:
 
 def after_change(tables: Tables, job_id: str, spec: NewJob, before: str, name: str) -> None:
     """Update unique keys, continuations and batches after a job has changed its state."""
+    if job_id in tables.steps:
+        tables.steps.follow_state(job_id, name)
     if before in ENDED:
         _on_restarted(tables, job_id, spec)
     if name in ENDED:
         tables.outcome.finished.append(job_id)
         if spec.unique_key and spec.unique_ms <= 0:
             release_key(tables, job_id, spec)
-        if job_id in tables.index.children:
+        if job_id in tables.index.children or job_id in tables.steps.kept:
             tables.unresolved[job_id] = None
     elif name == PROCESSING and spec.unique_ms == UNTIL_START:
         release_key(tables, job_id, spec)
@@ -338,7 +340,7 @@ def settle_batch(tables: Tables, old: JobBatch, new: JobBatch) -> None:
         ttl = limits.succeeded_ttl_ms if new.state == SUCCEEDED else limits.failed_ttl_ms
         expires_lt = max(1, tables.lt + (new.retention_ms or ttl))
         new = new._replace(completed_wt=old.completed_wt or tables.wt, expires_lt=expires_lt)
-        if new.reference in tables.index.children:
+        if new.reference in tables.index.children or new.reference in tables.steps.kept:
             tables.unresolved[new.reference] = None
     tables.batches.change(old, new)
 

@@ -128,7 +128,7 @@ class JobIndex:
         """Add a job of a snapshot. Call `finish_restore` after the last one."""
         self.add([job])
         self._expire(job)
-        if job.spec.parent_id and job.state == AWAITING:
+        if job.spec.parent_id and _awaits_parent(job):
             self._restored_children.append((job.order, job.spec.parent_id, job.id))
 
     def finish_restore(self) -> None:
@@ -214,7 +214,7 @@ class JobIndex:
                 self.retries.add(row)
             if job.due_lt:
                 self.delays.add((job.due_lt, job.order, job.id))
-        elif job.spec.parent_id and job.state == AWAITING:
+        elif job.spec.parent_id and _awaits_parent(job):
             self.children.setdefault(job.spec.parent_id, {})[job.id] = None
         elif _is_deleted_with_parent(job):
             self.deleted_children.setdefault(job.spec.parent_id, set()).add(job.id)
@@ -227,7 +227,7 @@ class JobIndex:
                 self.retries.remove(row)
             if job.due_lt:
                 self.delays.remove((job.due_lt, job.order, job.id))
-        elif job.spec.parent_id and job.state == AWAITING:
+        elif job.spec.parent_id and _awaits_parent(job):
             siblings = self.children[job.spec.parent_id]
             del siblings[job.id]
             if not siblings:
@@ -297,6 +297,10 @@ class JobIndex:
             del self._states[name]
 
 
+def _awaits_parent(job: Job) -> bool:
+    return job.state == AWAITING and not job.is_parked
+
+
 def _is_deleted_with_parent(job: Job) -> bool:
     """Return whether the job was deleted because its parent was. This relies on the text of the
     reason, which is the same at every level."""
@@ -312,7 +316,9 @@ def _reads_parent(job: Job) -> bool:
     parent_id = job.spec.parent_id
     if not parent_id:
         return False
-    return job.state in TAKEABLE or (job.state == AWAITING and parent_id.startswith(BATCH_REFERENCE))
+    return job.state in TAKEABLE or (
+        job.state == AWAITING and (parent_id.startswith(BATCH_REFERENCE) or job.is_parked)
+    )
 
 
 def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:

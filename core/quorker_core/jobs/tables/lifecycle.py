@@ -27,6 +27,9 @@ ENDED: Final = frozenset({SUCCEEDED, DELETED, FAILED, QUARANTINED})
 """Nothing more happens without a command. Failed and quarantined jobs may be retried, so
 continuations that wait for their success keep waiting."""
 
+FINISHED: Final = ENDED - {QUARANTINED}
+"""A job in one of these states takes no signals, and the waits of durable jobs for it are over."""
+
 FAILURES: Final = (FAILED, QUARANTINED)
 """A job in one of these states waits for an operator to requeue or delete it."""
 
@@ -61,6 +64,7 @@ TRANSITIONS: Final[dict[tuple[str, str], str]] = {
     (PROCESSING, SCHEDULED): "failed, to be retried; or rescheduled by hand",
     (PROCESSING, ENQUEUED): "released, lost with its worker, or retried at once",
     (PROCESSING, PROCESSING): "granted out of a queue it was also in",
+    (PROCESSING, AWAITING): "a durable job waits for a time, a signal or a job",
     (PROCESSING, FAILED): "failed for good",
     (PROCESSING, DELETED): "deleted, or failed for good where the policy deletes",
     (PROCESSING, QUARANTINED): "lost its worker too often",

@@ -124,7 +124,9 @@ class Queues(dict[str, Queue], Table):
         rules = job.spec.start if job else None
         if job is not None and rules is not None and (rules.key or rules.tenant):
             is_behind = bool(rules.ordered and self._ordered_keys.first_ahead_of(job))
-            limited = LimitedJob(job_id, rules.limit, rules.rate > 0, rules.tenant, is_behind)
+            limited = LimitedJob(
+                job_id, rules.limit, rules.rate > 0 and not job.is_woken, rules.tenant, is_behind
+            )
             self._add_limited(queue, rules.key, (-entry.priority, entry.position), limited)
             self.dispatch_opened()
             return
@@ -262,7 +264,7 @@ class Queues(dict[str, Queue], Table):
         tenant = self.tenants.by_name.get(rules.tenant)
         if (tenant and tenant.is_blocked) or (rules.ordered and self._ordered_keys.first_ahead_of(job)):
             return False
-        return not rules.key or self.limiters.admits(rules)
+        return not rules.key or self.limiters.admits(rules._replace(rate=0) if job.is_woken else rules)
 
     def follow_job(self, rules: StartRules, job_id: str, old: Job | None, new: Job | None) -> None:
         """Update the tenant and the ordered key of a job that was created, changed or removed."""

@@ -24,6 +24,10 @@ from quorker_core.jobs.tables.turns import Offer, Turns
 StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
 
 RECURRING_BYTES: Final = 2000
+PARKED: Final = "waits"
+"""A durable job that is Awaiting between two runs has the number of its waits under this key."""
+WOKEN: Final[StateData] = (("woken", 1),)
+"""A durable job that is Enqueued after a wait has this data. The storage API cannot set numbers."""
 
 
 class StateRecord(NamedTuple):
@@ -73,6 +77,15 @@ class Job(NamedTuple):
     def state(self) -> str:
         """Return the name of the current state, or "" if the job has no state."""
         return self.current.name if self.current else ""
+
+    @property
+    def is_parked(self) -> bool:
+        """Return whether this is a durable job that waits between two runs."""
+        return self.current is not None and type(dict(self.current.data).get(PARKED)) is int
+
+    @property
+    def is_woken(self) -> bool:
+        return self.current is not None and self.current.data == WOKEN
 
     @property
     def due_lt(self) -> int:
@@ -241,7 +254,7 @@ class Session:
 
     __slots__ = (
         "acked_below", "asked", "busy", "expires_lt", "id", "leases", "locks", "name", "nonce", "opened_wt", "queues",
-        "replies", "shares", "slots", "suspended", "task_set", "tasks", "ttl_ms", "turn", "waits",
+        "replies", "shares", "slots", "suspended", "task_set", "tasks", "ttl_ms", "turn", "versions", "waits",
     )  # fmt: skip
 
     def __init__(self, session_id: int, name: str, nonce: int, ttl_ms: int, lt: int, wt: int) -> None:
@@ -256,6 +269,7 @@ class Session:
         self.queues: tuple[str, ...] = ()
         self.tasks: tuple[str, ...] = ()
         self.task_set: frozenset[str] = frozenset()  # the same, to look into
+        self.versions: dict[str, int] = {}  # of its durable tasks
         self.slots = self.asked = self.busy = self.turn = 0
         self.suspended = False
         self.shares: Shares | None = None

@@ -126,9 +126,12 @@ class Sessions(dict[int, Session], Table):
             session.shares.credit = dict(zip(session.shares.weights, credit, strict=True))
         self.add(session)
 
-    def _read_tasks(self, session_id: int, tasks: tuple[str, ...], suspended: bool = False) -> None:
+    def _read_tasks(
+        self, session_id: int, tasks: tuple[str, ...], suspended: bool = False, versions: Row = ()
+    ) -> None:
         session = self[session_id]
         session.declare(tasks)
+        session.versions = dict(versions)
         if suspended:
             session.suspended, session.slots = True, 0
 
@@ -160,7 +163,15 @@ def _session_rows(session: Session) -> Iterator[Row]:
     shares = session.shares
     by_queue = () if shares is None else (shares.weights, shares.slots, shares.credit)
     yield (*row, *[tuple(each.values()) for each in by_queue])
-    if session.suspended:
+    if session.versions:
+        yield (
+            SESSION_TASKS_ROW,
+            session.id,
+            session.tasks,
+            session.suspended,
+            tuple(session.versions.items()),
+        )
+    elif session.suspended:
         yield (SESSION_TASKS_ROW, session.id, session.tasks, True)
     elif session.tasks:
         yield (SESSION_TASKS_ROW, session.id, session.tasks)

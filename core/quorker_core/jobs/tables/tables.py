@@ -18,6 +18,7 @@ from quorker_core.jobs.tables.records import Job, Session, job_ids_of
 from quorker_core.jobs.tables.recurring import RecurringJobs
 from quorker_core.jobs.tables.run_rules import RunRules
 from quorker_core.jobs.tables.sessions import Leases, Locks, PausedWorkers, Sessions
+from quorker_core.jobs.tables.steps import Steps
 from quorker_core.jobs.tables.table import Table
 from quorker_core.jobs.tables.turn_rows import TurnRows
 
@@ -63,6 +64,7 @@ class Tables:
         self.collections = self._declare(Collections())
         self.batches = self._declare(Batches(self.jobs))
         self.job_logs = self._declare(JobLogs(self.jobs))
+        self.steps = self._declare(Steps(self.jobs))
         self.start_by = self._declare(StartDeadlines(self.jobs))
         self.unresolved = self._declare(UnresolvedParents())
         self.recurring = self._declare(RecurringJobs())
@@ -155,6 +157,8 @@ class Tables:
     def remove_job(self, job: Job) -> int:
         """Remove a job with all that belongs to it, and return how many queue entries it had."""
         entries = self.queues.remove_job(job)
+        if job.id in self.steps:
+            self.steps.remove(job.id)
         self.jobs.remove(job)
         self.job_logs.discard(job.id)
         if job.id in self.start_by:

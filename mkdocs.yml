@@ -104,6 +104,7 @@ nav:
       - recipes/large-files.md
   - Operations:
       - operations.md
+      - history.md
       - dashboard.md
       - monitoring.md
       - troubleshooting.md

@@ -26,6 +26,7 @@ from quorker.client.operations import (
     run_operation_sync,
     run_sync,
 )
+from quorker.client.recall import submit_recalling
 from quorker.context import GATE_PREFIX, current_job
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.options import After
@@ -275,7 +276,7 @@ def _journal(job_id: str, after: int = 0) -> Operation[dict[str, Any]]:
 def change_job(command: Change) -> Operation[bool]:
     """Return whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
     try:
-        return bool((yield Submit(command)))
+        return bool((yield from submit_recalling(Submit(command))))
     except Rejected as refused:
         if refused.reason == "wrong_state":
             return False

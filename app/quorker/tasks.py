@@ -163,7 +163,12 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
-        if job.unique_key or type(job.args) is LargeValue or self.host.filters_for(self.name).is_for_clients:
+        if (
+            job.unique_key
+            or job.parent_id
+            or type(job.args) is LargeValue
+            or self.host.filters_for(self.name).is_for_clients
+        ):
             return await run_async(self.host, self._enqueuing(job))
         command = EnqueueJobs((job,)) if batch is None else self._command(job)
         try:  # the most frequent call: an operation would take three more steps of the event loop

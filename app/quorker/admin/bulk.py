@@ -29,6 +29,7 @@ from quorker.admin.search_language import Moment, search_of
 from quorker.admin.text import count_text
 from quorker.client.gateway import Submit, SubmitEach
 from quorker.client.operations import PAGE_ROWS, Operation
+from quorker.client.recall import recall
 from quorker.errors import JobNotFound
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
@@ -294,7 +295,10 @@ def _delete_page(rows: Sequence[JobRow]) -> Operation[int]:
     for states in sorted(set(expected.values())):
         ids = tuple([job_id for job_id in expected if expected[job_id] == states])
         try:
-            deleted += yield Submit(DeleteJobs(ids, states))
+            count = yield Submit(DeleteJobs(ids, states))
+            if count < len(ids) and (yield from recall(ids)):
+                count += yield Submit(DeleteJobs(ids, states))
+            deleted += count
         except Rejected:  # the cluster is below level 5
             deleted += sum(map(bool, (yield SubmitEach(tuple([DeleteJob(each, states) for each in ids])))))
     return deleted

@@ -20,6 +20,7 @@ from quorker.admin.rows import BatchRow
 from quorker.admin.text import count_text, shortened
 from quorker.client.gateway import Submit
 from quorker.client.operations import Operation
+from quorker.client.recall import submit_recalling
 from quorker.errors import JobNotFound
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
@@ -188,7 +189,7 @@ def page_of(kind: Kind, name: str) -> str:
 
 def _submit(kind: Kind, name: str, command: Command) -> Operation[Any]:
     try:
-        return (yield Submit(command))
+        return (yield from submit_recalling(Submit(command)))
     except Rejected as refused:
         if refused.reason == "not_found":
             raise kind.not_found([name]) from None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -32,6 +33,7 @@ from quorker_core.member.restore import (
 from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
+from quorker_transport.history.backup import back_up_history, open_history, restore_history
 from quorker_transport.member.backup import Write, read_stopped_member, write_directory
 from quorker_transport.member.health import no_leader_remedy
 from quorker_transport.network.endpoint import parse_endpoint
@@ -48,6 +50,7 @@ async def backup(
         bool, option("Copy all that one member has, even without a majority and even if it is not committed.")
     ] = False,
     data: Annotated[Path | None, option("Copy all that a stopped member has in this data directory.")] = None,
+    history: Annotated[Path | None, option("Also copy the finished jobs on disk, to this file.")] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Back up the running cluster to FILE, to a pipe, or to standard output with -.
@@ -55,12 +58,20 @@ async def backup(
     The backup contains the arguments and results of all jobs. A file gets its name when it is
     complete. In a pipeline, use `set -o pipefail`, or the shell hides a failure of this command.
     """
+    if history and data:
+        raise InvalidInput(f"--history needs a running member: copy {data}/history/jobs.sqlite instead")
+    if history and await trio.Path(history).resolve() == await trio.Path(file).resolve():
+        raise InvalidInput(f"{history} is given twice: --history needs a file of its own")
     uses_standard_output = is_standard_output(file)
     with open_output(file) as write:  # first, so that the reader of a pipe sees its end if we cannot connect
         if data is None:
             index, size = await _copy_cluster(client, write, stale=stale)
         else:
             index, size = _copy_directory(data, client.cluster, write)
+    if history:
+        async with client.connect() as connection:
+            if not await back_up_history(connection, history):
+                print_note(f"warning: {history} is incomplete, because the history of this member has gaps")
     text = f"backup as of log index {index}: {size / 2**20:.1f} MiB"
     if uses_standard_output:
         print_note(text)
@@ -198,6 +209,9 @@ def restore(
     paused: Annotated[
         bool, option("Pause all queues and schedules until `quorker restore resume`.", negative="")
     ] = False,
+    history: Annotated[
+        Path | None, option("The file that `quorker backup --history` wrote with FILE.")
+    ] = None,
 ) -> None:
     """Make the data directory of a new cluster's member from FILE, or from standard input with -.
 
@@ -226,7 +240,12 @@ def restore(
     if paused:
         pause_all(store)
     begin_anew(store, first)
-    write_directory(data, origin.cluster, id, addresses, store)
+    if history is None:
+        store.history.forgotten = store.history.last
+    with open_history(history) if history else nullcontext() as archive:
+        write_directory(data, origin.cluster, id, addresses, store)
+        if archive and not restore_history(archive, data, store.history.last):
+            print_note(f"warning: some jobs in {history} are damaged, and were not restored")
     print(f"member {id} of cluster {origin.cluster}, epoch {first.epoch}: start it with --data {data}")
     if paused:
         print_note("queues and schedules are paused until you run `quorker restore resume`")

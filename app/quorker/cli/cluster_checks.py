@@ -49,7 +49,7 @@ CHECK_OF_FINDING: Final = {
         "members",
     ),
     **dict.fromkeys(("disk_full", "disk_low"), "disk space"),
-    **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted"), "store"),
+    **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted", "history_gap"), "store"),
     "disk_slow": "fsync",
     "clock_skew": "clocks",
 }

@@ -109,6 +109,7 @@ COMMANDS: Final = (
             "audit": "quorker.cli.cluster:audit_program",
             "member": "quorker.cli.members:member_program",
             "store": "quorker.cli.cluster:store_program",
+            "history": "quorker.cli.history:history_program",
             "backup": "quorker.cli.backups:backup_program",
             "restore": "quorker.cli.backups:restore_program",
             "upgrade": "quorker.cli.upgrades:upgrade_program",

@@ -19,6 +19,7 @@ from quorker_core.jobs.rules import (
     audit,
     control,
     enqueue,
+    history,
     leases,
     locks,
     prefetch,
@@ -37,7 +38,7 @@ Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], comman
 
 
 HANDLER_MODULES: Final = (
-    audit, control, enqueue, leases, locks, maintenance, prefetch, recurring, restore, run_rules,
+    audit, control, enqueue, history, leases, locks, maintenance, prefetch, recurring, restore, run_rules,
     sessions, steps, storage_api,
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
@@ -60,6 +61,7 @@ class Rules:
     makes_room: bool = False  # a full store evicts ended jobs for new ones
     knows_waits: bool = False  # latency counts from when a job could start
     keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
+    has_history: bool = False  # finished jobs move to disk
     evicts_results: bool = False
     evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
     isolates_suspects: bool = False  # jobs that often lost their worker do not share one
@@ -115,6 +117,7 @@ LEVEL_5: Final = replace(
         "OUTDATED_RULE",
         "TURNS",
         "PACKED_JOB",
+        "HISTORY",
         "PROGRESS",
         "STEP",
         "SIGNAL",
@@ -123,6 +126,7 @@ LEVEL_5: Final = replace(
     keeps_unique_jobs=True,
     evicts_failed_last=True,
     evicts_results=True,
+    has_history=True,
     isolates_suspects=True,
     records_deleted_deadlines=True,
 )

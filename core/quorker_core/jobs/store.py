@@ -32,6 +32,7 @@ from quorker_core.jobs.rules.capacity import begin_ages, drop_unused_queues, not
 from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
 from quorker_core.jobs.rules.dispatch import open_due, settle
 from quorker_core.jobs.rules.enqueue import resolve
+from quorker_core.jobs.rules.history import MOVE_EVERY, move_surplus
 from quorker_core.jobs.rules.prefetch import serve_prefetches
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
@@ -104,6 +105,7 @@ class JobStore(Tables):
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
         self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
+        self.has_history = self.rules.has_history
         self.evicts_results = self.rules.evicts_results
         self.evicts_failed_last = self.rules.evicts_failed_last
         self.isolates_suspects = self.rules.isolates_suspects
@@ -149,6 +151,7 @@ class JobStore(Tables):
         self.chain = link(self, bytes([level]))
 
     def _apply_entry(self, entry: CommandBatch | None) -> None:
+        order = self.order
         if entry is not None:
             lt, wt, groups = entry
             back_ms = set_back_ms(self, lt, wt)
@@ -164,6 +167,8 @@ class JobStore(Tables):
                 self._apply_group(group)
         try:
             self._finish_entry()
+            if self.order // MOVE_EVERY != order // MOVE_EVERY and self.has_history:
+                move_surplus(self, MOVE_EVERY + self.order - order)
         except Exception as error:  # noqa: BLE001  any bug at all
             self.prefetches.clear()  # No snapshot has them, so they must not reach the next entry.
             self._report_bug("what follows from it", error)

@@ -116,6 +116,12 @@ FAILED_JOBS_EVICTED: Final = FindingKind(
     "warning",
     "raise --max-jobs or --max-mib with `quorker store set`, or delete the jobs that fill the store",
 )
+HISTORY_GAP: Final = FindingKind(
+    "history_gap",
+    "warning",
+    "remove no member while it copies them from the others; if none has them, run `quorker history forget-gaps`",
+    log_after_seconds=10,
+)
 RESTORE_PAUSED: Final = FindingKind(
     "restore_paused", "warning", "delete the jobs that must not run again, then run `quorker restore resume`"
 )

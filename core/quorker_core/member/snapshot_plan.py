@@ -16,6 +16,7 @@ from quorker_core.raft.roles import Leader
 
 SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
 FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
+MOVED_JOBS_MAX: Final = 20_000  # between two snapshots: small jobs take little log, but long to replay
 MARKS_KEPT: Final = 4  # in `keep_bytes` of log
 MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is down
 
@@ -44,6 +45,7 @@ class SnapshotPlan:
         self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)  # indexes, equally many bytes apart
         self._unmarked_bytes = 0
         self._retry_at_ms = 0
+        self._last_record = replica.store.history.last  # at the last snapshot
         self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)  # at the last snapshots
 
     def on_applied(self, entries: int, size: int) -> None:
@@ -84,6 +86,9 @@ class SnapshotPlan:
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
             self.index = raft.snapshot.index  # also if the last one failed
             return True
+        moved = self._replica.store.history.last - self._last_record
+        if moved >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
+            return True
         if not self._replica.has_space and self._has_shrunk():
             return True
         if not self._replica.has_space:  # the next snapshot also frees the log since the one before the last
@@ -98,11 +103,13 @@ class SnapshotPlan:
         return largest - self._replica.store.state_bytes >= max(RECLAIM_BYTES_MIN, largest // FULL_DISK_SHARE)
 
     def on_begun(self, index: int) -> None:
+        self._last_record = self._replica.store.history.last
         self._store_bytes.append(self._replica.store.state_bytes)
         self.index = index
         self._bytes_before, self._bytes = self._bytes, 0
 
     def on_loaded(self, index: int) -> None:
+        self._last_record = self._replica.store.history.last
         self.index, self._bytes = index, 0
         self._store_bytes.append(self._replica.store.state_bytes)
 

@@ -398,3 +398,16 @@ async def test_bug_in_a_check_is_logged_once_and_ends_no_member(operator, node, 
         await operator.run("status")
     await enqueue(node)
     assert caplog.text.count("cannot check its jobs") == 1
+
+
+@pytest.mark.slow
+async def test_history_that_no_member_has(operator, node):
+    await operator.run("history set --memory-jobs 0")
+    await node.submit(c.DeleteJobs(await node.submit(c.EnqueueJobs((c.NewJob("task"),) * 300))))
+    node.replica.request_snapshot()
+    await operator.cluster.wait_compacted()
+    await operator.cluster.stop(1)
+    (node.config.data_dir / "history/jobs.sqlite").write_bytes(b"damage" * 1000)
+    await operator.cluster.start(1)
+    await operator.follows(await operator.sees("history_gap"))
+    await operator.sees_end("history_gap")

@@ -29,6 +29,9 @@ BY_LEADERS: Final[dict[type[Any], str]] = {
 }
 """Not sent by clients, and why."""
 
+OF_THE_HISTORY: Final = {c.RecallJob, c.ConfigureHistory, c.SetRetention}
+"""`quorker_sim.history` sends these commands, and has its own oracle."""
+
 RUNS_MAX: Final = 60
 
 
@@ -63,7 +66,7 @@ class Sent:
 
     def missing(self) -> list[str]:
         wanted = {
-            *(set(c.COMMANDS.values()) - set(BY_LEADERS) - self.by_clients),
+            *(set(c.COMMANDS.values()) - set(BY_LEADERS) - OF_THE_HISTORY - self.by_clients),
             *(set(BY_LEADERS) - self.by_leaders),
             *(set(get_args(c.Precondition)) - self.preconditions),
         }
@@ -87,6 +90,10 @@ def test_some_run_sends_every_command() -> None:
     assert not set(BY_LEADERS) & sent.by_clients
 
 
-@pytest.mark.parametrize("kind", c.COMMANDS.values(), ids=lambda each: each.__name__)
+@pytest.mark.parametrize(
+    "kind",
+    [each for each in c.COMMANDS.values() if each not in OF_THE_HISTORY],
+    ids=lambda each: each.__name__,
+)
 def test_reference_model_replays_every_command(kind: type[Any]) -> None:
     assert ReferenceModel().replays(kind)

@@ -52,6 +52,7 @@ class SnapshotMover:
         on_saved: Callable[[SnapshotMeta, int, int], None],
         *,
         follows_size: bool = False,
+        sync_history: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Set up the sender and the receiver. `on_saved` is called with each saved snapshot, its
         size in bytes and the milliseconds that it took. `follows_size` enables `space_out`."""
@@ -67,6 +68,7 @@ class SnapshotMover:
         self._on_saved = on_saved
         self._follows_size = follows_size
         self._spaced_ms = 0
+        self._sync_history = sync_history
         self.space_out()
 
     def space_out(self) -> None:
@@ -98,6 +100,8 @@ class SnapshotMover:
 
     async def _save(self, effect: SaveSnapshot) -> None:
         began = monotonic_ms()
+        if self._sync_history is not None:  # after the snapshot, no replay writes these records again
+            await self._sync_history()
         try:
             with log_if_slow("node %s: saving a snapshot", self._replica.node_id):
                 size = await self._write_out(effect)

@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Any, Final, Literal, TypeAlias
 
 from quorker_core.errors import ConfigurationError
+from quorker_core.history.database import Database
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import MEMBER_ID_MAX
 from quorker_core.member.upgrade import RAISE_AFTER_MS
@@ -74,6 +75,7 @@ class NodeConfig:
     `low_bytes`: with less free disk space, a leader takes no new work.
     `raise_after_ms`: how long all members must support a new level before the leader raises it.
     `supports`: the highest level that this member applies; lower ones are for tests of upgrades.
+    `history_database`: replaces the SQLite file of the history, for simulations.
     `observe`: open while this process has the directory; called with the `Node` before it runs.
     """
 
@@ -104,6 +106,7 @@ class NodeConfig:
     supports: int = NEWEST
     record: Path | None = None
     record_bytes_max: int = 256 << 20
+    history_database: Database | None = None
     observe: Callable[[], AbstractAsyncContextManager[Callable[[Any], object]]] | None = None
 
     @property

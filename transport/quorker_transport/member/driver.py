@@ -29,6 +29,7 @@ space. The simulator's twin of this module is `quorker_sim.world.host`.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
 from operator import attrgetter
@@ -72,6 +73,8 @@ from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskCall, Disk
 from quorker_transport.machine import this_machine
 from quorker_transport.member.history import History
 from quorker_transport.threads import in_thread
+
+log = logging.getLogger("quorker.transport.node")
 
 SEAL_AFTER_MS: Final = 50
 FULL_DISK_PAUSE_SECONDS: Final = 1.0
@@ -246,7 +249,7 @@ class Driver:
             Diverged: _raise_diverged,
             Fatal: _raise_fatal,
             **dict.fromkeys(HANDLED, _ignore),
-            Applied: self._announce_notices_eagerly,
+            Applied: self._on_applied,
         }
 
     # ------------------------------------------------------------------ for other tasks
@@ -316,8 +319,12 @@ class Driver:
             self.disk.need_level(effect.level)
         self.owner.on_level_needed(effect.level)
 
-    def _announce_notices_eagerly(self, effect: Applied) -> None:
-        """Announce this commit at once to the followers whose clients get a job or lock from it."""
+    def _on_applied(self, effect: Applied) -> None:
+        """Log the finished jobs, and announce this commit at once to the followers whose clients
+        get a job or lock from it."""
+        if effect.outcome.finished and log.isEnabledFor(logging.DEBUG):
+            for job in filter(None, map(self.replica.store.jobs.get, effect.outcome.finished)):
+                log.debug("job %s of task %r is %r", job.id, job.spec.task, job.state)
         connected_through = self.replica.connected_through
         if connected_through and effect.outcome.notices:
             for session_id in set(map(_SESSION, effect.outcome.notices)):

@@ -51,6 +51,7 @@ class MemoryStore:
 
     def __init__(self, limits: Limits | None = None, wt: int = FIRST_WT) -> None:
         self.store = JobStore(limits, level=NEWEST)
+        self.store.history.max_bytes = 0  # there is no disk
         self.lt = 0
         self.wt = wt
         self._connections: dict[int, MemoryConnection] = {}

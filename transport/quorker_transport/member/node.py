@@ -20,7 +20,7 @@ import trio
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, SlotAllocation
 from quorker_core.jobs.commands.outcome import Notice, Reply
-from quorker_core.member.changes import MemberChange
+from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.divergence import Contradicted
 from quorker_core.member.findings import FINDINGS_QUERY, Finding, merge_findings
@@ -46,6 +46,7 @@ from quorker_transport.member import history, workers
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Client, Driver
 from quorker_transport.member.health import member_findings
+from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.membership import Membership
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
@@ -88,6 +89,8 @@ class Node:
         self.own = SessionDriver(
             session, self.wake, config.default_timeout, self.out_of_reach, lambda: replica.store.level
         )
+        self.job_history = HistoryService(config, replica, self._peer_addresses, lambda: self.disk.free_bytes)
+        self.member.on_records = self.job_history.archive.add
         self._workers = workers.Workers()
         self._answered = False
         self._kept: list[tuple[Client, bytes]] = []
@@ -126,7 +129,19 @@ class Node:
         await trio.lowlevel.cancel_shielded_checkpoint()  # a series of queries must not stall the member
         if consistency == "linearizable":
             await self.wait_linearizable()
-        return self.query_now(name, args)
+        return await self.query_with_history(name, args)
+
+    async def query_with_history(self, name: str, args: dict[str, Any]) -> QueryResult:
+        """Answer a query from this member's memory and, if necessary, from its history on disk."""
+        value = await self.job_history.query(name, args, lambda: self.query_now(name, args))
+        if isinstance(value, QueryResult):
+            return value
+        return QueryResult(value, self.replica.store_index, self.member.waits.age_ms(monotonic_ms()))
+
+    def _peer_addresses(self) -> dict[NodeId, str]:
+        return {
+            peer: self.membership.address_of(peer) for peer in self.driver.connected if peer != self.node_id
+        }
 
     def query_now(self, name: str, args: dict[str, Any]) -> QueryResult:
         if name == history.QUERY:
@@ -183,6 +198,8 @@ class Node:
 
         `timeout` in seconds. Raises like `Membership.change`.
         """
+        if change.action is Action.REMOVE and not change.force:
+            await self.job_history.check_removal(change.node_id)
         await self.membership.change(change, self.config.default_timeout if timeout is None else timeout)
 
     # ------------------------------------------------------------------ health
@@ -239,6 +256,7 @@ class Node:
         A member without a leader reports nothing about jobs, because its state may be old.
         """
         found = [*member_findings(self.member, self.status_now(), self.config.low_bytes)]
+        found += self.job_history.findings()
         if of_jobs and self.replica.raft.leader != NOBODY:
             found += self._store_findings()
         return merge_findings(found)

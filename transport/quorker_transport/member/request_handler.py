@@ -82,6 +82,7 @@ class RequestHandler:
         self._on_accepted = on_accepted
         self._clients: dict[ClientLink, ConnectedClient] = {}
         self._broadcasts = Broadcasts()
+        self._is_replaying = True
 
     # ------------------------------------------------------------------ members
 
@@ -139,11 +140,18 @@ class RequestHandler:
 
     # ------------------------------------------------------------------ clients
 
+    def accept_calls(self) -> None:
+        """Serve clients from now on. Until the log is replayed, they are sent to other members."""
+        self._is_replaying = False
+
     def on_client_connected(self, client: ClientLink) -> None:
+        if self._is_replaying:
+            client.close()
+            return
         self._clients[client] = ConnectedClient(self._node, client, self._start, self._broadcasts)
 
     def on_client_requests(self, client: ClientLink, requests: list[ClientRequest]) -> None:
-        for request in requests:
+        for request in requests if client in self._clients else ():
             self._clients[client].on_request(request)
 
     async def wait_sent(self) -> None:
@@ -234,7 +242,7 @@ class ConnectedClient:
             await node.driver.wait(Wait(query.min_index, is_linearizable=query.linearizable))
             while self._link.is_behind:
                 await self._link.wait_sent()
-            answer = node.query_now(query.name, unpack(query.args))
+            answer = await node.query_with_history(query.name, unpack(query.args))
             age_ms = AGE_UNKNOWN if answer.age_ms == UNKNOWN else answer.age_ms
             return Answer(query.request, answer.applied_index, age_ms, pack(answer.value))
         if node.replica.raft.leader == NOBODY:

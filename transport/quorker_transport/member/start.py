@@ -84,7 +84,8 @@ keeps them in memory after the start."""
 
 @asynccontextmanager
 async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
-    """Run a member in this block, which is entered once the node listens. Calls wait for a leader.
+    """Run a member in this block, which is entered once the node listens and has replayed its log.
+    Calls wait for a leader.
 
     Raises `ConfigurationError`, `IdentityMismatch`, `CorruptionError`, `StorageFailed`, with
     advice. If the node has to stop, the block is cancelled and the reason is raised.
@@ -325,6 +326,7 @@ class _Prepared:
             self.on_state_replaced,
             node.on_snapshot_saved,
             follows_size=config.snapshots_follow_size,
+            sync_history=node.job_history.sync,
         )
         node.driver = Driver(node.member, self.disk, self.links, self.handler.mover, node)
         node.own.wake, node.own.on_alone = node.driver.wake, node.driver.pump_for_caller
@@ -477,10 +479,21 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
     nursery.start_soon(node.membership.run)
     if prepared.addresses and config.node_id not in prepared.book.places:
         nursery.start_soon(_join, prepared)
-    node.own.open()
+    nursery.start_soon(node.job_history.run)
+    nursery.start_soon(node.job_history.repair)
     if node.replica.raft.conf_state.voters == (config.node_id,):
         node.replica.campaign()  # the only voter need not wait for a timeout
     driver.wake()
+    await _replay(node)
+    node.own.open()
+    prepared.handler.accept_calls()
+
+
+async def _replay(node: Node) -> None:
+    """Wait until the entries that this member knows to be committed are applied. A session that
+    opened earlier could expire during a long replay. This needs neither a leader nor disk space."""
+    if node.replica.store_index < node.replica.raft.commit_index:
+        await node.wait_applied(node.replica.raft.commit_index)
 
 
 async def _join(prepared: _Prepared) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.compound import *
 from quorker_core.jobs.commands.declaration import *
+from quorker_core.jobs.commands.history import *
 from quorker_core.jobs.commands.job_log import *
 from quorker_core.jobs.commands.new_job import *
 from quorker_core.jobs.commands.recurring import *

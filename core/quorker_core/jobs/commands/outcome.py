@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.history_record import Record
 
 Value: TypeAlias = Any
 """A value is anything that msgpack can pack, with tuples for arrays."""
@@ -61,9 +62,11 @@ class _Unrecorded:
 
     __slots__ = (
         "evicted",
+        "records",
         "taken_in_turn",
     )
     evicted: list[str]
+    records: list[Record]  # for the history
     taken_in_turn: list[str]  # the jobs that dispatch chose among tenants, for the simulator
 
 
@@ -96,6 +99,7 @@ class ApplyResult(_Unrecorded):
         self.faults = [] if faults is None else faults
         self.claims = [] if claims is None else claims
         self.evicted = []  # type: ignore[misc]  # mypy misses the slots of the base
+        self.records = []  # type: ignore[misc]  # likewise
         self.taken_in_turn = []  # type: ignore[misc]  # likewise
 
 

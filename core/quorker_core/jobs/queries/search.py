@@ -194,6 +194,11 @@ def _is_pattern(task: str) -> bool:
     return "*" in task or "?" in task
 
 
+def candidates(tables: Tables, wanted: Wanted, by: str, below: int) -> Iterator[tuple[int, str]]:
+    """Yield (position, job id) of the jobs that a search in the order `by` would examine."""
+    return _newest_first(_leading(tables, wanted, by)[1], below)
+
+
 def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[Timeline]]:
     """Return the sort order and the lists of jobs that a search must scan. A new search uses the
     index with fewer jobs, and a continued search keeps its order `by`."""

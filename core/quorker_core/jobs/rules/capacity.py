@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.outcome import Reply, rejected
+from quorker_core.jobs.rules.history import record_evicted
 from quorker_core.jobs.rules.transitions import forget_member
 from quorker_core.jobs.tables.collections import EXPIRY_BYTES
 from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, FAILED
@@ -70,6 +71,7 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
     if has_capacity(tables, jobs):
         return True
     found = _enough(tables, jobs, needed)
+    record_evicted(tables, [job for job in found if isinstance(job, Job)])
     for job in found:
         if isinstance(job, _Result):
             tables.collections.hashes.drop(job.key)

@@ -201,10 +201,11 @@ def expiry_of(tables: Tables, spec: NewJob, name: str) -> int:
     """Return when a job that ends now is evicted (log time); 0 for never, as for quarantined
     jobs and for failed jobs that hold an ordered key."""
     own_ms = _own_ttl_ms(spec.retention_ms, name) if spec.retention_ms else 0
+    ruled_ms = tables.history.keep_ms(spec.task, spec.queue) if tables.history.rules else 0
     if name == SUCCEEDED:
-        ttl = own_ms or tables.limits.succeeded_ttl_ms
+        ttl = own_ms or ruled_ms or tables.limits.succeeded_ttl_ms
     elif name == DELETED:
-        ttl = own_ms or tables.limits.deleted_ttl_ms
+        ttl = own_ms or ruled_ms or tables.limits.deleted_ttl_ms
     elif name == FAILED and not (spec.start and spec.start.ordered == "hold"):
         ttl = own_ms or tables.limits.failed_ttl_ms
     else:

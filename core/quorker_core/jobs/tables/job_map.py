@@ -108,6 +108,11 @@ class JobMap(MutableMapping[str, Job]):
     def __len__(self) -> int:
         return self._count
 
+    def stored(self, job_id: str) -> Job | PackedJob:
+        """Return an existing job in the form in which it is stored."""
+        data = None if job_id in self.recent else self._numbered.get(number_of(job_id))
+        return self[job_id] if data is None else PackedJob._make(self._open(job_id, data))
+
     def state_of(self, job_id: str) -> str | None:
         """Return the state of a job, or None if there is no such job."""
         job = self.get(job_id)

@@ -53,6 +53,15 @@ class Jobs(JobMap, Table):
             for job in jobs:
                 self._queues.follow_job(rules, job.id, None, job)
 
+    def put_back(self, job: Job) -> None:
+        """Add a finished job that returns from the history."""
+        self._insert({job.id: job}, is_named=False)
+        self._bytes += job.size
+        self.index.restore(job)
+
+    def packed_row(self, job_id: str) -> Row:
+        return _row(self.stored(job_id), self.row_names)
+
     def change(self, old: Job, new: Job) -> None:
         self.recent[new.id] = new
         self._bytes += new.size - old.size
@@ -217,6 +226,9 @@ class JobLogs(dict[str, Journal], Table):
     def freeze(self) -> FrozenRows:
         logs = self.copy()
         return lambda: ((JOURNAL_ROW, job_id, *log) for job_id, log in logs.items())
+
+    def rows_of(self, job_id: str) -> tuple[Row, ...]:
+        return ((JOURNAL_ROW, job_id, *self[job_id]),) if job_id in self else ()
 
     def readers(self) -> RowReaders:
         return {JOURNAL_ROW: self._read}

@@ -77,6 +77,10 @@ class Table:
         may raise any exception for a damaged row."""
         raise NotImplementedError
 
+    def rows_of(self, job_id: str) -> tuple[Row, ...]:
+        """Return the snapshot rows that move to the history with a finished job."""
+        return ()
+
     def finish_restore(self) -> None:
         """Rebuild what snapshots do not store, after the rows of all tables have been read."""
 

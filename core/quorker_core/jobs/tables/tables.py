@@ -10,6 +10,7 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.tables.batches import Batches
 from quorker_core.jobs.tables.collections import Collections
+from quorker_core.jobs.tables.history import HistoryState
 from quorker_core.jobs.tables.jobs import JobLogs, Jobs, StartDeadlines, UniqueKeys, UnresolvedParents
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.ordered_keys import OrderedKeys
@@ -36,7 +37,7 @@ class Tables:
     """Holds the state that rules change and queries read. `JobStore` is its only subclass."""
 
     # Copied from the `Rules` of the level, which describe them.
-    follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
+    has_history = follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
     evicts_failed_last = evicts_results = isolates_suspects = records_deleted_deadlines = False
 
     def __init__(self, limits: Limits, epoch: int) -> None:
@@ -68,6 +69,7 @@ class Tables:
         self.start_by = self._declare(StartDeadlines(self.jobs))
         self.unresolved = self._declare(UnresolvedParents())
         self.recurring = self._declare(RecurringJobs())
+        self.history = self._declare(HistoryState())
         self.index = self.jobs.index
 
         # These belong to the entry that is being applied.

@@ -1,0 +1,105 @@
+"""Implements the command `history`."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from quorker.admin import history
+from quorker.admin.reads import run
+from quorker.admin.text import duration_text
+from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.output import Fields, print_one
+from quorker.cli.resources import read, read_back
+from quorker.cli.values import DurationOption, option
+from quorker.client.operations import Operation
+from quorker.values.checks import milliseconds
+from quorker_core.errors import InvalidInput
+
+LIMIT_MAX: Final = 10**9
+
+history_program = client_program("history", "Show and limit the finished jobs on disk.")
+
+
+def _fields(found: history.HistoryRow) -> Fields:
+    missing = sum(stop - start for start, stop in found.gaps)
+    return {
+        "member": found.member,
+        "jobs on disk": found.jobs,
+        "size": f"{found.bytes / 2**20:.1f} of {found.max_bytes >> 20} MiB",
+        "finished jobs in memory": f"up to {found.memory_jobs}",
+        "gaps": f"up to {missing} jobs are missing" if missing else "none",
+        **{f"rule {number}": _rule_text(rule) for number, rule in enumerate(found.rules, 1)},
+    }
+
+
+def _rule_text(rule: history.RetentionRow) -> str:
+    limits = [f"kept {duration_text(rule.keep_ms)}"] if rule.keep_ms else []
+    limits += [f"at most {rule.max_bytes >> 20} MiB"] if rule.max_bytes else []
+    return f"{rule.scope} {rule.name}: {', '.join(limits)}"
+
+
+@history_program.command
+async def show(*, client: ClientOptions = ClientOptions()) -> None:
+    """Show the size and the gaps of one member's history, and the limits."""
+    print_one(client.output, await read(client, history.status()), _fields)
+
+
+@history_program.command(name="set")
+async def set_limits(
+    *,
+    max_mib: Annotated[
+        int | None, option("Disk space on each member, in MiB. 0 deletes and disables it.")
+    ] = None,
+    memory_jobs: Annotated[int | None, option("Succeeded and deleted jobs that stay in memory.")] = None,
+    client: ClientOptions = ClientOptions(),
+) -> None:
+    """Change the limits of the history for the whole cluster.
+
+    `quorker store set` changes how long jobs are kept.
+    """
+    if max_mib is None and memory_jobs is None:
+        raise InvalidInput("no limit was given: give --max-mib or --memory-jobs")
+    limits = _checked("--memory-jobs", memory_jobs), _checked("--max-mib", max_mib, 2**20)
+    await _change(client, history.set_limits(client.actor, *limits))
+
+
+@history_program.command
+async def retain(
+    scope: Literal["queue", "task"],
+    name: str,
+    /,
+    *,
+    keep: Annotated[
+        DurationOption, option("Keep its succeeded and deleted jobs this long: 12h, 30d.")
+    ] = None,
+    max_mib: Annotated[int | None, option("Disk space for its jobs on each member, in MiB.")] = None,
+    client: ClientOptions = ClientOptions(),
+) -> None:
+    """Set the retention of one queue or task. 0 returns to the cluster's limit.
+
+    The `retention=` of a task or job takes precedence. Jobs that have finished keep their expiry.
+    """
+    if keep is None and max_mib is None:
+        raise InvalidInput("no limit was given: give --keep or --max-mib")
+    limits = None if keep is None else milliseconds(keep, "--keep"), _checked("--max-mib", max_mib, 2**20)
+    await _change(client, history.set_retention(client.actor, scope, name, *limits))
+
+
+@history_program.command
+async def forget_gaps(*, client: ClientOptions = ClientOptions()) -> None:
+    """Accept that the missing jobs are lost. All members stop looking for those that they lack."""
+    await _change(client, history.forget_gaps(client.actor))
+
+
+def _checked(flag: str, given: int | None, unit: int = 1) -> int | None:
+    if given is not None and not 0 <= given <= LIMIT_MAX:
+        raise InvalidInput(f"{flag} is {given}: give 0 to {LIMIT_MAX}")
+    return None if given is None else given * unit
+
+
+async def _change(client: ClientOptions, change: Operation[None]) -> None:
+    async with client.connect(writes=True) as connection:
+        await run(connection, change)
+        found = await read_back("the change is made", lambda: run(connection, history.status()))
+    if found is not None:
+        print_one(client.output, found, _fields)

@@ -1,0 +1,228 @@
+"""Measures a member with a large history: memory, reads, throughput, and the start after a kill.
+
+Running 5,000,000 jobs would take too long. So the history is filled in bulk: the real rule makes
+one record for each task, and copies with new ids and positions go through the real `Archive` into
+SQLite. All other jobs run on a real member, with an asyncio worker in a second process. The page
+cache is not dropped. The file needs about 2 GB in the directory for temporary files.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Generator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import psutil
+import trio
+
+from quorker import App
+from quorker_core.history.archive import Archive, Copy
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.rules.history import decode_record, move_surplus
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.history import MEMORY_JOBS
+from quorker_core.jobs.tables.records import job_id_of
+from quorker_core.member.snapshot_plan import MOVED_JOBS_MAX
+from quorker_transport.client.client import Client, open_client
+from quorker_transport.history.sqlite import FILE, SqliteDatabase
+from quorker_transport.member.backup import write_directory
+
+TASKS: Final = 10
+FIRST: Final = 1 << 40  # the first running number and job number: all later ones have as many bytes
+TEXT: Final = "x" * 40
+
+app = App("bench", runs_in="asyncio")
+
+
+@app.task(name="work", timeout=60)
+async def work(number: int, text: str) -> int:
+    return number
+
+
+def first_records(store: JobStore) -> list[Record]:
+    """Run one job of each task on the store, and return their records."""
+
+    def apply(command: c.Command, session: int = 0) -> Any:
+        index = store.applied_index + 1
+        group = encode_group(session, 0, [(index, c.encode(command))])
+        return store.apply(index, encode_entry(1, int(time.time() * 1000), [group])).replies[0][2][1]
+
+    store.order = FIRST
+    apply(c.EnqueueJobs(tuple(work.call(n, TEXT).job._replace(task=f"task{n}") for n in range(TASKS))))
+    session = apply(c.OpenSession(name="worker", nonce=1, ttl_ms=10_000))
+    apply(c.Subscribe(("default",), TASKS), session)
+    apply(c.CompleteJobs(tuple(store.leases), (b"\x01",) * TASKS), session)
+    apply(c.CloseSession(), session)
+    store.history.memory_jobs = 0
+    move_surplus(store, TASKS)
+    store.history.memory_jobs = MEMORY_JOBS
+    return store.outcome.records
+
+
+def copy_of(record: Record, number: int) -> Record:
+    at, job_id = FIRST + 1000 + number, job_id_of(FIRST + number)
+    data, position = record.data.replace(record.job_id.encode(), job_id.encode()), at.to_bytes(8)
+    data = data.replace(record.created.to_bytes(8), position).replace(record.changed.to_bytes(8), position)
+    return Record(
+        number,
+        record.expires_lt,
+        job_id,
+        record.state,
+        record.task,
+        record.queue,
+        at,
+        at,
+        record.created_wt,
+        (),
+        data,
+    )
+
+
+def fill(data: Path, jobs: int) -> None:
+    """Make a data directory with this many jobs in its history. With 0, the history is off."""
+    store = JobStore(level=NEWEST)
+    originals = first_records(store)
+    sample = copy_of(originals[0], 1)
+    assert decode_record(sample.data)[0].order == sample.changed
+    store.history.last, store.order, store.applied_index = jobs, 2 * FIRST, 2 * FIRST >> 16
+    if not jobs:
+        store.history.max_bytes = 0
+    write_directory(data, "bench", 1, {}, store)
+    with closing(SqliteDatabase(data / FILE)) as database:
+        archive = Archive(database)
+        for start in range(1, jobs + 1, 10_240):
+            stop = min(start + 10_240, jobs + 1)
+            archive.store(
+                Copy([copy_of(originals[n % TASKS], n) for n in range(start, stop)], ((start, stop),))
+            )
+
+
+@contextmanager
+def running(*words: str) -> Generator[psutil.Process]:
+    """Run a `quorker` command during the block, and end it with SIGKILL."""
+    command = [str(Path(sys.executable).with_name("quorker")), *words, "--log-level", "error"]
+    with subprocess.Popen(command, cwd=Path(__file__).parent, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield psutil.Process(process.pid)
+        finally:
+            process.kill()
+
+
+def cpu_seconds(process: psutil.Process) -> float:
+    times = process.cpu_times()
+    return times.user + times.system
+
+
+async def run_jobs(client: Client, jobs: int, at_once: int) -> None:
+    command = c.EnqueueJobs((work.call(1, TEXT).job,) * at_once)
+    last = ""
+    for _ in range(jobs // at_once):
+        before, last = last, (await client.submit(command))[-1]
+        if before:
+            await client.wait_finished(before, 120)
+    await client.wait_finished(last, 120)
+
+
+async def time_reads(client: Client, title: str, name: str, args: Callable[[], dict[str, Any]]) -> None:
+    times: list[float] = []
+    for _ in range(100):
+        began = time.perf_counter()
+        value = (await client.query(name, args())).value
+        times.append(1000 * (time.perf_counter() - began))
+        assert value["id"] if name == "job_details" else len(value["rows"]) == 50
+    print(f"{title}: median {sorted(times)[49]:.1f} ms, p99 {sorted(times)[98]:.1f} ms")
+
+
+async def measure_reads(client: Client, jobs: int) -> None:
+    def page(by: str, **wanted: object) -> dict[str, Any]:
+        return {"count": 50, "after": (by, FIRST + random.randint(2000, jobs)), **wanted}
+
+    await time_reads(
+        client,
+        "job by id (goal 5 ms)",
+        "job_details",
+        lambda: {"job_id": job_id_of(FIRST + random.randint(1, jobs))},
+    )
+    await time_reads(
+        client, "50 jobs of a task (goal 50 ms)", "search_jobs", lambda: page("created", task="task3")
+    )
+    await time_reads(
+        client,
+        "50 jobs of a state (goal 50 ms)",
+        "search_jobs",
+        lambda: page("changed", states=["Succeeded"]),
+    )
+
+
+async def run_until_snapshot(client: Client, data: Path, at_once: int) -> None:
+    """Run jobs until the member begins a snapshot."""
+    known = {each.stem for each in await trio.Path(data, "snap").iterdir()}
+    while {each.stem for each in await trio.Path(data, "snap").iterdir()} <= known:
+        await run_jobs(client, max(200, at_once), at_once)
+
+
+async def measure(data: Path, stored: int, jobs: int) -> float:
+    """Print the figures of one member, and return its jobs per second."""
+    address, node = (
+        f"unix:{data}",
+        ("node", "--data", str(data), "--cluster", "bench", "--listen", "127.0.0.1:0"),
+    )
+    worker = "worker", "history:app", "--address", address, "--workers", "200"
+    with running(*node) as member, running(*worker):
+        async with open_client([address], default_timeout=120) as client:
+            await run_jobs(client, MEMORY_JOBS, 500)
+            began, cpu = time.perf_counter(), cpu_seconds(member)
+            await run_jobs(client, jobs, 500)
+            rate, cost = jobs / (time.perf_counter() - began), (cpu_seconds(member) - cpu) / jobs
+            print(
+                f"history {'on' if stored else 'off'}: {rate:,.0f} jobs/s, {cost * 1e6:.0f} µs of the member's CPU each"
+            )
+            if not stored:
+                return rate
+            await measure_reads(client, stored)
+            await run_until_snapshot(client, data, 500)
+            await trio.sleep(2)  # until it is saved
+            older = {*await trio.Path(data, "snap").iterdir()}
+            # Small commands make a long log, with nearly as many jobs as it can have.
+            await run_jobs(client, MOVED_JOBS_MAX - 1000, 4)
+            assert {*await trio.Path(data, "snap").iterdir()} <= older, "the worst moment has passed"
+            print(f"memory (goal 200 MiB): {member.memory_info().rss >> 20} MiB")
+    with running(*node) as member:
+        async with open_client([address], default_timeout=120) as client:
+            await client.submit(c.EnqueueJobs((work.call(1, TEXT).job,)))
+            print(
+                f"start after kill -9 just before a snapshot (goal 5 s): {cpu_seconds(member):.1f} s of CPU"
+            )
+            print(f"gaps after that start: {(await client.query('history_status', {})).value['gaps']}")
+    return rate
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--stored", type=int, default=5_000_000, help="jobs in the history, at least 2,000")
+    parser.add_argument("--jobs", type=int, default=60_000, help="jobs for measuring the throughput")
+    options = parser.parse_args()
+    with TemporaryDirectory() as folder:
+        on, off, began = Path(folder, "on"), Path(folder, "off"), time.process_time()
+        fill(on, options.stored)
+        size, seconds = (on / FILE).stat().st_size, time.process_time() - began
+        print(f"{options.stored:,} jobs written in bulk: {size >> 20} MiB, {seconds:.1f} s of CPU")
+        fill(off, 0)
+        without = trio.run(measure, off, 0, options.jobs)
+        print(
+            f"throughput with history (goal 85%): {trio.run(measure, on, options.stored, options.jobs) / without:.0%}"
+        )
+
+
+if __name__ == "__main__":
+    main()

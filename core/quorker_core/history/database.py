@@ -1,0 +1,91 @@
+"""Defines what the history needs from a database: SQLite in production, a fake in the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
+
+from quorker_core.history.ranges import Ranges
+from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.history_record import Record
+
+RECORD_BYTES: Final = 200  # that a record takes in addition to its data, mostly in indexes
+
+
+class HistoryUnavailable(Exception):
+    """A call failed without effect, for example because the disk is full."""
+
+
+class HistoryDamaged(HistoryUnavailable):
+    """The database as a whole cannot be trusted any more."""
+
+
+class Group(NamedTuple):
+    """Counts the records that have the same state, task and queue."""
+
+    id: int
+    state: str
+    task: str
+    queue: str
+    jobs: int
+    size: int
+
+
+class Scan(NamedTuple):
+    """Selects up to `limit` records, sorted by the field `by`, which is between `above` and
+    `below` (both exclusive). `groups` has ids of groups, or is None for all."""
+
+    by: str
+    limit: int
+    descending: bool = False
+    above: int = 0
+    below: int = INT64_MAX
+    groups: Sequence[int] | None = None
+    label: str = ""
+    job_ids: Sequence[str] | None = None
+    created_before_wt: int | None = None
+
+
+class Hit(NamedTuple):
+    """Names a record that a scan has found. `position` is the value by which it was sorted."""
+
+    position: int
+    number: int
+    size: int
+
+
+class Database(Protocol):
+    """Stores records. Every method may block, and may raise `HistoryUnavailable`."""
+
+    def covered(self) -> Ranges:
+        """Return the ranges of the last `write`."""
+        ...
+
+    def write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:
+        """Atomically add records, then remove records by number, and store the ranges."""
+        ...
+
+    def scan(self, scan: Scan) -> list[Hit]: ...
+
+    def read(self, numbers: Sequence[int]) -> list[Record]:
+        """Return those of the records that exist and are not damaged, in order of number."""
+        ...
+
+    def groups(self) -> list[Group]: ...
+
+    def count(self, label: str) -> int: ...
+
+    def sync(self) -> None:
+        """Make all writes durable. Until then, a crash may undo the latest ones."""
+        ...
+
+    def reset(self) -> None:
+        """Replace a damaged database with an empty one."""
+        ...
+
+    def close(self) -> None: ...
+
+
+def size_of(record: Record) -> int:
+    """Return the bytes that a record counts against the limits."""
+    return RECORD_BYTES * (1 + len(record.labels)) + len(record.data)

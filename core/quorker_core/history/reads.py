@@ -1,0 +1,266 @@
+"""Answers the store's queries from memory and the history together.
+
+A read has two steps. `plan` takes what it needs from the store, on the event loop. The function
+that it returns reads the disk, in a thread. A job that moves to disk in between is seen twice and
+listed once. The jobs from both places go into temporary tables, on which the usual query runs, so
+an answer looks the same wherever its jobs were.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Any, Final, TypeAlias
+
+from quorker_core.history.archive import Archive, up_to_bytes
+from quorker_core.history.database import Group, Hit, Scan
+from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.history_record import Record, batch_label, tag_label
+from quorker_core.jobs.ordered import Timeline
+from quorker_core.jobs.queries import catalogue, search
+from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Fields, checked_arguments, page_end
+from quorker_core.jobs.queries.jobs import RESULTS_BYTES_MAX, summary
+from quorker_core.jobs.queries.search import CHANGED, CREATED
+from quorker_core.jobs.rules.history import decode_record, load_record
+from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.tables.tables import Tables
+
+Read: TypeAlias = Callable[[Archive], Any]
+
+EXAMINED_MAX: Final = 1000
+COUNTS: Final = ("state_count", "state_counts")
+_INDEXED: Final = frozenset({"count", "examine", "after", "states", "task", "tag"})
+
+
+def plan(tables: Tables, name: str, given: Fields) -> Read | None:
+    """Return the function that answers a query, or None if memory alone has the answer. Raises
+    `QueryError`."""
+    declared = catalogue.QUERIES.get(name)
+    if declared is None or not tables.history.last:
+        return None
+    planner = _one_job if "job_id" in declared.arguments else _PLANNERS.get(name)
+    if planner is None:
+        return None
+    return planner(
+        tables, name, dict(zip(declared.arguments, checked_arguments(declared, given), strict=True))
+    )
+
+
+def newest_record(archive: Archive, job_id: str, lt: int) -> Record | None:
+    """Return the record of a job, unless it has expired by log time `lt`."""
+    return next((each for each in archive.read(archive.find([job_id])[-1:]) if each.expires_lt > lt), None)
+
+
+def _empty_like(tables: Tables) -> Tables:
+    empty = Tables(tables.limits, tables.epoch)
+    empty.lt, empty.wt, empty.level = tables.lt, tables.wt, tables.level
+    return empty
+
+
+def _add(tables: Tables, jobs: Iterable[Job]) -> None:
+    """Add jobs to temporary tables. Of two versions of a job, the later one counts."""
+    for job in {job.id: job for job in jobs}.values():
+        tables.jobs.add([job])
+
+
+def _load(archive: Archive, tables: Tables, job_id: str) -> Job | None:
+    record = None if job_id in tables.jobs else newest_record(archive, job_id, tables.lt)
+    return load_record(tables, record.data) if record else tables.jobs.get(job_id)
+
+
+def _one_job(tables: Tables, name: str, args: Fields) -> Read | None:
+    if args["job_id"] in tables.jobs:
+        return None
+    loaded = _empty_like(tables)
+
+    def read(archive: Archive) -> Any:
+        job = _load(archive, loaded, args["job_id"])
+        if job and job.spec.parent_id:
+            _load(archive, loaded, job.spec.parent_id)
+        return catalogue.run(loaded, name, args)
+
+    return read
+
+
+def _results(tables: Tables, name: str, args: Fields) -> Read | None:
+    if all(job_id in tables.jobs for job_id in args["job_ids"]):
+        return None
+    known, loaded = catalogue.run(tables, name, args), _empty_like(tables)
+
+    def read(archive: Archive) -> Any:
+        rows: list[Fields | None] = []
+        for job_id, row in zip(args["job_ids"], known, strict=False):
+            is_on_disk = row is None and _load(archive, loaded, job_id)
+            rows += catalogue.run(loaded, name, {"job_ids": [job_id]}) if is_on_disk else [row]
+            if loaded.jobs.size() > RESULTS_BYTES_MAX // 4:  # memory may have filled the answer
+                break
+        return rows
+
+    return read
+
+
+def _batch(tables: Tables, name: str, args: Fields) -> Read | None:
+    batch = catalogue.run(tables, name, args)
+    if batch is None or all(callback["state"] for callback in batch["callbacks"]):
+        return None
+    loaded = _empty_like(tables)
+
+    def read(archive: Archive) -> Any:
+        for callback in batch["callbacks"]:
+            if not callback["state"] and (job := _load(archive, loaded, callback["id"])):
+                callback.update(task=job.spec.task, on=job.spec.on, state=job.state)
+        return batch
+
+    return read
+
+
+def _counts(tables: Tables, name: str, args: Fields) -> Read:
+    counts = Counter[str](catalogue.run(tables, "state_counts", {}))
+
+    def read(archive: Archive) -> Any:
+        for group in _groups(archive):
+            counts[group.state] += group.jobs
+        return counts[args["state"]] if args else dict(sorted(counts.items()))
+
+    return read
+
+
+def _tasks(tables: Tables, name: str, args: Fields) -> Read:
+    stop = page_end(args["start"], args["count"])
+    counts = Counter(
+        {task: tables.index.tasks[task].size for (task,) in tables.index.task_names.page(0, stop)}
+    )
+
+    def read(archive: Archive) -> Any:
+        for group in _groups(archive):
+            counts[group.task] += group.jobs
+        return [{"task": task, "jobs": jobs} for task, jobs in sorted(counts.items())[args["start"] : stop]]
+
+    return read
+
+
+def _groups(archive: Archive) -> list[Group]:
+    """Return the groups of jobs, without that of the tombstones."""
+    return [group for group in archive.database.groups() if group.state]
+
+
+def _jobs_at(
+    archive: Archive, positions: Sequence[int], known: dict[int, Job], hits: Iterable[Hit], by: str
+) -> list[Job]:
+    """Return the jobs at these positions. Those that are not `known` from memory are read."""
+    wanted = {*positions} - known.keys()
+    records = archive.read([hit for hit in hits if hit.position in wanted])
+    jobs = {getattr(record, by): decode_record(record.data)[0] for record in records} | known
+    return [jobs[position] for position in positions if position in jobs]
+
+
+def _page(tables: Tables, name: str, args: Fields) -> Read | None:
+    """Plan a page of the jobs of a state, task, tag or batch."""
+    (field, value), index = next(iter(args.items())), tables.index
+    if field == "state" and value not in tables.history.states:
+        return None
+    timelines = {"state": index.states, "task": index.tasks, "tag": index.tags, "batch_id": index.batches}
+    timeline = timelines[field].get(value) or Timeline()
+    label = {"tag": tag_label(value), "batch_id": batch_label(value)}.get(field, "")
+    after, by = args["after"], CHANGED if field == "state" else CREATED
+    start = args["start"] if after is None else 0
+    scan = Scan(by, page_end(start, args["count"]), args["newest_first"], label=label)
+    if after is not None:
+        scan = scan._replace(below=after) if scan.descending else scan._replace(above=after)
+    rows = timeline.before(scan.below) if scan.descending else timeline.after(scan.above)
+    known, in_memory = {at: tables.jobs[job_id] for at, job_id in islice(rows, scan.limit)}, len(timeline)
+
+    def read(archive: Archive) -> Any:
+        groups = [] if label else [group for group in _groups(archive) if getattr(group, field) == value]
+        hits = archive.database.scan(scan if label else scan._replace(groups=[group.id for group in groups]))
+        positions = sorted({*known, *(hit.position for hit in hits)}, reverse=scan.descending)[
+            start : scan.limit
+        ]
+        on_disk = archive.database.count(label) if label else sum(group.jobs for group in groups)
+        return {
+            "rows": [*map(summary, _jobs_at(archive, positions, known, hits, by))],
+            "total": in_memory + on_disk,
+            "next": positions[-1] if positions and len(positions) == scan.limit - start else None,
+        }
+
+    return read
+
+
+def _search(tables: Tables, name: str, args: Fields) -> Read | None:
+    """Plan a search: the usual query examines the newest candidates of memory and disk."""
+    wanted = search.Wanted(**{field: args[field] for field in search.Wanted._fields})
+    if wanted.states and tables.history.states.isdisjoint(wanted.states):
+        return None
+    by, below = args["after"] or (CREATED if wanted.tag or wanted.task else CHANGED, INT64_MAX)
+    is_indexed = all(field in _INDEXED for field, value in args.items() if value)
+    is_exact = is_indexed and sum(map(bool, (wanted.states, wanted.task, wanted.tag))) <= 1
+    limit = min(args["examine"], args["count"] if is_exact else EXAMINED_MAX)
+    known, floor = _candidates(tables, islice(search.candidates(tables, wanted, by, below), limit))
+    until_wt = min(filter(None, (wanted.created_until, wanted.changed_until)), default=None)
+    scan = Scan(
+        by, limit, True, below=below, label=wanted.tag and tag_label(wanted.tag), created_before_wt=until_wt
+    )
+    loaded = _empty_like(tables)
+
+    def read(archive: Archive) -> Any:
+        groups = [group.id for group in _groups(archive) if _may_match(wanted, group)]
+        found = archive.database.scan(scan._replace(groups=groups))
+        hits = up_to_bytes(found, EXAMINED_BYTES_MAX)
+        lowest = max(floor, hits[-1].position if len(hits) < len(found) else 0)
+        positions = sorted(
+            (at for at in {*known, *(hit.position for hit in hits)} if at >= lowest), reverse=True
+        )[:limit]
+        jobs = _jobs_at(archive, positions, known, hits, by)
+        _add(loaded, reversed(jobs))
+        page = catalogue.run(loaded, name, {**args, "after": (by, below)})
+        is_past = jobs and wanted.wants_only_newer_than(jobs[-1], by)
+        if page["next"] is None and (lowest or len(positions) == limit) and not is_past:
+            page["next"] = by, positions[-1]
+        return page
+
+    return read
+
+
+def _candidates(tables: Tables, rows: Iterable[tuple[int, str]]) -> tuple[dict[int, Job], int]:
+    """Return jobs by position, and the position at which they became too large, or 0."""
+    jobs, size = dict[int, Job](), 0
+    for position, job_id in rows:
+        jobs[position] = tables.jobs[job_id]
+        size += jobs[position].size
+        if size > EXAMINED_BYTES_MAX:
+            return jobs, position
+    return jobs, 0
+
+
+def _may_match(wanted: search.Wanted, group: Group) -> bool:
+    has_state = not wanted.states or group.state in wanted.states
+    return has_state and wanted.queue in ("", group.queue) and search.is_like(group.task, wanted.task or "*")
+
+
+def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
+    timeline = tables.index.tasks.get(args["task"]) or Timeline()
+    known, _ = _candidates(tables, islice(timeline.before(INT64_MAX), args["sample"]))
+    loaded, in_memory = _empty_like(tables), len(timeline)
+
+    def read(archive: Archive) -> Any:
+        groups = [group for group in _groups(archive) if group.task == args["task"]]
+        scan = Scan(CREATED, args["sample"] - len(known), True, groups=[group.id for group in groups])
+        hits = up_to_bytes(archive.database.scan(scan), EXAMINED_BYTES_MAX)
+        _add(
+            loaded, _jobs_at(archive, sorted({*known, *(hit.position for hit in hits)}), known, hits, CREATED)
+        )
+        return catalogue.run(loaded, name, args) | {"total": in_memory + sum(group.jobs for group in groups)}
+
+    return read
+
+
+_PLANNERS: Final[dict[str, Callable[[Tables, str, Fields], Read | None]]] = {
+    "job_results": _results,
+    "batch": _batch,
+    "tasks": _tasks,
+    "task_figures": _task_figures,
+    "search_jobs": _search,
+    **dict.fromkeys(COUNTS, _counts),
+    **dict.fromkeys(("jobs_by_state", "jobs_by_task", "jobs_by_tag", "jobs_by_batch"), _page),
+}

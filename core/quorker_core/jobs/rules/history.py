@@ -1,0 +1,203 @@
+"""Moves finished jobs from memory to the history, and back when somebody wants to change one.
+
+Applying an entry never touches the disk. It only adds records to its outcome, which each member
+then stores. `quorker_core.history` describes the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from heapq import merge
+from itertools import islice
+from typing import Any, Final
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.jobs.commands.history import ConfigureHistory, RecallJob, SetRetention
+from quorker_core.jobs.commands.outcome import NO, OK, YES, Reply, rejected
+from quorker_core.jobs.history_record import Record, batch_label, tag_label
+from quorker_core.jobs.rules.handlers import handles
+from quorker_core.jobs.tables.history import NO_RULE, RetentionRule
+from quorker_core.jobs.tables.job_formats import options_from_row, unpack_job
+from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, SUCCEEDED
+from quorker_core.jobs.tables.records import Job, number_of
+from quorker_core.jobs.tables.table import Row, Table, require
+from quorker_core.jobs.tables.tables import Tables
+
+_codec: Any = msgpack
+
+MOVE_EVERY: Final = 256  # running numbers; a job takes about four
+MOVED_BYTES_MAX: Final = 16 << 20  # in one entry
+CROWDED_BYTES: Final = 64 << 20
+CROWDED_JOBS: Final = 100  # finished jobs that stay in memory while jobs take `CROWDED_BYTES`
+RECALLS_KEPT: Final = 1000
+RECALLED_MS: Final = 10_000
+RULES_MAX: Final = 1000
+
+
+def move_surplus(tables: Tables, most: int) -> None:
+    """Move up to `most` of the oldest succeeded and deleted jobs, if memory has too many.
+
+    The cursor passes over jobs that must stay, and returns to them when it has reached the end.
+    """
+    history, kept = tables.history, tables.history.memory_jobs
+    if tables.jobs.size() > CROWDED_BYTES:
+        kept = min(kept, CROWDED_JOBS)
+    if len(tables.jobs) <= kept or not history.max_bytes:
+        return
+    finished = [tables.index.states[state] for state in (SUCCEEDED, DELETED)]
+    count = min(most, sum(map(len, finished)) - kept)
+    if count <= 0:
+        return
+    oldest = [*islice(merge(*[each.after(history.cursor) for each in finished]), count)]
+    jobs, size = list[Job](), 0
+    for order, job_id in oldest:
+        history.cursor, job = order, tables.jobs[job_id]
+        size += job.size
+        if _may_move(tables, job):
+            jobs.append(job)
+        if size > MOVED_BYTES_MAX:
+            break
+    if len(oldest) < count and tables.lt >= history.resting_lt:
+        history.cursor = 0
+    record_jobs(tables, jobs)
+    for job in jobs:
+        tables.remove_job(job)
+
+
+def _may_move(tables: Tables, job: Job) -> bool:
+    """Return whether no rule will need this job unless a command names it."""
+    index, job_id, unique = tables.index, job.id, tables.unique_keys.get(job.spec.unique_key)
+    is_needed = (
+        job_id in index.children
+        or job_id in tables.unresolved
+        or job_id in index.deleted_children
+        or job.spec.parent_id in index.deleted_children
+        or (unique is not None and unique.job_id == job_id)
+        or index.is_pinned(job)
+        or tables.queues.entries_of(job)
+    )
+    return not is_needed and _fits_history(tables, job)
+
+
+def _fits_history(tables: Tables, job: Job) -> bool:
+    """Return whether the job expires later, and has an id that no other job can get."""
+    return job.expires_lt > tables.lt and 0 < number_of(job.id) < tables.first_future_token
+
+
+def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
+    """Record the jobs that a full store is about to evict, if it has a history."""
+    if tables.has_history and tables.history.max_bytes:
+        record_jobs(tables, [job for job in jobs if _fits_history(tables, job)])
+
+
+def record_jobs(tables: Tables, jobs: Iterable[Job]) -> None:
+    """Add a record of each job to the outcome. The caller then removes the jobs."""
+    history, pack, records = tables.history, _codec.Packer().pack, tables.outcome.records
+    owners = [table for table in _owners(tables) if table]
+    for job in jobs:
+        spec, state, rows = job.spec, job.state, [tables.jobs.packed_row(job.id)]
+        for table in owners:
+            rows += table.rows_of(job.id)
+        labels = tuple(map(tag_label, spec.tags)) if spec.tags else ()
+        if spec.batch_id:
+            labels += (batch_label(spec.batch_id),)
+        history.last += 1
+        history.states.add(state)
+        indexed = job.id, state, spec.task, spec.queue, job.created, job.order, job.created_wt, labels
+        records.append(Record(history.last, job.expires_lt, *indexed, pack(rows)))
+
+
+def _owners(tables: Tables) -> list[Table]:
+    """Return the tables whose rows move with their job."""
+    return [table for table in tables.all_tables if type(table).rows_of is not Table.rows_of]
+
+
+def decode_record(data: bytes) -> tuple[Job, Sequence[Row]]:
+    """Return the job in the data of a record, and the rows that belong to it."""
+    (_, job_id, options, created, body), *rows = _codec.unpackb(data, use_list=False)
+    return unpack_job(job_id, options_from_row(options), created, body), rows
+
+
+def load_record(tables: Tables, data: bytes) -> Job:
+    """Add the job of a record to the tables, with all that belongs to it."""
+    job, rows = decode_record(data)
+    tables.jobs.put_back(job)
+    if rows:
+        readers = {kind: read for table in _owners(tables) for kind, read in table.readers().items()}
+        for kind, *fields in rows:
+            readers[kind](*fields)
+    return job
+
+
+@handles(RecallJob)
+def recall_job(tables: Tables, command: RecallJob) -> Reply:
+    history, limits = tables.history, tables.limits
+    try:
+        job = _checked_job(tables, command)
+    except (ValueError, TypeError, LookupError, AttributeError, OverflowError):
+        return rejected("bad_command", "data: is not a record of this history")
+    if job.id in tables.jobs:
+        return NO
+    recalled = history.recalled
+    if _may_be_replaced(recalled, command) or job.expires_lt <= tables.lt:
+        return rejected("outdated", f"job {job.id} has changed or expired since it was read")
+    if 100 * tables.state_bytes >= limits.max_state_bytes * limits.reserve_percent:
+        return rejected(
+            "store_full", f"the store holds {tables.state_bytes} of {limits.max_state_bytes} bytes"
+        )
+    load_record(tables, command.data)
+    history.resting_lt = tables.lt + RECALLED_MS
+    history.last += 1
+    recalled[command.number] = history.last
+    if len(recalled) > RECALLS_KEPT:
+        del recalled[next(iter(recalled))]
+    tables.outcome.records.append(Record(history.last, job.expires_lt, replaces=command.number))
+    return YES
+
+
+def _may_be_replaced(recalled: dict[int, int], command: RecallJob) -> bool:
+    """Return whether the record has a tombstone, or was read too long ago to rule that out."""
+    is_too_old = len(recalled) == RECALLS_KEPT and command.as_of < next(iter(recalled.values()))
+    return is_too_old or command.number in recalled
+
+
+def _checked_job(tables: Tables, command: RecallJob) -> Job:
+    """Load the record into empty tables, so that bad data fails before it changes the store."""
+    require(command.number <= command.as_of <= tables.history.last, "an unknown record")
+    trial = Tables(tables.limits, tables.epoch)
+    job = load_record(trial, command.data)
+    trial.jobs.pack()
+    require(job.state in ENDED and not job.token and not job.due_wt, "an unfinished job")
+    require(0 < number_of(job.id) < tables.first_future_token, "an unknown id")
+    require(0 < job.created <= job.order <= tables.order, "an unknown position")
+    return job
+
+
+@handles(ConfigureHistory)
+def configure_history(tables: Tables, command: ConfigureHistory) -> Reply:
+    history = tables.history
+    if command.memory_jobs is not None:
+        history.memory_jobs = command.memory_jobs
+    if command.max_bytes is not None:
+        history.max_bytes = command.max_bytes
+    if command.forget_gaps or command.max_bytes == 0:
+        history.forgotten = history.last
+    return OK
+
+
+@handles(SetRetention)
+def set_retention(tables: Tables, command: SetRetention) -> Reply:
+    rules, key = tables.history.rules, (command.scope, command.name)
+    old = rules.get(key, NO_RULE)
+    rule = RetentionRule(
+        old.keep_ms if command.keep_ms is None else command.keep_ms,
+        old.max_bytes if command.max_bytes is None else command.max_bytes,
+    )
+    if rule == NO_RULE:
+        rules.pop(key, None)
+    elif key in rules or len(rules) < RULES_MAX:
+        rules[key] = rule
+    else:
+        return rejected("bad_limits", f"there are {RULES_MAX} retention rules already: remove one first")
+    return OK

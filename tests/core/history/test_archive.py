@@ -1,0 +1,167 @@
+"""A store with a history answers like one that keeps all jobs in memory, on both databases."""
+
+from contextlib import closing
+
+import pytest
+
+from quorker_core.history import archive as archives
+from quorker_core.history import reads
+from quorker_core.history.archive import Archive
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.tables.history import RetentionRule
+from quorker_core.jobs.tables.limits import Limits
+from quorker_sim.history.fake import FakeDatabase
+from quorker_transport.history.sqlite import SqliteDatabase
+from tests.support.lone_store import LoneStore
+
+JOBS = tuple(c.NewJob(f"task{n % 3}", b"arg%03d" % n, f"q{n % 2}", tags=(f"tag{n % 5}",)) for n in range(150))
+
+
+class Stored(LoneStore):
+    def __init__(self, database, memory_jobs=20, *, careful=False, **options):
+        self.archive = Archive(database)
+        super().__init__(careful=careful, **options)
+        self.do(c.ConfigureHistory(memory_jobs))
+        self.batch, self.ids, _ = self.do(c.EnqueueBatch(name="batch", jobs=JOBS))
+        self.do(c.DeleteJobs(self.ids[::7]))
+        worker = self.worker("q0", "q1", slots=120)
+        tokens = tuple(grant.token for grant in reversed(self.take_grants()))
+        self.do(c.CompleteJobs(tokens, (b"result",) * len(tokens)), worker)
+
+    def apply(self, data):
+        if records := super().apply(data).records:
+            self.archive.add(records)
+        return self.outcome
+
+    def query(self, name, **args):
+        read = reads.plan(self.store, name, args)
+        return self.archive.perform(read) if read else self.store.query(name, args)
+
+    def search(self, **args):
+        page, rows = {"next": None}, []
+        while page := self.query("search_jobs", count=7, examine=30, after=page["next"], **args):
+            rows += page["rows"]
+            if page["next"] is None:
+                break
+        return sorted(rows, key=lambda row: row["id"])
+
+    def recall_command(self, job_id):
+        record = self.archive.perform(lambda archive: reads.newest_record(archive, job_id, self.lt))
+        return c.RecallJob(record.number, self.store.history.last, record.data)
+
+    @property
+    def gaps(self):
+        return self.archive.gaps(0, self.store.history.last)
+
+
+@pytest.fixture(autouse=True)
+def move_after_each_entry(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.store.MOVE_EVERY", 1)
+
+
+@pytest.fixture(params=["sqlite", "fake"])
+def database(request, tmp_path):
+    with closing(SqliteDatabase(tmp_path / "db") if request.param == "sqlite" else FakeDatabase()) as opened:
+        yield opened
+
+
+def test_queries_do_not_show_where_a_job_is(database):
+    moved, kept = Stored(database), Stored(FakeDatabase(), 1000)
+    assert (len(moved.store.jobs), len(kept.store.jobs)) == (28, 150)
+    lists = {
+        "state": {"state": "Succeeded"},
+        "task": {"task": "task1"},
+        "tag": {"tag": "tag2"},
+        "batch": {"batch_id": kept.batch},
+    }
+    pages = [
+        {},
+        {"start": 15},
+        {"newest_first": False},
+        {"after": 100},
+        {"after": 100, "newest_first": False},
+    ]
+    queries = [
+        *[(name, {"job_id": job_id}) for name in ("job_details", "job_journal") for job_id in kept.ids[::9]],
+        *[(f"jobs_by_{name}", args | page) for name, args in lists.items() for page in pages],
+        ("job_results", {"job_ids": [*kept.ids, "unknown"]}),
+        ("task_figures", {"task": "task0"}),
+        ("state_count", {"state": "Deleted"}),
+        ("state_counts", {}),
+        ("tasks", {"start": 1}),
+    ]
+    for name, args in queries:
+        assert moved.query(name, **args) == kept.query(name, **args), (name, args)
+    for args in (
+        {},
+        {"states": ["Deleted"]},
+        {"task": "t*1", "queue": "q0"},
+        {"tag": "tag1"},
+        {"args_hold": [b"arg07"]},
+    ):
+        assert moved.search(**args) == kept.search(**args) != []
+
+
+def test_recalled_job_is_in_one_place(database):
+    lone = Stored(database, careful=True)
+    job_id, counts = lone.ids[0], lone.query("state_counts")
+    details, command = lone.query("job_details", job_id=job_id), lone.recall_command(job_id)
+    for data in (b"", b"\x01", command.data[:-1]):
+        assert lone.reply(c.RecallJob(1, 1, data))[1] == "bad_command"
+    assert [lone.do(command), lone.do(command)] == [True, False]
+    assert lone.store.query("job_details", {"job_id": job_id}) == details
+    assert lone.query("state_counts") == counts
+    assert lone.do(c.RequeueJob(job_id))
+
+
+def test_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
+    lone = Stored(database)
+    lone.archive.perform(lambda archive: archive.trim(0, 10**9, {("queue", "q0"): RetentionRule(0, 5000)}))
+    sizes = {
+        queue: sum(each.size for each in database.groups() if each.queue == queue) for queue in ("q0", "q1")
+    }
+    assert 4000 < sizes["q0"] <= 5000 < sizes["q1"]
+    assert lone.query("job", job_id=lone.ids[0]) is None
+    assert lone.query("job", job_id=lone.ids[7])
+    lone.archive.trim(0, 3000, {})
+    assert 2000 < sum(each.size for each in database.groups()) <= 3000
+    lone.archive.trim(Limits().succeeded_ttl_ms, 10**9, {})
+    assert (database.groups(), database.count("tag:tag1"), lone.gaps) == ([], 0, ())
+
+
+def test_retention_of_the_job_precedes_that_of_the_task_and_the_queue():
+    lone = LoneStore()
+    lone.do(c.SetRetention("queue", "default", 3000))
+    lone.do(c.SetRetention("task", "a", 2000))
+    ids = lone.enqueue(c.NewJob("a", retention_ms=1000), c.NewJob("a"), c.NewJob("b"))
+    lone.do(c.DeleteJobs(ids))
+    assert [lone.job(each).expires_lt for each in ids] == [1000, 2000, 3000]
+
+
+def test_full_store_evicts_to_the_history(database):
+    lone = Stored(database, 1000, limits=Limits(max_jobs=150))
+    lone.enqueue(*JOBS[:50])
+    assert len(lone.store.jobs) == 150
+    assert all(lone.query("job_results", job_ids=lone.ids))
+
+
+def test_stalled_disk_causes_a_gap_that_is_copied_in_parts(database, monkeypatch):
+    source = Stored(database)
+    monkeypatch.setattr(archives, "UNWRITTEN_BYTES_MAX", -1)
+    monkeypatch.setattr(archives, "COPY_RECORDS", 50)
+    stalled = Stored(FakeDatabase())
+    for first in (1, 51, 101):
+        assert stalled.gaps == ((first, 123),)
+        stalled.archive.store(source.archive.perform(lambda archive: archive.copy(stalled.gaps)))
+    assert stalled.search() == source.search()
+
+
+def test_changed_byte_in_the_file_becomes_a_gap(tmp_path):
+    path = tmp_path / "db"
+    with closing(SqliteDatabase(path)) as database:
+        lone = Stored(database)
+        lone.archive.perform(Archive.sync)
+        database.close()
+        path.write_bytes(path.read_bytes().replace(b"arg000", b"arg999"))
+        assert lone.query("job", job_id=lone.ids[0]) is None
+        assert lone.gaps == ((1, 2),)

@@ -1,0 +1,136 @@
+"""Finished jobs on disk stay usable, and survive new members, backups and restarts."""
+
+import json
+from dataclasses import replace
+
+import pytest
+import trio
+
+from quorker import App
+from quorker.cli import main
+from quorker.cli.backups import backup, restore
+from quorker.cli.options import ClientOptions
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.member.job_history import HistoryService
+from tests.support.local_cluster import cluster_configs, local_cluster
+
+pytestmark = [pytest.mark.trio, pytest.mark.slow]
+
+
+async def fill(cluster):
+    """Return the ids of jobs that are only in the history: not in memory, and not in the log."""
+    node = await cluster.elect(1)
+    await wait_until(lambda: node.replica.store.has_history, "the cluster has raised its level")
+    await node.submit(c.ConfigureHistory(memory_jobs=0))
+    ids = await node.submit(c.EnqueueJobs((c.NewJob("task", tags=("tag",)),) * 300))
+    await node.submit(c.DeleteJobs(ids))
+    await cluster.wait_equal()
+    for each in cluster.nodes:
+        each.replica.request_snapshot()
+    await cluster.wait_compacted()
+    assert not node.replica.store.jobs
+    return list(ids)
+
+
+async def found(node, ids):
+    rows = (await node.query("job_results", {"job_ids": ids}, consistency="linearizable")).value
+    return [row["id"] for row in rows if row]
+
+
+async def add_member(cluster, number, directory):
+    known, listen = await cluster.wait_leader(), cluster_configs(directory, 2)[0].listen
+    cluster.configs[number] = replace(
+        known.config,
+        node_id=number,
+        data_dir=directory / f"new{number}",
+        listen=listen,
+        members={},
+        join=(known.address,),
+    )
+    await cluster.start(number)
+    await known.change_member(MemberChange(Action.ADD, number, listen))
+    await wait_until(
+        lambda: all(number in each.replica.raft.conf_state.voters for each in cluster.nodes), "it votes"
+    )
+    return cluster[number]
+
+
+async def test_replacing_all_members_loses_no_history(tmp_path):
+    async with local_cluster(tmp_path, keep_entries=0, secret=b"0123456789abcdef" * 2) as cluster:
+        ids = await fill(cluster)
+        for old in (3, 2, 1):
+            new = await add_member(cluster, old + 3, tmp_path)
+            await wait_until(lambda new=new: not new.job_history.gaps, "the history is copied")
+            await cluster.stop(old)
+            await (await cluster.wait_leader(old)).change_member(MemberChange(Action.REMOVE, old))
+        assert cluster.running == [4, 5, 6]
+        for node in cluster.nodes:
+            assert await found(node, ids) == ids
+
+
+async def test_member_with_the_only_copy_is_not_removed(tmp_path, monkeypatch):
+    monkeypatch.setattr(HistoryService, "repair", staticmethod(trio.sleep_forever))
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        await fill(cluster)
+        new = await add_member(cluster, 2, tmp_path)
+        await wait_until(lambda: new.is_connected(1), "they are connected")
+        with pytest.raises(Rejected, match="no other running member has copied"):
+            await new.change_member(MemberChange(Action.REMOVE, 1))
+
+
+async def test_backup_includes_the_history_on_request(tmp_path):
+    file, history = tmp_path / "backup", tmp_path / "history"
+    async with local_cluster(tmp_path, 1) as cluster:
+        ids = await fill(cluster)
+        await backup(file, history=history, client=ClientOptions(address=(cluster[1].address,)))
+        for wrong in (file, tmp_path / "missing"):
+            with pytest.raises(InvalidInput, match="backup --history"):
+                restore(file, tmp_path / "with", history=wrong)
+        for name, given, expected in (("with", history, ids), ("without", None, [])):
+            restore(file, tmp_path / name, history=given)
+            cluster.configs[1] = replace(cluster.configs[1], data_dir=tmp_path / name)
+            await cluster.restart(1)
+            assert await found(cluster[1], ids) == expected
+            assert not cluster[1].job_history.gaps
+
+
+async def test_member_opens_after_it_has_replayed_its_log(tmp_path):
+    async with local_cluster(tmp_path, 1) as cluster:
+        for _ in range(20):
+            await cluster[1].submit(c.EnqueueJobs((c.NewJob("task", bytes(200_000)),)))
+        await cluster.restart(1)
+        assert len(cluster[1].replica.store.jobs) == 20
+
+
+async def test_handles_and_commands_work_on_jobs_on_disk(tmp_path, capsys):
+    app, runs = App("shop", runs_in="trio"), []
+
+    @app.task(name="double")
+    async def double(number: int) -> int:
+        runs.append(number)
+        return 2 * number
+
+    async def command(line):
+        code = await trio.to_thread.run_sync(
+            main, [*line.split(), "--address", f"unix:{tmp_path}", "--timeout", "60"]
+        )
+        printed = capsys.readouterr()
+        assert not code, printed
+        return printed.out
+
+    async with app.node(tmp_path, workers=10, listen="127.0.0.1:0"):
+        await command("history set --memory-jobs 0")
+        assert "task double: kept" in await command("history retain task double --keep 30d --max-mib 5")
+        jobs = await app.aenqueue_many([double.call(number) for number in range(200)])
+        assert [await job.aresult() for job in reversed(jobs)] == [*range(398, -1, -2)]
+        assert json.loads(await command("history show -o json"))["jobs"] > 50
+        assert "Succeeded" in await command(f"job show {jobs[0].id}")
+        assert await jobs[1].arequeue()
+        assert (await jobs[1].aresult(), runs.count(1)) == (2, 2)
+        assert await (await jobs[2].athen(double.call(500))).aresult() == 1000
+        assert not await jobs[3].acancel()
+        await command("job delete --state succeeded --yes")
+        assert {await job.astate() for job in jobs} == {"Deleted"}

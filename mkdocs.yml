@@ -84,6 +84,7 @@ nav:
       - workers.md
       - scheduling.md
       - workflows.md
+      - steps.md
       - limits-and-locks.md
       - runtime-limits.md
       - tenants.md
@@ -130,6 +131,7 @@ nav:
           - reference/tasks.md
           - reference/jobs.md
           - reference/workflows.md
+          - reference/steps.md
           - reference/filters.md
           - reference/monitoring.md
           - reference/testing.md

@@ -6,6 +6,7 @@ from quorker import App, Retry, current_job
 from quorker.admin.records import JobLog, LogLine, Progress
 from quorker.application import App
 from quorker.batches import Batch, BatchCounts, BatchHandle
+from quorker.client.step_records import StepInfo
 from quorker.connection_context import OpenConnection
 from quorker.context import JobLogHandler, current_job
 from quorker.errors import (
@@ -25,6 +26,8 @@ from quorker.errors import (
     RecurringNotFound,
     ResultNotStored,
     ServerNotFound,
+    StepFailed,
+    WaitTimeout,
     WorkerNotFound,
 )
 from quorker.filters import (
@@ -48,6 +51,7 @@ from quorker.recurring import RecurringJob
 from quorker.retry import NO_RETRY, Retry
 from quorker.runtime import former_names
 from quorker.schedules import Schedules
+from quorker.steps import Step
 from quorker.task_groups import TaskGroup
 from quorker.tasks import AsyncTask, PlainTask, SyncTask, Task
 from quorker.values.failure import Failure
@@ -110,11 +114,15 @@ __all__ = [
     "Schedules",
     "ServerNotFound",
     "Servers",
+    "Step",
+    "StepFailed",
+    "StepInfo",
     "Succeed",
     "SyncTask",
     "Task",
     "TaskGroup",
     "Unknown",
+    "WaitTimeout",
     "WorkerNotFound",
     "Workers",
     "current_job",

@@ -34,10 +34,11 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
+from quorker.durable.scope import current_body
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
-from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, jobs_of
+from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, find_unique, jobs_of
 from quorker.locks import Lock
 from quorker.options import (
     SHUTDOWN_SECONDS,
@@ -49,6 +50,7 @@ from quorker.options import (
     known_options,
     queues_or_none,
     read_options,
+    read_version,
     read_waiting_time,
     read_worker_settings,
     taken_options,
@@ -71,6 +73,7 @@ from quorker.runtime.importing import (
 from quorker.runtime.late_imports import import_the_rest
 from quorker.runtime.loop_choice import Loop, LoopChoice
 from quorker.schedules import Schedules
+from quorker.steps import DeclaresSteps
 from quorker.task_options import RecurringOptions, RegisteringOptions, TaskOptions
 from quorker.tasks import (
     BESIDE_LOOPS,
@@ -125,7 +128,7 @@ class Includable(Protocol):
     def add_to(self, app: App) -> None: ...
 
 
-class App(WorkerHooks):
+class App(WorkerHooks, DeclaresSteps):
     """An App holds the tasks of an application, and sends its calls to the cluster.
 
     Args:
@@ -246,6 +249,14 @@ class App(WorkerHooks):
     def job(self, job_id: str) -> JobHandle[Any]:
         """Return the handle of a job by its id, which can come from another process."""
         return JobHandle(checked_option("job id", job_id, bounds.JOB_ID), self)
+
+    def find_job(self, *, unique: str) -> JobHandle[Any] | None:
+        """Return the job that holds this unique key, or None if the key is free."""
+        return run_sync(self, "app.afind_job(...)", find_unique(self, unique))
+
+    async def afind_job(self, *, unique: str) -> JobHandle[Any] | None:
+        """Like `find_job`, for async code."""
+        return await run_async(self, find_unique(self, unique))
 
     @overload
     def enqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]: ...
@@ -448,7 +459,8 @@ class App(WorkerHooks):
         """
         given = known_options("App.task", options, TaskOptions)
         name, runs_in, filters = given.pop("name", None), given.pop("runs_in", None), given.pop("filters", ())
-        settings = JobSettings(unique_of=given.pop("unique", None), **read_options(given))
+        version = read_version(given.pop("durable", False), given.pop("version", None))
+        settings = JobSettings(version=version, unique_of=given.pop("unique", None), **read_options(given))
         filters = (*items_of("filters", filters), *delays_of(options.get("retry")))
 
         def register(decorated: Callable[..., Any]) -> RegisteredTask:
@@ -770,7 +782,13 @@ class App(WorkerHooks):
 
     def gateway(self) -> Gateway:
         """Return the connection that was opened last. If there is none, open the connection of
-        Django's settings or of the current Flask app. Raises `NotConnected`."""
+        Django's settings or of the current Flask app. Raises `NotConnected`.
+
+        In the body of a durable task, the returned gateway records the calls.
+        """
+        if (body := current_body.get()) is not None:
+            recording: Gateway = body.gateway_of(self)
+            return recording
         if not self._gateways and self._inherited_gateway() is None:
             connect_from_settings(self)
             connect_in_app_context(self)

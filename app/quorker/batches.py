@@ -27,6 +27,7 @@ from quorker.client.operations import (
     through_filters,
 )
 from quorker.client.results import likely_last, read_results
+from quorker.durable.scope import current_body
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
@@ -386,14 +387,15 @@ def read_batch_results(
     they are an error."""
     deadline = time.monotonic() + timeout
     counts = yield from wait_until_ended(batch_id, timeout)
-    members = yield from _read_members(batch_id)
+    body, reading = current_body.get(), _read_members(batch_id)
+    members = (yield from reading) if body is None else (yield body.read_once("batch members", reading))
     if len(members) < counts.total:
         raise JobNotFound(
             f"{counts.total - len(members)} of the {counts.total} jobs of batch {batch_id} have expired: give them "
             f"a longer retention, or read the others with app.results(batch.members())"
         )
     job_ids = [job_id for job_id, task, _ in members if task != GATE_TASK]
-    left = max(0.0, deadline - time.monotonic())
+    left = max(0.0, deadline - time.monotonic()) if body is None else timeout
     return (yield from read_results(job_ids, left, read, return_exceptions=return_exceptions))
 
 
@@ -408,6 +410,8 @@ def _members_after(batch_id: str, after: int) -> Operation[dict[str, Any]]:
 def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
     """Wait until all jobs of the batch have finished, including jobs that are added or requeued
     meanwhile, and return its counts. Raises `BatchPending` after `timeout` seconds."""
+    if (body := current_body.get()) is not None:
+        return _counts((yield body.batch_counts(batch_id, timeout)))
     deadline = time.monotonic() + timeout
     while True:
         counts = yield from read_counts(batch_id)

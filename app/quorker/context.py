@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
 
+from quorker.durable.scope import DurableCalls
 from quorker.errors import NotInJob
 from quorker.retry import own_headers
 from quorker.runtime.late_imports import trio
@@ -140,7 +141,7 @@ def enter_job(job: JobContext | Callable[[], JobContext]) -> None:
     _running.set(job)
 
 
-class CurrentJob:
+class CurrentJob(DurableCalls):
     """The running job, with all attributes of `JobContext`. Raises `NotInJob` outside of a job."""
 
     __slots__ = ()
@@ -216,7 +217,8 @@ class CurrentJob:
 
         The newest 200 lines are kept, with at most 1000 characters each and 32,768 in all.
         """
-        self._running.journal.log(text)
+        if not self.is_replaying:
+            self._running.journal.log(text)
 
     def seconds_left(self) -> float | None:
         """Return seconds until the timeout stops this attempt; None without a timeout."""

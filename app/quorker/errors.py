@@ -13,6 +13,8 @@ QuorkerError
 ├── JobPending                 (a TimeoutError) the job did not finish in time
 ├── BatchNotFound              no such batch: never created here, or expired
 ├── BatchPending               (a TimeoutError) the batch did not finish in time
+├── StepFailed                 the last try of a step failed
+├── WaitTimeout                (a TimeoutError) a durable job's wait for a signal timed out
 ├── LockTimeout                (a TimeoutError) the lock did not become free in time
 ├── LockLost                   another process may have the lock
 ├── NotConnected               no `app.node(...)` or `app.connect(...)` is open in this process
@@ -22,6 +24,7 @@ QuorkerError
 
 from __future__ import annotations
 
+from quorker.values.failure import Failure
 from quorker.values.printable import printable_lines
 from quorker_core.errors import *  # so users find all errors here
 
@@ -116,6 +119,23 @@ class BatchPending(QuorkerError, TimeoutError):
     """Members of the batch did not finish in time. They continue; you can wait again."""
 
     exit_code = EXIT_TIMEOUT
+
+
+class StepFailed(QuorkerError):
+    """The last try of a step failed. `step` names the call, such as `charge#2`, and `failure` is
+    the `Failure` that describes its exception."""
+
+    def __init__(self, step: str, failure: Failure) -> None:
+        super().__init__(step, failure)
+        self.step = step
+        self.failure = failure
+
+    def __str__(self) -> str:
+        return printable_lines(f"step {self.step} failed: {self.failure.kind}: {self.failure.message}")
+
+
+class WaitTimeout(QuorkerError, TimeoutError):
+    """The timeout of `current_job.receive` or `current_job.wait_any` ended first."""
 
 
 class LockTimeout(QuorkerError, TimeoutError):

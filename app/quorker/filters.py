@@ -157,13 +157,15 @@ class Performing:
 @record
 class Performed:
     """Describes an attempt that has ended. `failure` is None if the task returned. `stopped` says
-    why the worker stopped the attempt, or is ""."""
+    why the worker stopped the attempt, or is "". `is_suspended` means that the body of a durable
+    job has neither returned nor failed, for example because it waits."""
 
     job: JobContext
     seconds: float
     packed: bytes | None
     failure: Failure | None
     stopped: str
+    is_suspended: bool = False
 
     @property
     def result(self) -> Any:

@@ -27,7 +27,9 @@ from quorker.client.operations import (
     run_sync,
 )
 from quorker.client.recall import submit_recalling
+from quorker.client.step_records import StepInfo, new_signal, read_steps, step_info
 from quorker.context import GATE_PREFIX, current_job
+from quorker.durable.scope import DefaultTimeout, current_body
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.options import After
 from quorker.retry import Retry
@@ -47,12 +49,14 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
+    CancelJob,
     DeleteJob,
     EnqueueJobs,
     JobGrant,
     NewJob,
     RequeueJob,
     RescheduleJob,
+    SignalJob,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
@@ -60,12 +64,12 @@ from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFIN
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 Expected = JobState | Sequence[JobState]
-Change: TypeAlias = DeleteJob | RequeueJob | RescheduleJob
+Change: TypeAlias = DeleteJob | RequeueJob | RescheduleJob | CancelJob | SignalJob
 ReadResult: TypeAlias = Callable[[str, Any], Any]
 """Takes the name of a task and a decoded result, and converts the result to the task's return
 type."""
 
-WAIT_SECONDS: Final = 60.0
+WAIT_SECONDS: Final = DefaultTimeout(60)
 WORKERS_READ_MAX: Final = 500
 
 
@@ -112,7 +116,8 @@ class JobHandle(Generic[R_co]):
         """Wait up to `timeout` for the job to finish, and return what its task returned.
 
         Raises `JobFailed`, `JobCancelled`, or when the time is up `JobPending` (a TimeoutError)
-        with the current state of the job.
+        with the current state of the job. In the body of a durable task, the wait holds no worker
+        and has no default timeout.
         """
         operation = job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
         result: R_co = run_sync(self.host, "job.aresult()", operation)
@@ -143,9 +148,35 @@ class JobHandle(Generic[R_co]):
         """Like `log`, for async code."""
         return job_log(await run_async(self.host, _journal(self.id, after)))
 
+    def signal(self, name: str, value: Any = None, *, unique: str | None = None) -> bool:
+        """Send a signal to a durable job. Returns False if the job has finished or is being undone.
+
+        Args:
+            name: The name that the job passes to `current_job.receive`.
+            value: Plain data, or an object such as a dataclass.
+            unique: An idempotency key. The job ignores further signals with this key for a day.
+        """
+        return run_sync(self.host, "job.asignal(...)", change_job(new_signal(self.id, name, value, unique)))
+
+    async def asignal(self, name: str, value: Any = None, *, unique: str | None = None) -> bool:
+        """Like `signal`, for async code."""
+        return await run_async(self.host, change_job(new_signal(self.id, name, value, unique)))
+
+    def steps(self) -> list[StepInfo]:
+        """Return the step records of a durable job, oldest first."""
+        return run_sync(self.host, "job.asteps()", job_steps(self.id))
+
+    async def asteps(self) -> list[StepInfo]:
+        """Like `steps`, for async code."""
+        return await run_async(self.host, job_steps(self.id))
+
     def cancel(self) -> bool:
         """Delete the job unless it has finished; a running job is stopped. Returns False if it had
-        finished."""
+        finished.
+
+        A durable job finishes its running steps and is undone first. After its `commit`, it cannot
+        be cancelled any more.
+        """
         return run_sync(self.host, "job.acancel()", self._cancellation())
 
     async def acancel(self) -> bool:
@@ -177,17 +208,20 @@ class JobHandle(Generic[R_co]):
         """Like `restore`, for async code."""
         return bool(await run_async(self.host, self._restoration()))
 
-    def requeue(self, *, expected: Expected = ()) -> bool:
+    def requeue(self, *, expected: Expected = (), from_step: str | None = None) -> bool:
         """Put the job at the tail of its queue, and return whether it changed; a job that is
         already enqueued does not change. A job that had finished gets all its attempts again.
 
-        With `expected`, the job is requeued only if it is in one of these states.
+        Args:
+            expected: Requeue the job only if it is in one of these states.
+            from_step: Drop this step record of a durable job, such as "charge#2", and all later
+                ones, so that they run again.
         """
-        return run_sync(self.host, "job.arequeue()", self._requeueing(expected))
+        return run_sync(self.host, "job.arequeue()", self._requeueing(expected, from_step))
 
-    async def arequeue(self, *, expected: Expected = ()) -> bool:
+    async def arequeue(self, *, expected: Expected = (), from_step: str | None = None) -> bool:
         """Like `requeue`, for async code."""
-        return await run_async(self.host, self._requeueing(expected))
+        return await run_async(self.host, self._requeueing(expected, from_step))
 
     def reschedule(
         self, *, delay: Duration | None = None, at: datetime | None = None, expected: Expected = ()
@@ -223,7 +257,7 @@ class JobHandle(Generic[R_co]):
         return JobHandle((await run_async(self.host, self._following(call, on)))[0], self.host)
 
     def _cancellation(self) -> Operation[bool]:
-        return self._audited("Cancel", change_job(DeleteJob(self.id, UNFINISHED)))
+        return self._audited("Cancel", cancel_job(self.id))
 
     def _deletion(self, expected: Expected) -> Operation[bool]:
         return self._audited("Delete", change_job(DeleteJob(self.id, checked_states("expected", expected))))
@@ -231,8 +265,11 @@ class JobHandle(Generic[R_co]):
     def _restoration(self) -> Operation[list[str]]:
         return self._audited("Restore", restore_job(self.id))
 
-    def _requeueing(self, expected: Expected) -> Operation[bool]:
-        return self._audited("Requeue", change_job(RequeueJob(self.id, checked_states("expected", expected))))
+    def _requeueing(self, expected: Expected, from_step: str | None) -> Operation[bool]:
+        place = "" if from_step is None else checked_option("from_step", from_step, bounds.PLACE)
+        return self._audited(
+            "Requeue", change_job(RequeueJob(self.id, checked_states("expected", expected), place))
+        )
 
     def _rescheduling(
         self, delay: Duration | None, at: datetime | None, expected: Expected
@@ -285,7 +322,33 @@ def change_job(command: Change) -> Operation[bool]:
         raise
 
 
+def cancel_job(job_id: str, expected: tuple[str, ...] = ()) -> Operation[bool]:
+    """Cancel a job. A cluster below level 5 lacks the command, but has no durable jobs either."""
+    try:
+        return (yield from change_job(CancelJob(job_id, expected)))
+    except Rejected as refused:
+        if refused.reason != "bad_command":
+            raise
+    states = tuple(state for state in UNFINISHED if not expected or state in expected)
+    return bool(states) and (yield from change_job(DeleteJob(job_id, states)))
+
+
+def job_steps(job_id: str) -> Operation[list[StepInfo]]:
+    stored = yield from read_steps(job_id)
+    if stored is None:
+        raise no_such_job(job_id)
+    return [*map(step_info, stored.records)]
+
+
+def find_unique(host: Host, key: str) -> Operation[JobHandle[Any] | None]:
+    args = {"key": checked_option("unique", key, bounds.KEY)}
+    job_id = yield QueryRequest("unique_key_holder", args, "linearizable")
+    return None if job_id is None else JobHandle(job_id, host)
+
+
 def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
+    if (body := current_body.get()) is not None:
+        return (yield body.results([job_id], timeout, read, False))[0]
     if running := current_job.get():
         yield from _refuse_own_line(job_id, running.id)
     found = yield from _wait(job_id, timeout)
@@ -386,6 +449,8 @@ class Parent:
                 f"job {job_id} has waited for a batch, which has no result of its own: read those of its members, "
                 f"app.batch_by_id(current_job.parent_batch_id).results()"
             )
+        if current_body.get() is not None:
+            return (yield from job_result(parent_id, 0.0, self._read))
         found = yield QueryRequest("job", {"job_id": parent_id}, "linearizable")
         about = f"job {parent_id}, for which job {job_id} has waited,"
         if found is None:

@@ -94,6 +94,7 @@ class JobSettings(NamedTuple):
     batch: Collector | None = None
     enqueue_seconds: float | None = None
     hide: tuple[str, ...] = ()  # see `quorker.values.hidden`
+    version: int = 0  # of a durable task, and 0 for other tasks
 
     def new_job(self, task: str, args: bytes) -> NewJob:
         """Return the job of an encoded call."""
@@ -178,6 +179,17 @@ def read_options(given: Mapping[str, Any], signature: inspect.Signature | None =
         else:
             found |= _READERS[name](value)
     return found
+
+
+def read_version(durable: bool, version: int | None) -> int:
+    """Return the version of a durable task, or 0 for another task. Raises `InvalidInput`."""
+    if checked_option("durable", durable, bounds.flag("durable")):
+        return checked_option(
+            "version", 1 if version is None else version, bounds.whole("version", 1, 2**31 - 1)
+        )
+    if version is not None:
+        raise InvalidInput(f"version={version!r} applies only to durable tasks: add durable=True")
+    return 0
 
 
 def _read_unique(key: ArgumentKey, signature: inspect.Signature) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from quorker.filters import FilterChain
 from quorker.options import known_options
 from quorker.runtime.django_support import is_django_task
 from quorker.runtime.loop_choice import Loop
+from quorker.steps import DeclaresSteps
 from quorker.task_options import JobOptions, RecurringOptions, TaskOptions
 from quorker.tasks import AsyncTask, RecurringDecorator, SyncTask, Task, TaskDecorator, own_name
 from quorker.values.checks import checked_option
@@ -28,7 +29,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class TaskGroup:
+class TaskGroup(DeclaresSteps):
     """Tasks that are declared without an App. `app.include(group)` registers them.
 
     The keyword arguments are default options for all tasks of the group, which a task can override.

@@ -92,6 +92,10 @@ class TaskOptions(LimitOptions, RegisteringOptions, total=False):
 
     filters: Sequence[Filter]
     """Filters that only jobs of this task pass."""
+    durable: bool
+    """Record the steps and waits of each job, so that it can sleep, receive signals and resume."""
+    version: int
+    """The version of a durable task's code, which `current_job.version` reads. Default: 1."""
 
 
 class RecurringOptions(TimingOptions, JobOptions, RegisteringOptions, LabelOptions, total=False):

@@ -20,6 +20,7 @@ from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.admin.text import detail_fields, duration_text, instant_text, row_call
 from quorker.cli.enqueueing import enqueue
+from quorker.cli.job_check import check
 from quorker.cli.options import ChangeOptions, ClientOptions, client_program
 from quorker.cli.output import Format, print_fields, print_json, print_line, print_note, print_result
 from quorker.cli.resources import Resource, change_and_report, is_confirmed, note_staleness, read, show_each
@@ -127,6 +128,7 @@ def _argument_term(text: str) -> tuple[str, str]:
 
 job_program = client_program("job", "Enqueue, list, show and change jobs.")
 job_program.command(enqueue)
+job_program.command(check)
 
 
 @job_program.command(name="ls")

@@ -14,6 +14,7 @@ from itertools import accumulate
 from typing import Final
 
 from quorker.client.operations import Operation, make_jobs, submit_jobs, through_filters
+from quorker.durable.scope import current_body
 from quorker.errors import PartlyEnqueued
 from quorker.filters import FilterChain
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
@@ -94,7 +95,8 @@ def enqueue_calls(
     stored: list[str] = []
 
     def submit(filtered: tuple[NewJob, ...]) -> Operation[list[str]]:
-        for part in split(filtered, ends):
+        # A replay skips the filters, and must still find the same parts.
+        for part in split(filtered if current_body.get() is None else jobs, ends):
             done, through = bisect_left(ends, part.start + 1), bisect_left(ends, part.stop + 1)
             try:
                 stored.extend((yield from submit_jobs(jobs_of_part(filtered, part, stored), existed=existed)))

@@ -23,6 +23,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
 from quorker.client.gateway import QueryRequest, Submit
+from quorker.durable.scope import current_body
 from quorker.errors import BadPayload
 from quorker.values import folders
 from quorker.values.references import LargeValue, Reference, reference_in
@@ -60,6 +61,8 @@ def with_large_arguments(job: NewJob, url: str) -> NewJob:
 
 def store_arguments(jobs: tuple[NewJob, ...]) -> FileOperation[tuple[NewJob, ...]]:
     """Write the large arguments of these jobs, and return the jobs to send. Raises `NotApplied`."""
+    if current_body.get() is not None:  # A body writes them later, unless it is only replaying.
+        return jobs
     stored = list(jobs)
     for position, job in enumerate(jobs):
         if type(job.args) is not LargeValue:

@@ -16,6 +16,7 @@ from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import Held, why_lost
 from quorker.client.recall import submit_recalling
 from quorker.client.unique_jobs import submit_unique
+from quorker.durable.scope import current_body, run_now
 from quorker.errors import JobNotFound
 from quorker.filters import (
     NO_FILTERS,
@@ -34,7 +35,8 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
 T = TypeVar("T")
-OperationRequest: TypeAlias = Request | CallHooks | Future[Any]
+OperationRequest: TypeAlias = Request | CallHooks | Future[Any] | Coroutine[Any, Any, Any]
+"""A coroutine is a recorded call of the durable job that runs the operation."""
 Operation: TypeAlias = Generator[OperationRequest, Any, T]
 
 PAGE_ROWS: Final = 500
@@ -105,6 +107,8 @@ def _answer(request: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, 
             return call_hooks(request)
         case Future():
             return wait_for(request)
+        case Coroutine():
+            return request
         case _:
             return gateway.request(request)
 
@@ -115,6 +119,8 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
             return call_hooks_blocking(request)
         case Future():
             return request.result()
+        case Coroutine():
+            return run_now(request)
         case _:
             return gateway.request_blocking(request)
 
@@ -171,6 +177,8 @@ def through_filters(
     chains = [filters_for(job.task) for job in jobs]
     if not any(chain.is_for_clients for chain in chains):
         return (yield from submit(jobs))
+    if (body := current_body.get()) is not None and body.has_enqueued(jobs):
+        return (yield from submit(jobs))  # The filters have seen these jobs before the replay.
     calls = [Enqueuing(job) for job in jobs]
     try:
         for call, chain in zip(calls, chains, strict=True):

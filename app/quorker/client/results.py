@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
+from quorker.durable.scope import current_body
 from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.jobs import JobHandle, ReadResult, error_of, known_text, no_such_job, read_job, wait_finished
 from quorker.values.checks import checked_option
@@ -38,6 +39,8 @@ def read_results(
     job_ids: Sequence[str], timeout: float, read: ReadResult, *, return_exceptions: bool
 ) -> Operation[list[Any]]:
     """Wait for the jobs and return their results in order. `timeout` is for all jobs together."""
+    if (body := current_body.get()) is not None:
+        return list((yield body.results(job_ids, timeout, read, return_exceptions)))
     deadline = time.monotonic() + timeout
     results: list[Any] = []
     rows: dict[str, Row | None] = {}

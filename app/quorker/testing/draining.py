@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -20,6 +20,7 @@ from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
 from quorker.client.large_values import in_virtual_time
 from quorker.context import enter_job
+from quorker.durable.runner import durable_function
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost, RegisteredTask
@@ -35,7 +36,7 @@ from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, Run
 from quorker.worker.children import Done
-from quorker.worker.worker import Worker, serve_jobs
+from quorker.worker.worker import Worker, durable_versions, serve_jobs
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import JobGrant, Subscribe
 from quorker_transport.member.memory import MemoryStore
@@ -72,6 +73,7 @@ class Draining:
         self._executor: InlineExecutor
         self._stopped: BaseException | None = None
         self._slots = 1
+        self._durable: tuple[tuple[str, int], ...] = ()
         self._naps = 0
         self._patient_lt = memory.lt + DAY_MS
 
@@ -87,6 +89,7 @@ class Draining:
             return await self._serve(app)
 
     async def _serve(self, app: AppHost) -> int:
+        self._durable = durable_versions(app)
         with self._scope:
             plan = WorkerSettings(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)
@@ -104,7 +107,7 @@ class Draining:
             self._clock.rate = 1  # Nothing else moves it while cancelled tasks clean up.
 
     def _subscribe(self, slots: int) -> None:
-        self._gateway.connection.submit_now(Subscribe(self._plan.queues, slots))
+        self._gateway.connection.submit_now(Subscribe(self._plan.queues, slots, durable=self._durable))
 
     async def _let_time_pass(self, server: Worker) -> None:
         await self._until_idle(server)
@@ -221,22 +224,25 @@ class InlineExecutor:
         await self._count(task.name)
         enter_job(job.context)
         args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
+        function = (
+            durable_function(task, job.grant, replays_at_end=True)
+            if task.options.version
+            else task.job_function()
+        )
         if task.runs_in == "trio":
-            result = await task.job_function()(*args, **kwargs)
+            result = await function(*args, **kwargs)
         else:
-            result = await self._call_outside_trio(task, args, kwargs)
+            result = await self._call_outside_trio(task, partial(function, *args, **kwargs))
         return Done(packed_result(task.function, result, self._result_bytes_max))
 
-    async def _call_outside_trio(
-        self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
+    async def _call_outside_trio(self, task: RegisteredTask, call: Callable[[], Any]) -> Any:
         if task.runs_in == "process":
             enter_worker_process()
         try:
             if task.runs_in == "asyncio":
-                return await self.run_on_asyncio(partial(task.job_function(), *args, **kwargs))
+                return await self.run_on_asyncio(call)
             with outside_of_loops():
-                return task.job_function()(*args, **kwargs)
+                return call()
         except KeyboardInterrupt as interrupt:  # it ends the test run, not only the task
             self._stop(interrupt)
             await trio.sleep_forever()

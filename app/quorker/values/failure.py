@@ -16,6 +16,9 @@ MESSAGE_CHARS_MAX: Final = 1_000
 TRACE_BYTES_MAX: Final = 16 * 1024
 TYPES_MAX: Final = 8
 LINE_CHARS_MAX: Final = 300
+RECORDED: Final = "quorker_recorded"
+"""Marks an error that comes from a step record, so that a retry would raise it again. It is an
+attribute of the exception, and the last of its `error_types`."""
 _NO_ASYNCIO: Final = (
     "no running event loop",
     "There is no current event loop",
@@ -108,7 +111,8 @@ def describe(error: BaseException) -> Failure:
     """Return the `Failure` for an exception. An exception group with a single member, as trio's
     nurseries raise, is described as that member."""
     error = sole_member(error)
-    return Failure(type_names(type(error)), _message_of(error), _trace_of(error))
+    marks = (RECORDED,) if RECORDED in error.__dict__ else ()
+    return Failure((*type_names(type(error)), *marks), _message_of(error), _trace_of(error))
 
 
 def raised_failure(error: BaseException) -> Failure:

@@ -154,6 +154,42 @@ def typed_result(function: Function, value: Any) -> Any:
     return value if wanted is None else _to_type(value, wanted, "result")
 
 
+def primitive_value(value: Any, where: str) -> Any:
+    """Return a value that has no annotation as primitive data. Sets are sorted, so that each
+    process gets the same data. Raises `BadPayload`."""
+    if _is_primitive(value):
+        return value
+    measure_depth(value, where)
+    try:
+        to_builtins = _msgspec(where, value.__class__).to_builtins
+        return to_builtins(value, builtin_types=(bytes,), enc_hook=_dumped, order="deterministic")
+    except (TypeError, ValueError, RecursionError) as error:
+        raise BadPayload(f"{where}: {type(value).__name__} is not encodable: {error}") from None
+
+
+def _is_primitive(value: Any) -> bool:
+    try:
+        return bool(encode_result(value, bytes_max=sys.maxsize))
+    except BadPayload:
+        return False
+
+
+def checked_value(value: Any, wanted: Any, where: str) -> Any:
+    """Return primitive data as a value of this type. Unlike for arguments, primitive types are
+    checked too. Raises `BadPayload`."""
+    if wanted in (Any, object, value.__class__):
+        return value
+    if wanted is float and value.__class__ is int:
+        return float(value)
+    kind, parts = _split(wanted)
+    allows_none = wanted is None or (kind in UNIONS and NoneType in parts)
+    if wanted in (None, NoneType, bool, int, float, str, bytes, list, dict) or value is None:
+        if value is None and allows_none:
+            return None
+        raise BadPayload(f"{where} is no {_name(wanted)}: {value!r:.100}")
+    return _to_type(value, wanted, where)
+
+
 def _converted(
     types: _Types, args: Sequence[Any], kwargs: Mapping[str, Any], convert: Callable[[Any, Any, str], Any]
 ) -> Arguments:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import math
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
 import trio
 
+from quorker.client.gateway import Gateway
 from quorker.client.large_values import in_virtual_time
 from quorker.context import JobContext, Notes, StopState, enter_job, timeout_seconds
+from quorker.durable.runner import durable_function
 from quorker.filters import (
     CallHooks,
     Delete,
@@ -75,10 +77,11 @@ class FilteredAttempt:
         ""."""
         if not self._to_follow:
             return
-        packed = ended.result if isinstance(ended, Done) else None
+        is_suspended = isinstance(ended, Done) and ended.report is not None
+        packed = ended.result if isinstance(ended, Done) and not is_suspended else None
         failure = ended if isinstance(ended, Failure) else None
         seconds = trio.current_time() - self._began
-        performed = Performed(self._job, seconds, packed, failure, stopped)
+        performed = Performed(self._job, seconds, packed, failure, stopped, is_suspended)
         await call_hooks(CallHooks(tuple(self._to_follow), performed, is_after=True))
 
     async def follow_at_shutdown(self, stopped: str) -> None:
@@ -145,7 +148,9 @@ class Executor:
         answer_request: AnswerRequest,
         result_bytes_max: int,
         large_values: str = "",
+        gateway: Gateway | None = None,
     ) -> None:
+        self._gateway = gateway
         self._pool = pool
         self._asyncio_loop = asyncio_loop
         self.run_on_asyncio = asyncio_loop.run
@@ -165,12 +170,15 @@ class Executor:
         enter_job(job.context)
         packed = await _load(job.grant.args) if job.grant.args[:1] == MARK else job.grant.args
         args, kwargs = typed_arguments(task.function, *decode_call(packed))
+        function = (
+            durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
+        )
         if runs_in == "trio":
-            result = await task.job_function()(*args, **kwargs)
+            result = await function(*args, **kwargs)
         elif runs_in == "asyncio":
-            result = await self._run_on_asyncio(task, args, kwargs)
+            result = await self._run_on_asyncio(task, partial(function, *args, **kwargs))
         else:
-            result = await self._run_in_thread(task, args, kwargs)
+            result = await self._run_in_thread(partial(function, *args, **kwargs))
         return (
             _NO_RESULT
             if result is None
@@ -184,25 +192,21 @@ class Executor:
             return ["value", stopping.is_shutting_down]
         return await self._answer_request(request)
 
-    async def _run_on_asyncio(
-        self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
+    async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Any]) -> Any:
         async def attempt() -> Any:
-            call = _call(task, args, kwargs)
+            call = _call(start)
             async with django_request_scope():
                 return await (watch_steps(task.name, call) if self._asyncio_loop.is_borrowed else call)
 
         return await self._asyncio_loop.run(attempt)
 
-    async def _run_in_thread(
-        self, task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
+    async def _run_in_thread(self, call: Callable[[], Any]) -> Any:
         """Call a sync task in a thread. A thread cannot be killed: if the job is stopped, the
         thread can read `current_job.is_cancelled`, and its result is dropped."""
 
         def attempt() -> Any:
             try:
-                return task.job_function()(*args, **kwargs)
+                return call()
             finally:
                 close_django_connections()
 
@@ -218,6 +222,7 @@ class Executor:
             timeout=timeout_seconds(grant),
             grant=grant,
             large_values=self._large_values,
+            step_bytes_max=task.host.payload_bytes_max if task.options.version else 0,
         )
 
 
@@ -233,5 +238,5 @@ def _add_notes(job: GrantedJob, notes: Notes) -> None:
     job.context().journal.add(notes)
 
 
-async def _call(task: RegisteredTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-    return await task.job_function()(*args, **kwargs)
+async def _call(start: Callable[[], Any]) -> Any:
+    return await start()

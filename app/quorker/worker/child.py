@@ -23,6 +23,8 @@ from typing import Any, Final, NoReturn
 from quorker.client.gateway import Request, disinherit_gateway, inherit_gateway
 from quorker.client.lock_requests import Held, why_over
 from quorker.context import JobLogWriter, enter_job, job_context
+from quorker.durable.run import BodyCode
+from quorker.durable.runner import RunEnded, body_function
 from quorker.errors import NotConnected
 from quorker.hooks import start_process, stop_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
@@ -56,6 +58,7 @@ from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ConfigurationError
+from quorker_core.jobs.commands.catalogue import encode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.clock import wall_ms
 
@@ -333,6 +336,14 @@ class WorkerProcess:
         with sentry.job_scope(grant):
             return self._attempt(call, grant)
 
+    def _durable(self, task: Callable[..., Any], call: ChildCall, grant: JobGrant) -> Callable[..., Any]:
+        own = (
+            self._gateway if self._setup is None else self.gateway_of(AppIdentity(*self._setup.identity), {})
+        )
+        self._gateway.cluster = (own or self._gateway).cluster
+        code = BodyCode(task, False, call.step_bytes_max, owns_process=True)
+        return body_function(self._app, code, grant, self._gateway)
+
     def _attempt(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
         job_log = PipeJobLog(self._pipe)
         try:
@@ -344,8 +355,13 @@ class WorkerProcess:
             parent = Parent(grant, self._gateway, read_result)
             stopping = WorkerShutdown(self._gateway)
             enter_job(job_context(grant, job_log.writer, parent, stopping, time.monotonic()))
-            value = with_job_hooks(self._app, task)(*args, **kwargs)
-            result = packed_result(task, value, call.result_bytes_max)
+            function = (
+                self._durable(task, call, grant) if call.step_bytes_max else with_job_hooks(self._app, task)
+            )
+            result = packed_result(task, function(*args, **kwargs), call.result_bytes_max)
+        except RunEnded as ended:
+            job_log.close()
+            return "suspended", encode(ended.report)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
             job_log.close()
             failure = raised_failure(error)

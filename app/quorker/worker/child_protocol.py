@@ -21,6 +21,7 @@ A worker process sends:
     ["spent"]                     The outcome follows, and no other job may run in this process.
     ["signalled"]                 The outcome follows, and SIGTERM or SIGHUP came during the job.
     ["done", bytes]               The job has returned this encoded result.
+    ["suspended", command]        The run of a durable job has ended, and this is its report.
     ["failed", ...]               The job has raised an exception (`failure.failure_to_wire`).
     ["skipped", start_by]         The remaining jobs of that run will not start.
 """
@@ -69,6 +70,7 @@ class ChildCall(NamedTuple):
     timeout: float | None  # seconds, counted after the import of its module
     grant: Sequence[Any]  # the fields of a `JobGrant`
     large_values: str = ""  # the folder of the App
+    step_bytes_max: int = 0  # limits the result of a step, and is 0 unless the task is durable
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:

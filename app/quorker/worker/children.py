@@ -35,6 +35,7 @@ from quorker.worker.watchdog import KillReason, LeaseOver
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ProtocolError
 from quorker_core.frozen import record
+from quorker_core.jobs.commands.catalogue import Command, decode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.threads import in_thread
 
@@ -66,9 +67,11 @@ OnNotes: TypeAlias = Callable[[Notes], object]
 
 @record
 class Done:
-    """The encoded result of a task that returned."""
+    """The encoded result of a task that returned. If the run of a durable job has ended without
+    a result, `report` is the command that the worker sends instead."""
 
     result: bytes
+    report: Command | None = None
 
 
 class NoOutcome(Enum):
@@ -169,6 +172,8 @@ class Child:
                 match frame:
                     case ["done", bytes(result)]:
                         return Done(result)
+                    case ["suspended", report]:
+                        return Done(b"", decode(report))
                     case ["request", int(number), request]:
                         self._answering.add(scope := trio.CancelScope())
                         self._nursery.start_soon(self._answer, scope, number, answer_request(request))

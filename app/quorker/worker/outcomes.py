@@ -26,7 +26,7 @@ from quorker.filters import (
 )
 from quorker.runtime.task_logging import log_failure
 from quorker.telemetry import sentry
-from quorker.values.failure import Failure, describe, qualified_name
+from quorker.values.failure import RECORDED, Failure, describe, qualified_name
 from quorker.worker.children import Done
 from quorker.worker.reloaders import WorkerGateway
 from quorker_core.errors import QuorkerError
@@ -55,8 +55,10 @@ REASON_CHARS_MAX: Final = 1000
 
 def fail(failure: Failure) -> Fail:
     """Return the outcome for a failure. A job is not retried only because its result was not
-    stored."""
-    return Fail(failure, may_retry=qualified_name(ResultNotStored) not in failure.error_types)
+    stored, nor after an error that its step records would repeat."""
+    return Fail(
+        failure, may_retry={qualified_name(ResultNotStored), RECORDED}.isdisjoint(failure.error_types)
+    )
 
 
 async def elect(

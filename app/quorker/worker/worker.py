@@ -21,6 +21,7 @@ from typing import Final
 import trio
 
 from quorker.context import JobContext, JobLogs, job_context, timeout_seconds
+from quorker.durable.runner import RunEnded
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
@@ -56,7 +57,7 @@ from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_core.jobs.commands.catalogue import Command, JobGrant
 from quorker_transport.connection import LENT_MAX, WorkerHandle
 
 logger = logging.getLogger("quorker.worker")
@@ -91,7 +92,7 @@ async def open_worker(
         Preload(_sync_modules(app), answer) if settings.preload else None,
     )
     async with open_asyncio_loop() as asyncio_loop, app.during_worker(asyncio_loop.run), pooling as pool:
-        executor = Executor(pool, asyncio_loop, answer, result_limit(app), app.large_values)
+        executor = Executor(pool, asyncio_loop, answer, result_limit(app), app.large_values, gateway)
         async with serve_jobs(gateway, app, executor, settings) as worker:
             worker.counts.processes_ended = pool.ended
             worker.start_sweeping()
@@ -112,7 +113,9 @@ async def serve_jobs(
     worker = Worker(gateway, app, executor, job_logs, settings)
     queues = app.task_queues if settings.queues is None else settings.queues
     tasks = () if settings.is_alone else _task_names(app.tasks)
-    working = connection.worker(queues, settings.slots, worker.on_cancel, settings.allocation, tasks)
+    working = connection.worker(
+        queues, settings.slots, worker.on_cancel, settings.allocation, tasks, durable_versions(app)
+    )
     async with working as handle, open_loose_nursery(CLEAN_UP_SECONDS) as jobs:
         worker.start(handle, jobs.tasks)
         jobs.tasks.start_soon(job_logs.send_all)
@@ -131,6 +134,11 @@ def _sync_modules(app: AppHost) -> list[ModuleLocation]:
     """Return the modules of the tasks that run in worker processes."""
     tasks = [task for task in app.tasks.values() if task.runs_in == "process"]
     return list(dict.fromkeys(locate_function(task.function, task.name) for task in tasks))
+
+
+def durable_versions(app: AppHost) -> tuple[tuple[str, int], ...]:
+    """Return the name and the version of each durable task, which a worker announces."""
+    return tuple((name, task.options.version) for name, task in app.tasks.items() if task.options.version)
 
 
 def _task_names(tasks: Mapping[str, RegisteredTask]) -> tuple[str, ...]:
@@ -390,6 +398,9 @@ class Worker:
         job.began = began = time.monotonic()
         try:
             ended = None if task is None else await self._attempt(job, task, chain, scope, run)
+            if task is not None and task.options.version and isinstance(ended, Done) and ended.report:
+                self._suspend(grant, ended.report)
+                return
             if isinstance(ended, Done) and chain.elects_failures_only:
                 outcome: Outcome = Succeed(ended.result)
             else:
@@ -449,6 +460,8 @@ class Worker:
                     scope.cancel_after(timeout)
                 ended = None if filtered is None else await filtered.begin()
                 ended = ended or await self._executor.run(task, job, run)
+        except RunEnded as suspended:
+            ended = Done(b"", suspended.report)
         except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
             job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
             if filtered is not None and part_for_worker(error) is not None:
@@ -525,6 +538,18 @@ class Worker:
             self._send_successes()
         elif len(self._successes) == 1:
             self._nursery.start_soon(self._send_successes_later)
+
+    def _suspend(self, grant: JobGrant, report: Command) -> None:
+        """Report the run of a durable job that has neither succeeded nor failed."""
+        self._job_logs.close(grant)
+        self._handle.report_nowait(grant, report, partial(self._on_suspended, grant))
+
+    def _on_suspended(self, grant: JobGrant, _: object, error: QuorkerError | None) -> None:
+        """Return the job to its queue if the report was refused, or it would keep its slot."""
+        if error is not None:
+            logger.info("the store refused to suspend job %s (%s): %s", grant.job_id, grant.task, error)
+            release = command_of(GiveBack(POSTPONE_MS), grant)
+            self._gateway.connection.submit_nowait(release, lambda *_: None)
 
     async def _send_successes_later(self) -> None:
         await trio.sleep(LINGER_SECONDS)

@@ -9,6 +9,7 @@ from typing import Protocol
 import trio
 
 from quorker.context import enter_job, timeout_seconds
+from quorker.durable.runner import durable_function
 from quorker.tasks import RegisteredTask
 from quorker.testing.faults.caller import Caller, LostProcess, Process, Strikes
 from quorker.testing.faults.plan import call_text
@@ -47,12 +48,13 @@ class GreenletExecutor:
         caller = Caller(self._run, self._process, label, task.name, grant.job_id)
         timeout = timeout_seconds(grant) if task.runs_in == "process" else None
         again = " again" if grant.deliveries > 1 or grant.attempt > 1 else ""
+        function = durable_function(task, grant) if task.options.version else task.job_function()
         try:
             with (
                 trio.move_on_after(math.inf if timeout is None else timeout),
                 self._run.running(caller, again),
             ):
-                result = await caller.call(task.job_function(), task.runs_in, args, kwargs)
+                result = await caller.call(function, task.runs_in, args, kwargs)
                 return Done(packed_result(task.function, result, self._result_bytes_max))
         except LostProcess:
             return Failure(("WorkerProcessDied",), f"the worker process of task {task.name} died", "")

@@ -25,6 +25,7 @@ from quorker.testing.faults.event_loops import (
 from quorker.testing.faults.plan import (
     CLOCK_JUMPS,
     FROZEN_SECONDS,
+    OVERTAKEN,
     SLOW_SECONDS,
     Subject,
     When,
@@ -75,6 +76,7 @@ class Strikes(Protocol):
     def heal_later(self, process: Process, seconds: float) -> None: ...
     def refuse(self, why: str) -> NoReturn: ...
     def check(self) -> None: ...
+    def overtake(self) -> None: ...
 
 
 here: Final[ContextVar[Caller]] = ContextVar("quorker_simulated_caller")
@@ -128,6 +130,8 @@ class Caller:
             self.run.story.record(self.who, "fault", text, user_line())
         if fault == "raises":
             raise error_at(when, what, subject)
+        if fault == OVERTAKEN:
+            self.run.overtake()
         self._strike(fault)
 
     def _strike(self, fault: str) -> None:

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias, overload
 
 from quorker.tasks import AppHost
 from quorker.testing.faults.event_loops import NO_LOOP, seeming
-from quorker.testing.faults.plan import FAULTS, LOST_PROCESS, Plan, Point, from_replay, to_replay
+from quorker.testing.faults.plan import FAULTS, Plan, Point, from_replay, to_replay
 from quorker.testing.faults.simulation import Simulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
@@ -196,12 +196,7 @@ def report(ran: Ran, number: int, *, is_steady: bool) -> str:
 
 def one_more_fault(ran: Ran, points: Sequence[Point]) -> list[Plan]:
     """Return the plans that add a fault at one of these points to the run, the simplest first."""
-    return [
-        {**ran.plan, point.name: fault}
-        for fault, positions in FAULTS.items()
-        for point in points
-        if point.place in positions and (point.has_process or fault != LOST_PROCESS)
-    ]
+    return [{**ran.plan, point.name: fault} for fault in FAULTS for point in points if point.allows(fault)]
 
 
 def few_of_each_group(points: Sequence[Point]) -> list[Point]:

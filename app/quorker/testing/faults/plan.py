@@ -20,6 +20,8 @@ LEASE_SECONDS: Final = 10.0
 FROZEN_SECONDS: Final = 15.0  # longer than a lease
 LOST_PROCESS: Final = "loses its process"
 """This fault kills a worker process, so it can strike only sync tasks."""
+OVERTAKEN: Final = "is overtaken by the test"
+"""This fault makes the next call that the test has passed to `World.at_any_time`."""
 CLOCK_JUMPS: Final = {
     "has a clock that jumps an hour ahead": 3600_000,
     "has a clock that jumps an hour back": -3600_000,
@@ -29,6 +31,7 @@ _AROUND_CALLS: Final = {"before call", "after call"}
 _AROUND_ENQUEUES: Final = {"before enqueue", "after enqueue"}
 _AROUND_ALL: Final = {*_AROUND_CALLS, *_AROUND_ENQUEUES, "before request", "after request"}
 FAULTS: Final[dict[str, set[str]]] = {
+    OVERTAKEN: {"at the start", *_AROUND_ALL, "at the end"},
     "is slow": {"at the start", *_AROUND_ALL},
     "dies": {*_AROUND_ALL, "at the end"},
     "raises": {*_AROUND_CALLS, *_AROUND_ENQUEUES},
@@ -71,6 +74,12 @@ class Point(NamedTuple):
     group: str
     place: str
     has_process: bool
+    can_be_overtaken: bool = False
+
+    def allows(self, fault: str) -> bool:
+        """Return whether the fault can strike at this point."""
+        is_possible = {LOST_PROCESS: self.has_process, OVERTAKEN: self.can_be_overtaken}
+        return self.place in FAULTS[fault] and is_possible.get(fault, True)
 
 
 def place_of(when: When, subject: Subject | None) -> str:

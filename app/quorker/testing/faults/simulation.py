@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import Context
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, NoReturn
@@ -17,13 +18,14 @@ from typing import Any, Final, NoReturn
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from quorker.client.gateway import sync_code
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.attempts import GreenletExecutor
 from quorker.testing.faults.caller import Caller, Died, Process, here
-from quorker.testing.faults.event_loops import replaced, virtual_time
+from quorker.testing.faults.event_loops import NO_LOOP, replaced, seeming, virtual_time
 from quorker.testing.faults.plan import LEASE_SECONDS, Plan, Point, Subject, When, call_text, place_of
 from quorker.testing.faults.story import Story, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
@@ -86,6 +88,7 @@ class Simulation:
         self.later: list[Point] = []  # those after the last fault
         self.unstruck = dict(plan)
         self.checks: list[Callable[[], object]] = []
+        self.any_time_calls: list[Request] = []
         self._is_idle = not plan
         self._app = app
         self._workers = workers
@@ -105,7 +108,9 @@ class Simulation:
         self._times_seen[name] += 1
         name += f" #{self._times_seen[name]}" if self._times_seen[name] > 1 else ""
         group = f"{caller.task}: {when} {ARGUMENTS.sub('', what)} {user_line()}"
-        self.points.append(Point(name, group, place_of(when, subject), caller.has_process))
+        self.points.append(
+            Point(name, group, place_of(when, subject), caller.has_process, bool(self.any_time_calls))
+        )
         if name not in self.unstruck:
             self.later.append(self.points[-1])
             return ""
@@ -122,6 +127,22 @@ class Simulation:
                 process.connection.heal()
 
         self._nursery.start_soon(heal)
+
+    def overtake(self) -> None:
+        """Make the next call of `World.at_any_time`, as the test itself would. Its error ends the
+        run."""
+        request = self.any_time_calls.pop(0)
+
+        def call() -> None:
+            with sync_code(), seeming(NO_LOOP):
+                request.answer = request.function(*request.args, **request.kwargs)
+            request.answered = True
+
+        try:
+            Context().run(call)
+        except BaseException as error:  # noqa: BLE001  # raised again by `run`
+            self._stop(error)
+            raise Died from None
 
     def refuse(self, why: str) -> NoReturn:
         self._stop(TestingStopped(why))
@@ -186,9 +207,10 @@ class Simulation:
             unfinished = [job for job in self.memory.store.jobs.values() if job.state in TAKEABLE]
             is_idle = not unfinished and not self._running
             if is_idle:
-                if self._ms >= least_ms:
+                until_ms = max(least_ms, self._next_wake_ms(least_ms + DAY_MS - IDLE_MS_MAX))
+                if self._ms >= until_ms:
                     return None
-                since_ms = self._skip(clock, least_ms)
+                since_ms = self._skip(clock, until_ms)
                 continue
             step, is_sure = self._next_step()
             if is_sure or any(job.state == SCHEDULED for job in unfinished):
@@ -203,6 +225,17 @@ class Simulation:
             clock.jump(step / 1000)
             await wait_all_tasks_blocked()  # the worker's own timeout comes before the store's
             self.memory.advance(step)
+
+    def _next_wake_ms(self, latest_ms: int) -> int:
+        """Return when the next sleep or retry delay of a durable job ends, or 0 if none ends by
+        `latest_ms`. Timeouts do not count, because the test may be about to send a signal."""
+        times = [
+            self._ms + record.due_wt - self.memory.wt
+            for job in self.memory.store.steps.values()
+            for record in filter(job.is_open, job.records.values())
+            if record.kind in ("sleep", "step")
+        ]
+        return min((ms for ms in times if ms <= latest_ms), default=0)
 
     def _skip(self, clock: MockClock, least_ms: int) -> int:
         """Advance the clock to the next run of a recurring job, but no further than `least_ms`.

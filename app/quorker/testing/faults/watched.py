@@ -18,7 +18,7 @@ from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock
+from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock, WriteStep
 
 CLEAN_UPS: Final = frozenset({"close", "aclose", "rollback", "__exit__", "__aexit__"})
 """No faults are injected into these cleanup methods. Dead simulated processes call them too,
@@ -215,6 +215,8 @@ def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
     match ask:
         case Submit(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):
             return caller.observed(f"enqueue {_jobs_text(jobs)}", "enqueue")
+        case Submit(WriteStep(record=record)):
+            return caller.observed(f"record {record.place}", "request")
         case Submit(ReleaseLock(resource)):
             return caller.observed(f"release lock {resource}", "request")
         case TakeLock(wish):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
@@ -103,6 +104,17 @@ class World:
         """
         self._requests.append(Request(function, args, kwargs))
         return self._requests[-1]
+
+    def at_any_time(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> Request:
+        """Try a sync call, such as `job.cancel`, at each point where a fault can strike.
+
+        Each run of the scenario makes the call at one point, or not at all, which `answered` of the
+        returned request tells. Several calls are made in the order in which they were added.
+        """
+        if inspect.iscoroutinefunction(function):
+            raise InvalidInput(f"at_any_time cannot await {function.__name__}: pass its sync form")
+        self._simulation.any_time_calls.append(request := Request(function, args, kwargs))
+        return request
 
     def run(self, duration: Duration = 0, **span: Unpack[Span]) -> None:
         """Run jobs and requests until none can run, within a day of virtual time.

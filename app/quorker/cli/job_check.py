@@ -1,0 +1,78 @@
+"""`quorker job check` replays the unfinished durable jobs with the code that is to be deployed."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import Counter
+from contextlib import redirect_stdout
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import trio
+
+from quorker.admin.reads import run
+from quorker.application import load_app
+from quorker.cli.options import ClientOptions
+from quorker.cli.output import print_result
+from quorker.cli.values import option
+from quorker.durable.checking import SavedJob, find_mismatch, pack_jobs, read_unfinished, unpack_jobs
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+
+
+def check(
+    app: Annotated[str, option("The app with the new code, as MODULE:app.")],
+    *,
+    save: Annotated[Path | None, option("Also write the jobs and their step records to this file.")] = None,
+    source: Annotated[
+        Path | None, option("Read the jobs from a saved file, without a cluster.", "--from")
+    ] = None,
+    client: ClientOptions = ClientOptions(),
+) -> int:
+    """Check that unfinished durable jobs can continue with this code.
+
+    The jobs are replayed here. No step runs, and the cluster is not changed. The exit code is 1 if
+    a job does not match its step records.
+    """
+    with redirect_stdout(sys.stderr):  # The app may print.
+        loaded = load_app(app)
+        jobs = trio.run(_read, client) if source is None else _load(source)
+        problems = [find_mismatch(loaded, job) for job in jobs]
+    if save is not None:
+        _save(save, jobs)
+    counts = sorted(Counter((job.grant.task, job.version) for job in jobs).items())
+    versions = [{"task": task, "version": version, "jobs": count} for (task, version), count in counts]
+    mismatches = [
+        {"id": job.grant.job_id, "task": job.grant.task, "problem": problem}
+        for job, problem in zip(jobs, problems, strict=True)
+        if problem
+    ]
+    print_result(
+        client.output,
+        {"checked": len(jobs), "versions": versions, "mismatches": mismatches},
+        *map("{task}, version {version}: {jobs} unfinished".format_map, versions),
+        *map("{id} ({task}): {problem}".format_map, mismatches),
+        f"{len(jobs) - len(mismatches)} of {len(jobs)} jobs match this code",
+    )
+    return EXIT_REFUSED if mismatches else EXIT_OK
+
+
+async def _read(client: ClientOptions) -> list[SavedJob]:
+    async with client.connect() as connection:
+        return await run(connection, read_unfinished())
+
+
+def _load(path: Path) -> list[SavedJob]:
+    try:
+        return unpack_jobs(path.read_bytes())
+    except (OSError, InvalidInput) as error:
+        raise InvalidInput(f"cannot read {path}: {error}: give a file that --save has written") from None
+
+
+def _save(path: Path, jobs: list[SavedJob]) -> None:
+    try:
+        with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
+            file.write(pack_jobs(jobs))
+    except OSError as error:
+        raise InvalidInput(f"cannot write {path}: {error.strerror}") from None

@@ -1,0 +1,115 @@
+"""Reads the step records of durable jobs, and makes their signals."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from quorker.admin.records import instant
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import Operation
+from quorker.errors import BadPayload
+from quorker.values.checks import checked_option
+from quorker.values.failure import Failure
+from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, encode_result
+from quorker.values.typed_values import primitive_value
+from quorker_core.frozen import record
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.steps import SignalJob, StepRecord
+
+
+@record
+class StepInfo:
+    """Describes one recorded call of a durable job.
+
+    Attributes:
+        place: The branch, name and count of the call, such as `charge#2`.
+        kind: "step", "sleep", "receive", "job", "any", "command", "commit" or "cancel".
+        state: "done", "failed", "waiting", "timed_out", or "due" for a step before its next try.
+        tries: How many tries of a step have been recorded.
+        value: The result of a step or the value of a signal, as plain data.
+        failure: Why the latest try of a step failed, or None.
+        jobs: The ids of the jobs that the call has enqueued or waits for.
+        started: When the call began.
+        ended: When the call got its outcome, or None.
+        due: When a sleep, a timeout or the delay of a retry ends, or None.
+    """
+
+    place: str
+    kind: str
+    state: str
+    tries: int
+    value: Any
+    failure: Failure | None
+    jobs: tuple[str, ...]
+    started: datetime | None
+    ended: datetime | None
+    due: datetime | None
+
+
+def step_info(step: StepRecord) -> StepInfo:
+    has_value = step.state == "done" and step.kind in ("step", "receive")
+    return StepInfo(
+        place=step.place,
+        kind=step.kind,
+        state=step.state,
+        tries=step.tries,
+        value=decode_result(step.value) if has_value else None,
+        failure=failure_of(step),
+        jobs=step.jobs,
+        started=instant(step.started_wt or None),
+        ended=instant(step.ended_wt or None),
+        due=instant(step.due_wt or None),
+    )
+
+
+def failure_of(step: StepRecord) -> Failure | None:
+    """Return why the latest try of a step failed, or None."""
+    if step.kind != "step" or step.state == "done" or not step.value:
+        return None
+    error_types, message, trace = decode_result(step.value)
+    return Failure(tuple(error_types), message, trace)
+
+
+def stored_record(row: Any) -> StepRecord:
+    """Decode a record from the store. Checking it again would take most of a replay's time."""
+    step = StepRecord(*row)
+    return step._replace(jobs=tuple(step.jobs), signals=tuple(step.signals), children=tuple(step.children))
+
+
+class StoredSteps(NamedTuple):
+    """The records of a job, oldest first. `version` is 0 unless it has started as a durable job."""
+
+    version: int
+    args: bytes
+    records: list[StepRecord]
+
+
+def read_steps(job_id: str) -> Operation[StoredSteps | None]:
+    """Return all records of a job, or None if there is no such job."""
+    records: list[StepRecord] = []
+    generation = None
+    while page := (
+        yield QueryRequest("job_steps", {"job_id": job_id, "start": len(records)}, "linearizable")
+    ):
+        if records and page["generation"] != generation:  # The job has restarted between two pages.
+            records.clear()
+            continue
+        generation = page["generation"]
+        records += map(stored_record, page["rows"])
+        if len(records) >= page["total"]:
+            return StoredSteps(page["version"], page["args"], records)
+    return None
+
+
+def new_signal(job_id: str, name: str, value: Any, unique: str | None) -> SignalJob:
+    """Return the command that sends a signal. Raises `InvalidInput`."""
+    name = checked_option("signal(name)", name, bounds.NAME)
+    key = "" if unique is None else checked_option("signal(unique)", unique, bounds.KEY)
+    packed = encode_result(primitive_value(value, f"signal {name}"), bytes_max=bounds.INT64_MAX)
+    if len(packed) > PAYLOAD_BYTES_MAX:
+        raise BadPayload(
+            f"signal {name} has {len(packed)} bytes, at most {PAYLOAD_BYTES_MAX}: store the data elsewhere and "
+            f"send its key"
+        )
+    return SignalJob(job_id, name, packed, key)

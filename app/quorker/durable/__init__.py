@@ -1,0 +1,24 @@
+"""Runs the bodies of durable tasks by replaying their step records.
+
+A worker runs a body from its first line each time that it gets the job. Each recorded call looks
+for its record. If the record has an outcome, the call returns that. Otherwise the call does its
+work, and stores the outcome before it returns. If the call has to wait, it raises `Suspended`,
+which unwinds the body, and the worker parks the job. The store writes the outcome of the wait into
+the record, and enqueues the job again.
+
+A job that was cancelled or has failed is *closing*. Its body is replayed once more, without any new
+call, only to learn the arguments of the steps. Then their undos run, newest first.
+
+All of this is written once, as coroutines. For a sync body they never suspend, because their
+requests block instead, so `scope.run_now` can run them without an event loop.
+
+    scope       tells code whether it runs in a body, and adds the methods of `current_job`
+    runner      runs a body to its end, and says what the worker must report
+    body        implements waits, branches and the other calls of a body
+    step_calls  runs steps, with their timeouts and retries
+    store_calls records the commands that a body sends, such as enqueues
+    branch      finds and writes the records of one branch
+    run         holds what the branches of one run share, and talks to the store
+    digests     compares arguments
+    checking    replays stored jobs with new code, for `quorker job check`
+"""

@@ -1,0 +1,148 @@
+"""Replays stored jobs with the code of this process, without running a step or writing anything."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from contextvars import Context
+from typing import Any, Final, NamedTuple, cast
+
+import trio
+
+from quorker.client.gateway import Gateway, QueryRequest
+from quorker.client.operations import PAGE_ROWS, Operation
+from quorker.client.step_records import read_steps
+from quorker.context import JobLogWriter, enter_job, job_context
+from quorker.durable.run import BodyRun, Suspended
+from quorker.durable.runner import code_of, replay
+from quorker.durable.scope import run_now
+from quorker.errors import BadPayload
+from quorker.jobs import Parent
+from quorker.tasks import AppHost, RegisteredTask
+from quorker.values.folders import load
+from quorker.values.payload import decode_call, decode_result
+from quorker.values.typed_values import typed_arguments
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.catalogue import (
+    EndRun,
+    JobGrant,
+    StepRecord,
+    StepsGrant,
+    from_wire,
+    step_from_wire,
+)
+from quorker_core.jobs.commands.new_job import TENANT_HEADER
+from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, PROCESSING, QUARANTINED, SCHEDULED
+from quorker_core.wire.records import pack
+
+FILE_FORMAT: Final = "quorker step records 1"
+_STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTINED)
+"""Jobs pass the states in this order, so a job that wakes or parks during the listing is found."""
+
+
+class SavedJob(NamedTuple):
+    """A durable job as a worker would get it, with its records."""
+
+    grant: JobGrant
+    version: int
+    records: list[StepRecord]
+
+
+def read_unfinished() -> Operation[list[SavedJob]]:
+    """Return the durable jobs that have started, and are unfinished or quarantined."""
+    job_ids: dict[str, None] = {}
+    for state in _STATES:
+        after = 0
+        while after is not None:
+            args = {"state": state, "count": PAGE_ROWS, "newest_first": False, "after": after}
+            page = yield QueryRequest("jobs_by_state", args, "linearizable")
+            job_ids |= dict.fromkeys(row["id"] for row in page["rows"])
+            after = page["next"]
+    jobs: list[SavedJob] = []
+    for job_id in job_ids:
+        if (job := (yield from _read_job(job_id))) is not None:
+            jobs.append(job)  # noqa: PERF401  # A comprehension cannot yield.
+    return jobs
+
+
+def _read_job(job_id: str) -> Operation[SavedJob | None]:
+    query = QueryRequest("job_details", {"job_id": job_id}, "linearizable")
+    stored = yield from read_steps(job_id)
+    if stored is None or not stored.version or (job := (yield query)) is None:
+        return None
+    grant = JobGrant(
+        job_id=job_id,
+        token=0,
+        queue=job["queue"],
+        task=job["task"],
+        args=stored.args,
+        attempt=job["failures"] + 1,
+        timeout_ms=0,
+        created_wt=job["created_wt"],
+        deliveries=1,
+        headers=(
+            *job["headers"].items(),
+            (TENANT_HEADER, job["tenant"]),
+            StepsGrant(stored.version, 0, 0).header,
+        ),
+        batch_id=job["batch"] or "",
+        parent_id=job["parent"]["id"] if job["parent"] else "",
+    )
+    return SavedJob(grant, stored.version, stored.records)
+
+
+def pack_jobs(jobs: list[SavedJob]) -> bytes:
+    return pack([FILE_FORMAT, jobs])
+
+
+def unpack_jobs(data: bytes) -> list[SavedJob]:
+    """Decode what `pack_jobs` has returned. Raises `InvalidInput`."""
+    with suppress(BadPayload, BadCommand, TypeError, ValueError):
+        file_format, jobs = decode_result(data)
+        if file_format == FILE_FORMAT:
+            return [
+                SavedJob(from_wire(JobGrant, grant), int(version), [*map(step_from_wire, rows)])
+                for grant, version, rows in jobs
+            ]
+    raise InvalidInput("it is damaged, or has no step records")
+
+
+class _NeverStopped:
+    is_cancelled = is_shutting_down = False
+
+    def on_time_up(self) -> None:
+        """A replayed job has no timeout."""
+
+
+def find_mismatch(app: AppHost, job: SavedJob) -> str:
+    """Return why the app's code cannot continue the job, or "" if it can."""
+    task = app.tasks.get(job.grant.task)
+    if task is None or not task.options.version:
+        return "this code has no durable task of this name"
+    if task.options.version < job.version:
+        return f"the job needs version {job.version}, but this code has version {task.options.version}"
+    try:
+        args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
+        task.signature.bind(*args, **kwargs)
+    except (BadPayload, OSError, TypeError) as error:
+        return f"the arguments of the job do not fit: {error}"
+    run = BodyRun(code_of(task)._replace(owns_process=True), job.grant, None)
+    run.start_from(job.records)
+    Context().run(_replay, task, run, args, kwargs)
+    return run.report.reason if isinstance(run.report, EndRun) else ""
+
+
+def _replay(task: RegisteredTask, run: BodyRun, args: Any, kwargs: Any) -> None:
+    parent = Parent(run.grant, cast("Gateway", None), task.host.read_result)  # It reads only records.
+    enter_job(job_context(run.grant, JobLogWriter(lambda: None), parent, _NeverStopped(), time.monotonic()))
+
+    async def main() -> None:
+        with suppress(Suspended):
+            await replay(run, args, kwargs)
+
+    if task.runs_in == "trio":
+        trio.run(main)
+    else:
+        (asyncio.run if task.runs_in == "asyncio" else run_now)(main())

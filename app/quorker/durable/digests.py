@@ -1,0 +1,102 @@
+"""Computes the digest of a call's arguments, by which a replay notices that they have changed.
+
+The digest must be the same in every process and after harmless changes of the code. So dicts and
+sets are sorted, arguments count by name, and parameters and fields with their default are left out.
+Digests are stored with running jobs: a change to this format would quarantine all of them.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from hashlib import blake2b
+from typing import Any, Final
+
+from quorker.errors import BadPayload
+from quorker.values.payload import DEPTH_MAX, measure_depth
+from quorker.values.typed_values import is_object
+
+SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
+_EMPTY_FACTORIES: Final[tuple[Any, ...]] = (list, dict, set, tuple, frozenset)
+_DIGEST_BYTES: Final = 8
+
+
+def digest_of(value: object) -> bytes:
+    """Return the digest of a value. Raises `BadPayload` if it is not data."""
+    return blake2b(_text(value, 0).encode(), digest_size=_DIGEST_BYTES).digest()
+
+
+def call_digest(signature: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    """Return the digest of a call. Raises `TypeError` if the call does not fit the signature."""
+    given, parameters = signature.bind(*args, **kwargs).arguments, signature.parameters
+    if not SCALARS.issuperset(map(type, given.values())):
+        measure_depth(given, "the arguments")
+    return digest_of(_without_defaults((name, given[name], parameters[name].default) for name in given))
+
+
+def _without_defaults(named: Iterable[tuple[str, Any, Any]]) -> dict[str, Any]:
+    return {
+        name: value for name, value, default in named if type(value) is not type(default) or value != default
+    }
+
+
+def _text(value: Any, depth: int) -> str:
+    kind: Any = value.__class__
+    if kind in SCALARS:
+        return ascii(value)
+    if depth > DEPTH_MAX:
+        raise BadPayload(f"the arguments are nested more than {DEPTH_MAX} levels deep")
+    if issubclass(kind, dict):
+        pairs = [f"{_text(key, depth + 1)}:{_text(item, depth + 1)}" for key, item in value.items()]
+        return "{" + ",".join(sorted(pairs)) + "}"
+    if (defaults := _field_defaults(kind)) is not None:
+        named = [(name, getattr(value, name), default) for name, default in defaults.items()]
+        return _text(_without_defaults(named), depth)
+    if issubclass(kind, (list, tuple, set, frozenset)):
+        items = [_text(item, depth + 1) for item in value]
+        return "[" + ",".join(items if issubclass(kind, (list, tuple)) else sorted(items)) + "]"
+    return _text(_plain(value), depth + 1)
+
+
+def _plain(value: Any) -> Any:
+    """Return simpler data for a value that is no container."""
+    kind: Any = value.__class__
+    if issubclass(kind, Enum):
+        return value.value
+    if hasattr(kind, "model_dump"):
+        return value.model_dump(exclude_defaults=True)
+    if issubclass(kind, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    if issubclass(kind, (str, int, float)) or is_object(kind):  # times, decimals and UUIDs
+        return "".join(str(value))
+    raise BadPayload(
+        f"a {kind.__name__} cannot be an argument of a step, because a replay could not compare it: pass "
+        f"plain data or a dataclass, or pass a key and load the object in the step"
+    )
+
+
+def _field_defaults(kind: Any) -> Mapping[str, Any] | None:
+    """Return the default of each field of a class, or None if the class has no fields."""
+    if hasattr(kind, "_field_defaults"):
+        return {name: kind._field_defaults.get(name, inspect.Parameter.empty) for name in kind._fields}
+    if hasattr(kind, "__attrs_attrs__"):
+        return {
+            each.name: _default(each.default, getattr(each.default, "factory", None))
+            for each in kind.__attrs_attrs__
+        }
+    if hasattr(kind, "__struct_fields__"):
+        import msgspec
+
+        return {
+            each.name: _default(each.default, each.default_factory) for each in msgspec.structs.fields(kind)
+        }
+    if is_dataclass(kind):
+        return {each.name: _default(each.default, each.default_factory) for each in fields(kind)}
+    return None
+
+
+def _default(value: Any, factory: Any) -> Any:
+    """Return the default of a field. Other factories may return another value each time."""
+    return factory() if factory in _EMPTY_FACTORIES else value

@@ -1,0 +1,204 @@
+"""Tells code whether it runs in the body of a durable task, and defines the methods that
+`current_job` has there."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextvars import ContextVar
+from datetime import datetime
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar, overload
+
+from quorker.errors import BlockingCall, NotInJob
+from quorker.values.checks import Duration
+from quorker_core.jobs.commands.new_job import NewJob
+
+T = TypeVar("T")
+
+
+class DefaultTimeout(float):
+    """Marks a timeout that the caller did not choose. It does not apply in a body."""
+
+
+class RunningBody(Protocol):
+    """Describes `quorker.durable.body.Body` to the modules that it imports."""
+
+    @property
+    def version(self) -> int: ...
+    @property
+    def is_async(self) -> bool: ...
+    @property
+    def is_replaying(self) -> bool: ...
+    def gateway_of(self, app: Any) -> Any: ...
+    def has_enqueued(self, jobs: Sequence[NewJob]) -> bool: ...
+    async def step(self, step: Any, key: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any: ...
+    async def sleep(self, duration: Duration | None, until: datetime | None) -> None: ...
+    async def receive(self, name: str, kind: Any, timeout: Duration | None) -> Any: ...
+    async def wait_any(self, choices: Sequence[Any], timeout: Duration | None) -> Any: ...
+    async def results(
+        self, job_ids: Sequence[str], timeout: float, read: Callable[[str, Any], Any], return_exceptions: bool
+    ) -> list[Any]: ...
+    async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Any]: ...
+    async def read_once(self, name: str, operation: Any) -> Any: ...
+    async def gather(self, branches: Sequence[Any]) -> list[Any]: ...
+    async def commit(self) -> None: ...
+    async def restart(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NoReturn: ...
+
+
+class RunningStep(NamedTuple):
+    """The idempotency key of a step, and the version of its job."""
+
+    id: str
+    version: int
+
+
+current_body: Final[ContextVar[RunningBody | None]] = ContextVar("quorker_body", default=None)
+"""This is set in a body, and None inside its steps."""
+current_step: Final[ContextVar[RunningStep | None]] = ContextVar("quorker_step", default=None)
+process_body: Final[list[RunningBody]] = []
+"""A worker process keeps its body here while no step runs, for threads that have no context."""
+
+
+def calling_body() -> RunningBody | None:
+    """Return the body that calls a step, also from a thread of its worker process."""
+    body = current_body.get()
+    if body is None and current_step.get() is None:
+        return next(iter(process_body), None)
+    return body
+
+
+def run_now(call: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a call in a sync body, which blocks instead of suspending."""
+    try:
+        call.send(None)
+    except StopIteration as end:
+        value: T = end.value
+        return value
+    raise AssertionError(f"{call!r} waits for an event loop in a sync body")
+
+
+def _body(method: str) -> RunningBody:
+    body = current_body.get()
+    if body is None:
+        remedy = (
+            "move it out of the step"
+            if current_step.get()
+            else "write @app.task(durable=True) and enqueue the task"
+        )
+        raise NotInJob(f"current_job.{method} works only in the body of a durable job: {remedy}")
+    return body
+
+
+def _sync_body(method: str) -> RunningBody:
+    body = _body(method)
+    if body.is_async:
+        raise BlockingCall(f"this task is async: use `await current_job.a{method}(...)`")
+    return body
+
+
+class DurableCalls:
+    """The methods of `current_job` for durable tasks. They raise `NotInJob` in other code."""
+
+    __slots__ = ()
+
+    @property
+    def step_id(self) -> str:
+        """Return the idempotency key of the running step. It is the same in each try, and in the
+        step's undo."""
+        step = current_step.get()
+        if step is None:
+            raise NotInJob(
+                "current_job.step_id works only in a step that the body of a durable job has called: in other "
+                "jobs, use current_job.id as the idempotency key"
+            )
+        return step.id
+
+    @property
+    def version(self) -> int:
+        """Return the version that the durable task had when this job started or restarted."""
+        return (current_step.get() or _body("version")).version
+
+    @property
+    def is_replaying(self) -> bool:
+        """Return whether an earlier run of the body has passed this line. This is for output only:
+        the body's calls must not depend on it. It is False outside of a body."""
+        body = current_body.get()
+        return body is not None and body.is_replaying
+
+    def sleep(self, duration: Duration | None = None, *, until: datetime | None = None) -> None:
+        """Wait without holding a worker. Give either `duration` or `until`.
+
+        Args:
+            duration: How long to wait.
+            until: The aware datetime at which to continue.
+        """
+        run_now(_sync_body("sleep").sleep(duration, until))
+
+    async def asleep(self, duration: Duration | None = None, *, until: datetime | None = None) -> None:
+        """Like `sleep`, for async code."""
+        await _body("asleep").sleep(duration, until)
+
+    @overload
+    def receive(self, name: str, kind: type[T], *, timeout: Duration | None = None) -> T: ...
+    @overload
+    def receive(self, name: str, kind: Any = ..., *, timeout: Duration | None = None) -> Any: ...
+    def receive(self, name: str, kind: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Wait for the next signal with this name without holding a worker, and return its value.
+
+        Args:
+            name: The name that the sender passes to `job.signal`.
+            kind: The type of the value. A signal that does not fit is logged and skipped.
+            timeout: How long to wait before `WaitTimeout` is raised. By default there is no limit.
+        """
+        return run_now(_sync_body("receive").receive(name, kind, timeout))
+
+    @overload
+    async def areceive(self, name: str, kind: type[T], *, timeout: Duration | None = None) -> T: ...
+    @overload
+    async def areceive(self, name: str, kind: Any = ..., *, timeout: Duration | None = None) -> Any: ...
+    async def areceive(self, name: str, kind: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Like `receive`, for async code."""
+        return await _body("areceive").receive(name, kind, timeout)
+
+    def wait_any(self, *choices: T, timeout: Duration | None = None) -> T:
+        """Wait until one of several jobs has finished or signals has arrived, and return that
+        argument. A signal stays unread until `receive` takes it.
+
+        Args:
+            *choices: Job handles and names of signals. If several are ready, jobs go before
+                signals, and then the leftmost wins.
+            timeout: How long to wait before `WaitTimeout` is raised. By default there is no limit.
+        """
+        ready: T = run_now(_sync_body("wait_any").wait_any(choices, timeout))
+        return ready
+
+    async def await_any(self, *choices: T, timeout: Duration | None = None) -> T:
+        """Like `wait_any`, for async code."""
+        ready: T = await _body("await_any").wait_any(choices, timeout)
+        return ready
+
+    def gather(self, *branches: Callable[[], T]) -> list[T]:
+        """Run functions as branches whose waits overlap. When all have ended, return their results
+        or raise the leftmost error."""
+        return run_now(_sync_body("gather").gather(branches))
+
+    async def agather(self, *branches: Awaitable[T]) -> list[T]:
+        """Like `gather`, for async code. The branches are coroutines, and run concurrently."""
+        return await _body("agather").gather(branches)
+
+    def commit(self) -> None:
+        """Pass the point of no return: earlier steps are never undone, and `job.cancel()` returns
+        False. A branch cannot call this."""
+        run_now(_sync_body("commit").commit())
+
+    async def acommit(self) -> None:
+        """Like `commit`, for async code."""
+        await _body("acommit").commit()
+
+    def restart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """Start the job again with these arguments, the newest version and no step records. It
+        keeps its id and its unread signals. A branch cannot call this."""
+        run_now(_sync_body("restart").restart(args, kwargs))
+
+    async def arestart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """Like `restart`, for async code."""
+        await _body("arestart").restart(args, kwargs)

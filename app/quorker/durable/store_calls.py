@@ -1,0 +1,127 @@
+"""Records the commands that a body sends through its App, so that each takes effect once."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from quorker.client.gateway import Request, Submit
+from quorker.client.large_values import store_arguments
+from quorker.client.lock_requests import Held
+from quorker.client.operations import Operation
+from quorker.durable.branch import Branch
+from quorker.durable.digests import call_digest, digest_of
+from quorker.durable.run import recorded
+from quorker.durable.scope import current_body, run_now
+from quorker.errors import BadPayload
+from quorker.tasks import AppHost
+from quorker.values.payload import decode_call, decode_result
+from quorker.values.typed_values import typed_arguments
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands.catalogue import (
+    CancelBatch,
+    CancelJob,
+    Command,
+    EnqueueBatch,
+    EnqueueJobs,
+    EnqueueUnique,
+    NewJob,
+    SignalJob,
+    StepRecord,
+)
+
+
+def enqueue_name(jobs: Sequence[NewJob]) -> str:
+    return f"enqueue:{jobs[0].task}" if jobs else "enqueue"
+
+
+def _with_stored_arguments(command: EnqueueUnique | EnqueueBatch) -> Operation[Command]:
+    if isinstance(command, EnqueueBatch):
+        command = replace(command, callbacks=(yield from store_arguments(command.callbacks)))
+    return replace(command, jobs=(yield from store_arguments(command.jobs)))
+
+
+def _not_recorded() -> InvalidInput:
+    return InvalidInput(
+        "the body of a durable task cannot make this call, because a replay could get another answer: make it in "
+        "a step. A body can enqueue jobs and batches of up to 1,000 jobs, and signal, cancel and wait for them"
+    )
+
+
+class RecordingGateway:
+    """Stands in for the gateway of `app` in a body. Requests that it cannot record are refused."""
+
+    def __init__(self, branch: Branch, app: AppHost) -> None:
+        self._branch = branch
+        self._app = app
+
+    @property
+    def cluster(self) -> str:
+        if self._branch.run.gateway is None:
+            return ""
+        body = current_body.set(None)
+        try:
+            return self._app.gateway().cluster
+        finally:
+            current_body.reset(body)
+
+    def require_own_cluster(self) -> None:
+        own = self._branch.run.gateway
+        if own is not None and self.cluster != own.cluster:
+            raise InvalidInput(
+                f"app {self._app.name!r} belongs to cluster {self.cluster!r}, but a body can record calls only "
+                f"to its own cluster {own.cluster!r}: make this call in a step"
+            )
+
+    def request(self, request: Request) -> Coroutine[Any, Any, Any]:
+        if not isinstance(request, Submit):
+            raise _not_recorded()
+        return self._submit(request.command)
+
+    def request_blocking(self, request: Request) -> Any:
+        return run_now(self.request(request))
+
+    def now_wt(self) -> int:
+        raise _not_recorded()
+
+    def why_lost(self, resource: str, held: Held) -> str:
+        raise _not_recorded()
+
+    async def _submit(self, command: Command) -> Any:
+        if type(command) is EnqueueJobs:  # Filters or new code may add a key: use one form of reply.
+            job_ids, _ = await self._submit(EnqueueUnique(command.jobs))
+            return job_ids
+        name, compared = self._describe(command)
+        if isinstance(command, EnqueueUnique | EnqueueBatch) and self._branch.will_write(name):
+            command = await self._branch.run.read(_with_stored_arguments(command))
+        record = await self._branch.record(StepRecord(name, "command", digest_of(compared)), command)
+        is_refused, *reply = decode_result(record.value)
+        if is_refused:
+            raise recorded(Rejected(*reply))
+        return reply[0]
+
+    def _describe(self, command: Command) -> tuple[str, object]:
+        """Return the name of the call, and what a replay compares. Options of jobs may change."""
+        match command:
+            case EnqueueUnique(jobs=jobs):
+                return enqueue_name(jobs), [*map(self._call_of, jobs)]
+            case EnqueueBatch(jobs=jobs, callbacks=callbacks):
+                return enqueue_name(jobs + callbacks), [len(jobs), *map(self._call_of, jobs + callbacks)]
+            case SignalJob():
+                return f"signal:{command.name}", (command.job_id, decode_result(command.value))
+            case CancelJob():
+                return "cancel", command.job_id
+            case CancelBatch():
+                return "cancel batch", command.batch_id
+            case _:
+                raise _not_recorded()
+
+    def _call_of(self, job: NewJob) -> tuple[str, object]:
+        """Return the task and arguments of a job. Their bytes depend on the order of sets."""
+        call = decode_call(job.args)
+        if (task := self._app.tasks.get(job.task)) is not None:
+            with suppress(BadPayload):
+                return job.task, call_digest(task.signature, *typed_arguments(task.function, *call))
+        return job.task, call

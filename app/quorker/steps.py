@@ -1,0 +1,112 @@
+"""A step is a function whose outcome is recorded when the body of a durable task calls it."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import partial, update_wrapper
+from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, overload
+
+from quorker.durable.scope import RunningBody, calling_body, run_now
+from quorker.options import known_options, read_options
+from quorker.retry import Retry
+from quorker.values.checks import Duration, checked_option
+from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_core.jobs.commands import bounds
+
+P = ParamSpec("P")
+R = TypeVar("R")
+_NAME: Final = bounds.text("name", 1, 100)
+
+
+class StepOptions(TypedDict, total=False):
+    """The options that `@app.step(...)` accepts."""
+
+    name: str | None
+    """The step's name in the records. Default: the function's name."""
+    retry: Retry | None
+    """When a failed try is repeated. Default: `Retry()`, which has 10 retries."""
+    timeout: Duration | None
+    """How long one try may take. Default: no limit."""
+    undo: Callable[..., Any] | None
+    """A step with the same parameters, which runs if the job is cancelled or fails permanently."""
+
+
+class Step(Generic[P, R]):
+    """A function that `@app.step` has decorated. Call or await it like the function."""
+
+    def __init__(self, function: Callable[P, R], **options: Unpack[StepOptions]) -> None:
+        if not inspect.isroutine(function):
+            raise ConfigurationError(f"{function!r} is no function: write a `def`, and make that the step")
+        update_wrapper(self, function, updated=())
+        self.function: Callable[..., Any] = function
+        self.signature = inspect.signature(function)
+        self.name = checked_option("step name", options.get("name") or function.__name__, _NAME)
+        self.is_async: bool = inspect.iscoroutinefunction(function)
+        checked = read_options({"retry": options.get("retry"), "timeout": options.get("timeout")})
+        self.timeout: float | None = checked["timeout_ms"] / 1000 or None
+        self.retry = options.get("retry") or Retry()
+        self.undo: Step[..., Any] | None = self._checked_undo(options.get("undo"))
+        if self.retry.on_exceed != "fail":
+            raise InvalidInput(f"step {self.name} raises StepFailed after its last try: leave out on_exceed=")
+        if next(iter(self.signature.parameters), "") in ("self", "cls"):
+            raise ConfigurationError(
+                f"step {self.name} is a method, but a replay cannot compare its object: write a function that "
+                f"gets what it needs as arguments"
+            )
+
+    def _checked_undo(self, given: Any) -> Step[..., Any] | None:
+        if given is None:
+            return None
+        undo: Step[..., Any] = given if given.__class__ is Step else Step(given)
+        if undo.is_async != self.is_async:
+            raise ConfigurationError(
+                f"step {self.name} and its undo {undo.name} must both be sync or both async"
+            )
+        return undo
+
+    def __repr__(self) -> str:
+        return f"Step({self.name!r})"
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Return the step's result. In a body, raise `StepFailed` if its last try has failed."""
+        result: R = self._call(None, "", *args, **kwargs)
+        return result
+
+    def using(self, *, key: str) -> Callable[P, R]:
+        """Return this step for a call from your own thread or async task. Its record is found by
+        `key`, which each call of this step in the job must choose differently."""
+        return partial(self._call, calling_body(), checked_option("key", key, _NAME))
+
+    def _call(self, known: RunningBody | None, key: str, /, *args: Any, **kwargs: Any) -> Any:
+        body = known or calling_body()
+        if body is None:
+            return self.function(*args, **kwargs)
+        if body.is_async != self.is_async:
+            kind, keyword = ("an async", "async def") if body.is_async else ("a sync", "def")
+            raise InvalidInput(f"{kind} body cannot call step {self.name}: write the step with `{keyword}`")
+        if not self.is_async:
+            return run_now(body.step(self, key, args, kwargs))
+        call: Coroutine[Any, Any, Any] = self._await(body, key, args, kwargs)
+        call.__qualname__ = self.name  # for Python's warning if it is never awaited
+        return call
+
+    async def _await(
+        self, body: RunningBody, key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        """Run the step in the branch that awaits it, which `gather` may have started since."""
+        return await (calling_body() or body).step(self, key, args, kwargs)
+
+
+class DeclaresSteps:
+    """Provides the decorator `step` of apps and task groups."""
+
+    @overload
+    def step(self, function: Callable[P, R], /) -> Step[P, R]: ...
+    @overload
+    def step(self, /, **options: Unpack[StepOptions]) -> Callable[[Callable[P, R]], Step[P, R]]: ...
+    def step(self, function: Callable[..., Any] | None = None, /, **options: Unpack[StepOptions]) -> Any:
+        """Make a function a step of durable tasks: `@app.step`, or with options
+        `@app.step(undo=refund, timeout=30)`. Raises `InvalidInput` for a wrong option."""
+        decorate: Any = partial(Step, **known_options("App.step", options, StepOptions))
+        return decorate if function is None else decorate(function)

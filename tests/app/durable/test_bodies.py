@@ -1,0 +1,367 @@
+"""Steps, waits, children and branches of durable tasks."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from itertools import count
+
+import pytest
+import trio
+
+from quorker import (
+    NO_RETRY,
+    Busy,
+    Filter,
+    InvalidInput,
+    JobFailed,
+    JobNotFound,
+    JobPending,
+    NotInJob,
+    Retry,
+    StepFailed,
+    TaskGroup,
+    Unknown,
+    WaitTimeout,
+    current_job,
+)
+from quorker.testing.memory_gateway import MemoryGateway
+
+LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
+
+
+@dataclass
+class Parcel:
+    grams: int
+
+
+def test_steps_run_once_around_a_sleep(app, store, note, calls):
+    @app.task(durable=True)
+    def flow():
+        current_job.log("begun")
+        first = note("a")
+        current_job.sleep("1m")
+        current_job.log("woken")
+        return first + note("b")
+
+    job = flow.enqueue()
+    store.run(59)
+    assert (job.state(), calls) == ("Awaiting", ["a"])
+    store.run(2)
+    assert (job.result(), calls) == ("ab", ["a", "b"])
+    assert [step.place for step in job.steps()] == ["note#1", "sleep#1", "note#2"]
+    assert [line.text for line in job.log().lines] == ["begun", "woken"]
+
+
+def test_step_is_an_ordinary_call_outside_of_a_body(note):
+    assert note("a") == "a"
+    with pytest.raises(NotInJob, match="durable=True"):
+        current_job.sleep(1)
+
+
+def test_step_gets_and_returns_copies(app, store):
+    @app.step
+    def weigh(parcels: list[Parcel]) -> Parcel:
+        return parcels.pop()
+
+    @app.task(durable=True)
+    def flow():
+        parcels = [Parcel(3)]
+        return weigh(parcels).grams + len(parcels)
+
+    assert flow.enqueue().result() == 4
+
+
+def test_step_retries_without_a_worker_and_keeps_its_id(app, store, calls):
+    @app.step(retry=Retry(max=2, delays=lambda number: 10 * number))
+    def flaky():
+        calls.append(current_job.step_id)
+        raise KeyError("gone")
+
+    @app.task(durable=True)
+    def flow():
+        try:
+            flaky()
+        except StepFailed as error:
+            return error.failure.error_types[:2]
+
+    job = flow.enqueue()
+    store.run(29)
+    assert (job.state(), len(calls)) == ("Awaiting", 2)
+    store.run(2)
+    assert job.result() == ["KeyError", "LookupError"]
+    assert calls == calls[:1] * 3
+
+
+@LOOPS
+def test_step_timeout(app, store, loop):
+    @app.step(timeout=5, retry=NO_RETRY)
+    async def hang():
+        await (asyncio if loop == "asyncio" else trio).sleep(60)
+
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        await hang()
+
+    with pytest.raises(JobFailed, match=r"hang#1 failed.*after 5"):
+        flow.enqueue().result()
+
+
+def test_signals_are_kept_typed_ordered_and_unique(app, store):
+    @app.task(durable=True, unique="scale")
+    def flow():
+        weights = []
+        with suppress(WaitTimeout):
+            while True:
+                weights.append(current_job.receive("a/b#1", Parcel, timeout=30).grams)
+        return weights
+
+    job = flow.enqueue()
+    assert (app.find_job(unique="scale"), app.find_job(unique="other")) == (job, None)
+    job.signal("a/b#1", Parcel(1), unique="first")
+    store.drain()
+    job.signal("a/b#1", Parcel(1), unique="first")
+    job.signal("a/b#1", {"grams": 2})
+    store.run(20)
+    job.signal("a/b#1", None)  # It does not fit, and must not extend the timeout.
+    store.run(11)
+    assert job.result() == [1, 2]
+    assert ["skipped" in line.text for line in job.log().lines] == [True]
+    assert job.signal("a/b#1", Parcel(3)) is False
+
+
+def test_restart_keeps_unread_signals(app, store):
+    @app.task(durable=True)
+    def flow(seen):
+        if current_job.wait_any("number", "stop") == "stop":
+            return seen
+        return current_job.restart([*seen, current_job.receive("number", int)])
+
+    job = flow.enqueue([])
+    for number in range(5):
+        job.signal("number", number)
+    job.signal("stop")
+    assert job.result() == [0, 1, 2, 3, 4]
+    assert len(job.steps()) == 1
+
+
+def test_children_are_enqueued_and_filtered_once(app, store, calls):
+    class Watch(Filter):
+        def enqueued(self, call):
+            calls.append(call.task)
+
+    @app.task(filters=[Watch()], retry=NO_RETRY)
+    def divide(number):
+        return 12 // number
+
+    @app.task(durable=True)
+    def flow():
+        one = divide.using(delay="2m", unique="one").enqueue(1)
+        with pytest.raises(JobPending):
+            one.result(timeout=5)
+        with pytest.raises(JobNotFound):
+            divide.using(after="unknown").enqueue(1)
+        two, failed = app.results(app.enqueue_many(map(divide.call, [2, 0])), return_exceptions=True)
+        with app.batch("rest") as batch:
+            batch.add(divide.call(3))
+        return one.result(), two, failed.error_type, batch.wait_ended().succeeded, batch.results()
+
+    job = flow.enqueue()
+    store.run("3m")
+    assert job.result() == [12, 6, "ZeroDivisionError", 1, [4]]
+    assert (len(store.jobs(task="divide")), len(calls)) == (4, 5)
+
+
+def test_body_signals_and_cancels_and_reads_its_parent(app, store):
+    @app.task(durable=True)
+    def echo():
+        return current_job.receive("say")
+
+    @app.task(durable=True)
+    def flow():
+        silent, loud = echo.enqueue(), echo.enqueue()
+        loud.signal("say", current_job.parent_result())
+        return current_job.wait_any(silent, loud).result(), silent.cancel(), loud.cancel()
+
+    parent = echo.enqueue()
+    parent.signal("say", "hello")
+    assert parent.then(flow).result() == ["hello", True, False]
+
+
+@pytest.mark.slow
+def test_one_slot_runs_deep_and_wide_workflows(app, tmp_path):
+    @app.task(durable=True, runs_in="trio")
+    async def nest(depth):
+        return depth and 1 + await (await nest.aenqueue(depth - 1)).aresult()
+
+    @app.task(runs_in="trio")
+    async def same(number):
+        return number
+
+    @app.task(durable=True, runs_in="trio")
+    async def fan_out():
+        return sum(await app.aresults(await app.aenqueue_many(map(same.call, range(1000)))))
+
+    with app.node(tmp_path, workers=1):
+        assert app.results([nest.enqueue(200), fan_out.enqueue()], 100) == [200, sum(range(1000))]
+
+
+@LOOPS
+def test_branches_overlap_and_raise_the_leftmost_error(app, store, loop, calls):
+    @app.step(retry=NO_RETRY)
+    async def check(seconds):
+        calls.append(seconds)
+        assert seconds < 10, f"{seconds} is late"
+        return seconds
+
+    async def branch(seconds):
+        await current_job.asleep(seconds)
+        return await check(seconds)
+
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        assert await current_job.agather(branch(2), branch(1), check(0), current_job.agather()) == [
+            2,
+            1,
+            0,
+            [],
+        ]
+        await current_job.agather(branch(30), branch(20))
+
+    job = flow.enqueue()
+    store.run(33)
+    with pytest.raises(JobFailed, match="30 is late"):
+        job.result()
+    assert calls == [0, 1, 2, 20, 30]
+
+
+def test_waits_of_sync_branches_overlap(app, store):
+    until = store.now + timedelta(seconds=10)
+
+    @app.task(durable=True)
+    def flow():
+        return current_job.gather(lambda: current_job.sleep(until=until), lambda: current_job.sleep(10))
+
+    job = flow.enqueue()
+    store.run(11)
+    assert job.result() == [None, None]
+
+
+def test_other_tasks_need_keys(app, store, calls):
+    @app.step
+    async def fetch(region):
+        calls.append(region)
+        return region
+
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        with pytest.raises(InvalidInput, match="agather"):
+            await asyncio.gather(fetch("eu"))
+        found = await asyncio.gather(*[fetch.using(key=each)(each) for each in ("eu", "us")])
+        with pytest.raises(InvalidInput, match="twice"):
+            await fetch.using(key="eu")("eu")
+        await current_job.asleep(1)
+        return found
+
+    job = flow.enqueue()
+    store.run(2)
+    assert job.result() == calls == ["eu", "us"]
+
+
+def test_swallowed_wait_has_no_effect(app, store, note, calls):
+    @app.task(durable=True)
+    def flow():
+        with suppress(BaseException):
+            try:
+                current_job.sleep(10)
+            finally:
+                note("after")
+
+    job = flow.enqueue()
+    store.drain()
+    assert (job.state(), calls) == ("Awaiting", [])
+    store.run(11)
+    assert (job.state(), calls) == ("Succeeded", ["after"])
+
+
+@pytest.mark.parametrize("trouble", [Busy("overloaded"), Unknown("no answer")])
+def test_trouble_of_the_cluster_never_reaches_a_body(app, store, note, monkeypatch, trouble):
+    @app.task(durable=True, retry=NO_RETRY)
+    def flow():
+        with suppress(Exception):
+            return note("a"), current_job.attempt
+
+    def fail_once(gateway, request):
+        monkeypatch.undo()
+        raise trouble
+
+    job = flow.enqueue()
+    monkeypatch.setattr(MemoryGateway, "request_blocking", fail_once)
+    store.run(40)
+    assert job.result() == ["a", 1]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "message"),
+    [
+        (lambda app: app.job(current_job.id).state(), "in a step"),
+        (lambda app: app.lock("a", 5).__enter__(), "in a step"),
+        (lambda app: app.step(lambda: current_job.sleep(1), retry=NO_RETRY)(), "out of the step"),
+        (lambda app: app.step(asyncio.sleep)(1), "a sync body cannot call"),
+        (lambda app: app.step(lambda value: 1)(object()), "cannot be an argument"),
+        (lambda app: app.step(lambda: object())(), "cannot be stored"),
+        (lambda app: current_job.gather(current_job.commit), "in a branch"),
+        (lambda app: current_job.gather(1), "functions"),
+        (lambda app: current_job.sleep(), "either"),
+        (lambda app: current_job.wait_any(), "wait_any takes"),
+        (lambda app: current_job.restart(1), "cannot be called like this"),
+    ],
+)
+def test_mistakes_are_explained(app, store, mistake, message):
+    @app.task(durable=True, retry=NO_RETRY)
+    def flow():
+        mistake(app)
+
+    with pytest.raises(JobFailed, match=message):
+        flow.enqueue().result()
+
+
+@pytest.mark.parametrize("options", [{"version": 2}, {"durable": True, "version": 0}, {"durable": "yes"}])
+def test_wrong_options_are_refused(app, options):
+    with pytest.raises(InvalidInput, match=list(options)[-1]):
+        app.task(**options)
+
+
+def test_testing_finds_a_body_that_is_not_deterministic(app, store, note):
+    numbers = count()
+
+    @app.task(durable=True)
+    def flow():
+        note(next(numbers))
+
+    with pytest.raises(JobFailed, match="note#1 with other arguments"):
+        flow.enqueue().result()
+
+
+def test_hooks_see_a_wait_as_neither_success_nor_failure(app, store, calls):
+    class Watch(Filter):
+        def performed(self, attempt):
+            calls.append((attempt.is_suspended, attempt.failure))
+
+        def applied(self, change):
+            calls.append(change.state)
+
+    @app.around_job
+    def around():
+        yield
+        calls.append("left")
+
+    app.include(group := TaskGroup("group"))
+
+    @group.task(durable=True, filters=[Watch()])
+    def flow():
+        current_job.sleep(group.step(lambda: 1)())
+
+    flow.enqueue()
+    store.run(2)
+    assert calls == ["left", (True, None), "left", (False, None), "Succeeded"]

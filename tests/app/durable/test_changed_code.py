@@ -1,0 +1,88 @@
+"""Jobs whose code changes while they wait, and `quorker job check`."""
+
+import json
+from dataclasses import field, make_dataclass
+
+import pytest
+
+from quorker import App, InvalidInput, JobFailed, current_job
+from quorker.cli import job_check
+from quorker.cli.options import ClientOptions
+from quorker.client.operations import run_sync
+from quorker.durable.checking import pack_jobs, read_unfinished
+from quorker.durable.digests import digest_of
+
+ORIGINAL = "reserve(1); charge(5)"
+
+
+def deploy(app, calls, code, version=1):
+    def work(cents, currency="EUR"):
+        calls.append(cents)
+        return cents
+
+    def typed(cents) -> set[str]: ...
+
+    names = {name: app.step(work, name=name) for name in ("reserve", "charge", "pay")}
+    names |= {"typed_charge": app.step(typed, name="charge"), "current_job": current_job}
+
+    @app.task(durable=True, version=version)
+    def order():
+        exec(code, names)  # noqa: S102  # the lines are below
+        current_job.receive("go")
+        return names["pay"](9)
+
+    return order
+
+
+@pytest.mark.parametrize(
+    ("code", "problem"),
+    [
+        ("charge(5)", ""),
+        ("charge(5); reserve(1)", ""),
+        ("reserve(cents=1); charge(5, 'EUR')", ""),
+        ("reserve(1); current_job.version >= 2 and pay(2); charge(5)", ""),
+        ("reserve(1); pay(5)", "calls pay#1, but its next record is charge#1"),
+        ("reserve(1); charge(5); pay(2)", "calls pay#1, but its next record is receive:go#1"),
+        ("reserve(1); current_job.gather(lambda: pay(2)); charge(5)", "calls gather#1/0/pay#1"),
+        ("reserve(1); charge(6)", "charge#1 with other arguments"),
+        ("reserve(1); typed_charge(5)", "result of charge#1 does not fit"),
+    ],
+)
+def test_check_predicts_what_a_deploy_does(app, store, calls, tmp_path, monkeypatch, capsys, code, problem):
+    job = deploy(app, calls, ORIGINAL).enqueue()
+    store.drain()
+    (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished())))
+    deploy(app, calls, code, version=2)
+    monkeypatch.setattr(job_check, "load_app", lambda _: app)
+    assert job_check.check("tasks:app", source=saved, client=ClientOptions(output="json")) == bool(problem)
+    report = json.loads(capsys.readouterr().out)
+    assert report["versions"] == [{"task": "order", "version": 1, "jobs": 1}]
+    assert [problem in each["problem"] for each in report["mismatches"]] == [True] * bool(problem)
+    job.signal("go")
+    if problem:
+        with pytest.raises(JobFailed, match=problem):
+            job.result()
+        assert (job.state(), store.jobs()[0].failures, calls) == ("Quarantined", 0, [1, 5])
+        deploy(app, calls, ORIGINAL, version=2)
+        job.requeue()
+    assert (job.result(), calls) == (9, [1, 5, 9])
+
+
+def test_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_path, monkeypatch, capsys):
+    deploy(app, calls, ORIGINAL).enqueue()
+    store.drain()
+    (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished())))
+    monkeypatch.setattr(job_check, "load_app", App)
+    assert job_check.check("empty", source=saved) == 1
+    assert "no durable task" in capsys.readouterr().out
+    saved.write_bytes(saved.read_bytes()[:-3])
+    with pytest.raises(InvalidInput, match="--save"):
+        job_check.check("empty", source=saved)
+
+
+def test_digest_ignores_order_and_defaults_and_never_changes():
+    old = make_dataclass("Order", ["items"])
+    new = make_dataclass("Order", ["items", ("notes", list, field(default_factory=list))])
+    first, second = old({"a": {8, 0}, "b": None}), new({"b": None, "a": {0, 8}})
+    assert digest_of(first).hex() == digest_of(second).hex() == "c0606ac589708189"
+    assert len({*map(digest_of, [1, "1", [1], ["a,b"], ["a", "b"], ["b", "a"]])}) == 6

@@ -1,0 +1,133 @@
+"""Cancelling, undoing and requeueing durable jobs."""
+
+import pytest
+
+from quorker import NO_RETRY, JobFailed, current_job
+
+
+def test_cancel_undoes_children_and_then_steps_newest_first(app, store, note, calls):
+    @app.task(durable=True)
+    def child():
+        note("c")
+        current_job.receive("never")
+
+    @app.task(durable=True)
+    def flow():
+        note("a")
+        note("b")
+        child.enqueue().result()
+
+    job = flow.enqueue()
+    store.drain()
+    assert job.cancel()
+    store.drain()
+    assert (job.state(), calls) == ("Deleted", ["a", "b", "c", "undo c", "undo b", "undo a"])
+
+
+def test_job_that_is_cancelled_in_a_step_starts_no_other(app, store, note, calls):
+    @app.step
+    def cancel_job():
+        assert app.job(current_job.id).cancel()
+
+    @app.task(durable=True)
+    def flow():
+        cancel_job()
+        note("a")
+
+    job = flow.enqueue()
+    store.drain()
+    assert (job.state(), calls) == ("Deleted", ["undo a"])
+
+
+def test_failure_undoes_the_steps_after_the_commit(app, store, note, calls):
+    @app.task(durable=True, retry=NO_RETRY)
+    def flow():
+        note("a")
+        current_job.commit()
+        note("b")
+        raise ValueError(current_job.receive("why"))
+
+    job = flow.enqueue()
+    store.drain()
+    assert not job.cancel()
+    job.signal("why", "sold out")
+    with pytest.raises(JobFailed, match="ValueError: sold out"):
+        job.result()
+    assert (job.state(), calls) == ("Failed", ["a", "b", "undo b"])
+
+
+def test_failed_undo_quarantines_until_a_requeue(app, store, calls):
+    @app.step(retry=NO_RETRY)
+    def release():
+        calls.append(current_job.step_id)
+        assert len(calls) > 2, "warehouse is down"
+
+    @app.step(undo=release, retry=NO_RETRY)
+    def reserve():
+        calls.append(current_job.step_id)
+        raise TimeoutError
+
+    @app.task(durable=True)
+    def flow():
+        reserve()
+
+    job = flow.enqueue()
+    with pytest.raises(JobFailed, match="warehouse is down"):
+        job.result()
+    assert job.state() == "Quarantined"
+    job.requeue()
+    store.drain()
+    assert (job.state(), calls) == ("Failed", calls[:1] * 3)
+
+
+def test_replay_that_ends_early_quarantines(app, store, note, calls):
+    @app.task(durable=True)
+    def flow():
+        assert not calls
+        note("a")
+        current_job.receive("never")
+
+    job = flow.enqueue()
+    store.drain()
+    job.cancel()
+    store.drain()
+    assert (job.state(), calls) == ("Quarantined", ["a"])
+
+
+def test_requeue_keeps_step_ids_unless_it_drops_records(app, store, calls):
+    @app.step(retry=NO_RETRY)
+    def work():
+        calls.append(current_job.step_id)
+        assert len(calls) != 2
+
+    @app.task(durable=True)
+    def flow():
+        work()
+        work()
+
+    job = flow.enqueue()
+    store.drain()
+    assert job.state() == "Failed"
+    job.requeue()
+    job.result()
+    job.requeue(from_step="work#2")
+    job.result()
+    assert [calls.index(each) for each in calls] == [0, 1, 1, 3]
+
+
+def test_kept_step_is_undone_with_its_id_after_a_requeue(app, store, calls):
+    def note_id():
+        calls.append(current_job.step_id)
+
+    @app.task(durable=True)
+    def flow():
+        app.step(note_id, undo=note_id)()
+        current_job.sleep(60)
+
+    job = flow.enqueue()
+    store.drain()
+    assert job.requeue(from_step="sleep#1")
+    store.drain()
+    job.cancel()
+    store.drain()
+    assert calls == calls[:1] * 2

@@ -242,3 +242,16 @@ async def test_jobs_are_completed_one_by_one_at_the_first_level(believed):
     ids, refused = await complete(line, [b""] * 2)
     assert ([*map(line.lone.state, ids)], refused) == (["Succeeded"] * 2, {})
     assert (CompleteJobs in map(type, line.sent)) == (believed == NEWEST)
+
+
+async def test_idle_worker_declares_its_durable_tasks_after_the_level_has_risen(monkeypatch):
+    monkeypatch.setattr("quorker_transport.client.session_driver.monotonic_ms", lambda: 1000)
+    line = Line(level=4, believed=4)
+    (session,) = line.lone.store.sessions.values()
+    async with line.driver.work(["default"], 1, lambda *_: None, durable=[("task", 7)]) as worker:
+        line.deliver()
+        assert (session.slots, session.versions) == (1, {})
+        line.lone.raise_level(5)
+        line.driver.tick(worker.redeclare_at_ms)
+        line.deliver()
+        assert session.versions == {"task": 7}

@@ -43,6 +43,7 @@ from quorker_transport.network.reachability import explained
 log = logging.getLogger("quorker.transport.session")
 
 OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept until the session ends
+REDECLARE_MS: Final = 5000  # between offers of durable tasks to a cluster whose level is too low
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
 _CLOSED: Final = SessionState.CLOSED  # members of an enum are slow to look up
@@ -257,6 +258,8 @@ class SessionDriver:
         self.session.tick(now_ms)
         if self.worker is not None and now_ms >= self.session.lease_deadline_ms:
             self.worker.on_lost("the lease could not be renewed in time")
+        elif self.worker is not None and 0 < self.worker.redeclare_at_ms <= now_ms:
+            self.worker.redeclare()
 
     # ------------------------------------------------------------------ working
 
@@ -320,7 +323,7 @@ class JobReceiver:
         self._division = division
         self._tasks = tasks
         self._durable = dict(durable)
-        self._is_durable_refused = False  # The cluster's level was too low for durable tasks.
+        self.redeclare_at_ms = 0  # It is set while the cluster's level is too low for durable tasks.
         self._on_cancel = on_cancel
         self._worker = Worker()
         self._completions = Completions(driver, self._on_answered)
@@ -343,11 +346,16 @@ class JobReceiver:
         self._subscribed = False
         self._request_slots()
 
+    def redeclare(self) -> None:
+        """Declare the durable tasks again, because no notice says when the level has risen."""
+        self.redeclare_at_ms = 0
+        self._request_slots()
+
     def _request_slots(self) -> None:
         weights, own_slots = self._division
         slots = min(self._slots + self._lent.total(), SESSION_SLOTS_MAX)
         by_queue = [own + self._lent[name] for name, own in zip(self._queues, own_slots, strict=False)]
-        durable = () if self._is_durable_refused else tuple(self._durable.items())
+        durable = () if self.redeclare_at_ms else tuple(self._durable.items())
         command = Subscribe(
             self._queues, 0 if self._worker.stopped else slots, weights, tuple(by_queue), self._tasks, durable
         )
@@ -377,7 +385,7 @@ class JobReceiver:
         """Handle the reply to a subscription. After an error the worker stays idle, unless its
         session has expired: the next session subscribes again."""
         if command.durable and needs_higher_level(command, error):
-            self._is_durable_refused = True
+            self.redeclare_at_ms = monotonic_ms() + REDECLARE_MS
             self._request_slots()
             return
         self._subscribed = error is None
@@ -386,9 +394,8 @@ class JobReceiver:
 
     def on_grants(self, grants: Iterable[JobGrant]) -> None:
         started = self._worker.on_granted(grants)
-        if self._is_durable_refused and any(grant.task in self._durable for grant in started):
-            self._is_durable_refused = False  # The level may have risen since.
-            self._request_slots()
+        if self.redeclare_at_ms and any(grant.task in self._durable for grant in started):
+            self.redeclare()
         if started and self.on_arrival is not None:
             self.on_arrival(started)
         elif started:

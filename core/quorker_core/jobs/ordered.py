@@ -5,8 +5,10 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
 from itertools import accumulate, chain, islice, pairwise
+from operator import itemgetter
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 BUCKET_ROWS_MAX: Final = 1024
@@ -116,6 +118,27 @@ class OrderedRows(Generic[RowT]):
         half = len(bucket) // 2
         self._buckets[at : at + 1] = [bucket[:half], bucket[half:]]
         self._last[at : at + 1] = [bucket[half - 1], bucket[-1]]
+
+
+def merged_page(
+    first: Callable[[int, int], Sequence[RowT]],
+    second: Callable[[int, int], Sequence[RowT]],
+    start: int,
+    stop: int,
+) -> list[RowT]:
+    """Return the rows of rank `start` to `stop` in the merge of two sequences, each given as its
+    `page` function. Rows ascend by their first item, and `first` wins a tie.
+
+    A bisection finds how many of the skipped rows belong to each sequence, so they are not read.
+    """
+
+    def are_enough(of_first: int) -> bool:
+        following, skipped = first(of_first, of_first + 1), second(start - of_first - 1, start - of_first)
+        return not following or bool(skipped and skipped[0][0] < following[0][0])
+
+    of_first, count = bisect_left(range(start), True, key=are_enough), stop - start
+    pages = first(of_first, of_first + count), second(start - of_first, stop - of_first)
+    return [*islice(merge(*pages, key=itemgetter(0)), count)]
 
 
 class Timers(OrderedRows[tuple[int, str]]):
@@ -327,6 +350,15 @@ class Numbered(Generic[ItemT]):
             start -= size
             stop -= size
         return found
+
+    def numbered_page(self, start: int, stop: int) -> list[tuple[int, ItemT]]:
+        """Return (number, item) of rank `start` (inclusive, >= 0) to `stop` (exclusive)."""
+        count = max(0, stop - start)
+        for numbers in self._numbers:
+            if start < len(numbers):
+                return [*islice(self.after(numbers[start] - 1), count)]
+            start -= len(numbers)
+        return []
 
     def after(self, number: int) -> Iterator[tuple[int, ItemT]]:
         """Yield the items above `number`, ascending. A number is a cursor that survives changes."""

@@ -74,7 +74,7 @@ def holder_for(state: ModelState, spec: c.NewJob) -> str:
 
 def _kind(spec: c.NewJob) -> tuple[object, ...]:
     rules = spec.start or c.StartRules()
-    return spec.task, spec.batch_id, rules.tenant, rules.key, rules.debounce
+    return spec.task, spec.queue, spec.batch_id, rules.tenant, rules.key, rules.debounce
 
 
 def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:

@@ -6,10 +6,8 @@ Queue entries whose job is gone are shown as (id, None).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from heapq import merge
-from itertools import chain, islice
-from operator import itemgetter
+from functools import partial
+from itertools import islice
 from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.commands import bounds
@@ -17,7 +15,7 @@ from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, 
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
-from quorker_core.jobs.ordered import Timeline
+from quorker_core.jobs.ordered import Timeline, merged_page
 from quorker_core.jobs.queries.form import (
     AnyJobId,
     AnyQueue,
@@ -29,8 +27,7 @@ from quorker_core.jobs.queries.form import (
     query,
 )
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
-from quorker_core.jobs.tables.limiters import LimitQueue
-from quorker_core.jobs.tables.queues import QueueEntry, without_key
+from quorker_core.jobs.tables.queues import QueueEntry
 from quorker_core.jobs.tables.records import Job, Lease, Queue, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 
@@ -301,28 +298,26 @@ def state_count(tables: Tables, state: StateName) -> int:
 def scheduled_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[Entry]:
     """Return a page of scheduled jobs, soonest first. It includes the jobs that storage API clients
     have added to the set `schedule`, as `id` or `queue:id`."""
-    stop = page_end(start, count)
-    if not tables.collections.sets.size(SCHEDULE_SET):
-        page = tables.index.schedule.page(start, stop)
-        return [_due_entry(tables, due_wt, job_id) for due_wt, _, job_id in page]
-    due = merge(_scheduled_natively(tables), _scheduled_in_set(tables), key=itemgetter(0))
-    return [_due_entry(tables, due_wt, job_id) for due_wt, job_id in islice(due, start, stop)]
+    sources = partial(_scheduled_natively, tables), partial(_scheduled_in_set, tables)
+    page = merged_page(*sources, start, page_end(start, count))
+    return [_due_entry(tables, due_wt, job_id) for due_wt, job_id in page]
 
 
 def scheduled_count(tables: Tables) -> int:
     return len(tables.index.schedule) + tables.collections.sets.size(SCHEDULE_SET)
 
 
-def _scheduled_natively(tables: Tables) -> Iterator[tuple[int, str]]:
-    return ((due_wt, job_id) for due_wt, _, job_id in tables.index.schedule)
+def _scheduled_natively(tables: Tables, start: int, stop: int) -> list[tuple[int, str]]:
+    return [(due_wt, job_id) for due_wt, _, job_id in tables.index.schedule.page(start, stop)]
 
 
-def _scheduled_in_set(tables: Tables) -> Iterator[tuple[int, str]]:
-    """Yield (due time in ms, job id) for the set `schedule`, whose scores storage API clients give
-    in seconds."""
-    for score, member in tables.collections.sets.each(SCHEDULE_SET):
-        due_ms = min(max(score * 1000.0, 0.0), float(bounds.INSTANT_MAX))
-        yield int(due_ms), member.rpartition(":")[2]
+def _scheduled_in_set(tables: Tables, start: int, stop: int) -> list[tuple[int, str]]:
+    """Return (due time in ms, job id) for a page of the set `schedule`, whose scores storage API
+    clients give in seconds."""
+    return [
+        (int(min(max(score * 1000.0, 0.0), float(bounds.INSTANT_MAX))), member.rpartition(":")[2])
+        for score, member in tables.collections.sets.page(SCHEDULE_SET, start, stop)
+    ]
 
 
 def _due_entry(tables: Tables, due_wt: int, job_id: str) -> Entry:
@@ -331,14 +326,13 @@ def _due_entry(tables: Tables, due_wt: int, job_id: str) -> Entry:
 
 
 def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
-    """Return a page of a queue's entries, counted from its head. The field `in_state` says whether
-    the job is still Enqueued."""
+    """Return a page of a queue's entries, in the order in which they would start without limits
+    and turns. The field `in_state` says whether the job is still Enqueued."""
     found = tables.queues.get(queue)
     if found is None:
         return []
-    entries = _entries_with_limits if found.limited else _entries
-    ids = entries(tables, found, start, page_end(start, count))
-    return [_queue_entry(tables, job_id) for job_id in ids]
+    page = merged_page(partial(_in_levels, found), partial(_limited, found), start, page_end(start, count))
+    return [_queue_entry(tables, job_id) for _, job_id in page]
 
 
 def _queue_entry(tables: Tables, job_id: str) -> Entry:
@@ -346,40 +340,20 @@ def _queue_entry(tables: Tables, job_id: str) -> Entry:
     return job_id, None if found is None else summary(found) | {"in_state": found.state == ENQUEUED}
 
 
-def _entries_with_limits(tables: Tables, queue: Queue, start: int, stop: int) -> list[str]:
-    """Return job ids by rank, in the order in which the jobs would start if no limit held any
-    back and tenants took no turns."""
-    heads = queue.limit_heads.page(0, stop)  # all jobs of the other keys come after these
-    orders = [in_limit_queue(tables.queues.limiters.by_key[key].queues[queue.name]) for _, _, key in heads]
-    return [
-        job_id
-        for _, _, job_id in islice(
-            merge(_in_levels(queue), without_key(queue.in_lanes), *orders), start, stop
-        )
-    ]
+def _limited(queue: Queue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
+    page = queue.limited_rows.page(start, stop)
+    return [((urgency, position), job_id) for urgency, position, _, job_id in page]
 
 
-def in_limit_queue(limited: LimitQueue) -> Iterator[tuple[int, int, str]]:
-    return ((negative, position, limited.entries[position].id) for negative, position in limited.all_rows())
-
-
-def _in_levels(queue: Queue) -> Iterator[tuple[int, int, str]]:
-    for priority in queue.priorities:
-        level = queue.levels[priority]
-        for position, job_id in chain(reversed(level.front.items()), level.back):
-            yield -priority, position, job_id
-
-
-def _entries(_: Tables, queue: Queue, start: int, stop: int) -> list[str]:
-    """Return job ids of rank `start` (inclusive) to `stop` (exclusive), most urgent first."""
-    found: list[str] = []
+def _in_levels(queue: Queue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
+    """Return ((-priority, position), job id) for a page of the jobs without a key or a tenant."""
+    found: list[tuple[tuple[int, int], str]] = []
     for priority in queue.priorities:
         level = queue.levels[priority]
         front = len(level.front)
-        if start < front:
-            found.extend(islice(reversed(level.front.values()), max(start, 0), max(stop, 0)))
-        if stop > front:
-            found.extend(level.back.page(max(start - front, 0), stop - front))
+        rows = [*islice(reversed(level.front.items()), max(start, 0), max(stop, 0))] if start < front else []
+        rows += level.back.numbered_page(max(start - front, 0), stop - front)
+        found += [((-priority, position), job_id) for position, job_id in rows]
         start -= len(level)
         stop -= len(level)
     return found

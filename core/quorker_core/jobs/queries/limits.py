@@ -11,8 +11,8 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.queries.form import Count, Fields, Start, fields_of, page_end, query
-from quorker_core.jobs.queries.jobs import fetched_entry, in_limit_queue, summary
-from quorker_core.jobs.tables.limiters import Limiter
+from quorker_core.jobs.queries.jobs import fetched_entry, summary
+from quorker_core.jobs.tables.limiters import Limiter, LimitQueue
 from quorker_core.jobs.tables.tables import Tables
 
 
@@ -38,7 +38,11 @@ def _rules(tables: Tables, of: Limiter, running: str | None) -> StartRules:
 
 def _waiting(of: Limiter) -> Iterator[str]:
     """Yield the ids of the jobs that wait under a limit key, the most urgent first."""
-    return (job_id for _, _, job_id in merge(*map(in_limit_queue, of.queues.values())))
+    return (job_id for _, _, job_id in merge(*map(_in_limit_queue, of.queues.values())))
+
+
+def _in_limit_queue(limited: LimitQueue) -> Iterator[tuple[int, int, str]]:
+    return ((urgency, position, limited.entries[position].id) for urgency, position in limited.all_rows())
 
 
 def limit_jobs(

@@ -26,7 +26,7 @@ from quorker_core.jobs.rules.clocks import due_data
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.rules.leases import revoke
 from quorker_core.jobs.rules.step_lifecycle import cancel_started, check_rewind, prepare_requeue
-from quorker_core.jobs.rules.transitions import KEEP, enter, enter_all, replace_args
+from quorker_core.jobs.rules.transitions import KEEP, enter, enter_all, replace_call
 from quorker_core.jobs.tables.lifecycle import (
     DELETED,
     ENDED,
@@ -147,7 +147,7 @@ def _edit(tables: Tables, command: EditJob, editable: tuple[str, ...]) -> Reply:
         return refusal
     if growth > 0:
         evict_for(tables, 0, (job.id,))
-    replace_args(tables, job, command.args)
+    replace_call(tables, job, job.spec._replace(args=command.args))
     return OK
 
 

@@ -11,13 +11,13 @@ from typing import Final
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.rules.clocks import due_data
-from quorker_core.jobs.rules.transitions import enter, forget_records, replace_args, set_latest_start
+from quorker_core.jobs.rules.transitions import enter, forget_records, replace_call, set_latest_start
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, SCHEDULED
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.tables import Tables
 
 DEBOUNCED: Final = "debounced"
-_KIND: Final = attrgetter("task", "batch_id", "start.tenant", "start.key")
+_KIND: Final = attrgetter("task", "queue", "batch_id", "start.tenant", "start.key")
 
 
 def is_debounced(spec: NewJob) -> bool:
@@ -37,9 +37,9 @@ def can_merge(tables: Tables, holder_id: str, spec: NewJob) -> bool:
 
 
 def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
-    """Give the holder the arguments of `spec`, and delay it until `due_wt` if that is allowed."""
+    """Give the holder the arguments and headers of `spec`, and delay it until `due_wt` at most."""
     assert spec.start is not None
-    job = replace_args(tables, holder, spec.args)
+    job = replace_call(tables, holder, spec)
     if spec.start.debounce_max_ms:
         due_wt = min(due_wt, job.created_wt + spec.start.debounce_max_ms)
     if due_wt <= tables.wt:

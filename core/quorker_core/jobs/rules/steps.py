@@ -23,7 +23,7 @@ from quorker_core.jobs.rules.step_lifecycle import (
     wake_to_close,
 )
 from quorker_core.jobs.rules.step_waits import examine, packed, wake
-from quorker_core.jobs.rules.transitions import enter, replace_args
+from quorker_core.jobs.rules.transitions import enter, replace_call
 from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, ENQUEUED, FINISHED, QUARANTINED
 from quorker_core.jobs.tables.records import PARKED, Job
 from quorker_core.jobs.tables.steps import Signal
@@ -201,7 +201,7 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
         return enter(tables, job, QUARANTINED, command.reason)
     if command.how == "restart":
         begin_generation(tables, job, 0)
-        job = replace_args(tables, job, command.args)._replace(deliveries=1)
+        job = replace_call(tables, job, job.spec._replace(args=command.args))._replace(deliveries=1)
         job = enter(tables, job, ENQUEUED, "restarted itself", failures=0, lost=0)
         tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)  # A loop must not starve others.
         return job

@@ -253,9 +253,10 @@ def add_record(tables: Tables, job: Job, record: StateRecord) -> Job:
     return new
 
 
-def replace_args(tables: Tables, job: Job, args: bytes) -> Job:
-    """Give a job other arguments. The caller checks the capacity."""
-    new = job._replace(spec=job.spec._replace(args=args), size=job.size + len(args) - len(job.spec.args))
+def replace_call(tables: Tables, job: Job, call: NewJob) -> Job:
+    """Give a job the arguments and headers of `call`. The caller checks the capacity."""
+    spec, weights = job.spec._replace(args=call.args, headers=call.headers), tables.jobs.weights
+    new = job._replace(spec=spec, size=job.size + _spec_bytes(weights, spec) - _spec_bytes(weights, job.spec))
     tables.jobs.change(job, new)
     return new
 

@@ -49,7 +49,7 @@ class Jobs(JobMap, Table):
         self._insert({job.id: job for job in jobs}, is_named=is_named)
         self._bytes += sum(map(_SIZE, jobs))
         self.index.add(jobs)
-        if (rules := jobs[0].spec.start) is not None:
+        if (rules := jobs[0].spec.start) is not None and (rules.tenant or rules.ordered):
             for job in jobs:
                 self._queues.follow_job(rules, job.id, None, job)
 
@@ -66,8 +66,8 @@ class Jobs(JobMap, Table):
         self.recent[new.id] = new
         self._bytes += new.size - old.size
         self.index.change(old, new)
-        if new.spec.start is not None:
-            self._queues.follow_job(new.spec.start, new.id, old, new)
+        if (rules := new.spec.start) is not None and (rules.tenant or rules.ordered):
+            self._queues.follow_job(rules, new.id, old, new)
 
     def remove(self, job: Job) -> None:
         del self[job.id]

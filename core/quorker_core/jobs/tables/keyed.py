@@ -8,7 +8,7 @@ evicts it. Frozen copies share the rows, which are copied before they change.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, Generic, TypeVar
@@ -256,11 +256,6 @@ class Sets(KeyedTable[SetRow]):
         """Return (score, value) of rank `start` (inclusive) to `stop` (exclusive), in order."""
         row = self._rows.get(key)
         return row.order.page(start, stop) if row else []
-
-    def each(self, key: str) -> Iterator[tuple[float, str]]:
-        """Yield the (score, value) pairs of a set in ascending order."""
-        row = self._rows.get(key)
-        return iter(row.order) if row else iter(())
 
     def lowest(self, key: str, low: float, high: float, limit: int) -> list[str]:
         """Return up to `limit` values with a score in [low, high], lowest first, without scanning

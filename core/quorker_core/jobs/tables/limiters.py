@@ -43,10 +43,10 @@ class LimitQueue:
     `entries` has the jobs by position. `behind` has (-priority, position) of those that wait for an
     earlier ordered job, and `rows` has the others. `offer` is what the limit queue offers as
     `party`, or None while its next job may not start. `turns` exists from when `rows` has a second
-    tenant until it is empty. `head` is the first entry's row in the queue's `limit_heads`.
+    tenant until it is empty.
     """
 
-    __slots__ = ("behind", "entries", "head", "key", "offer", "party", "queue", "rows", "turns")
+    __slots__ = ("behind", "entries", "key", "offer", "party", "queue", "rows", "turns")
 
     def __init__(self, queue: Queue, key: str) -> None:
         self.queue = queue
@@ -54,22 +54,9 @@ class LimitQueue:
         self.rows: OrderedRows[tuple[int, int]] = OrderedRows()
         self.behind: OrderedRows[tuple[int, int]] | None = None
         self.entries: dict[int, LimitedJob] = {}
-        self.head: tuple[int, int, str] | None = None
         self.offer: Offer | None = None
         self.party = NO_TENANT
         self.turns: Turns[tuple[int, int]] | None = None
-
-    def update_head(self) -> None:
-        """Update `head` and the queue's `limit_heads` after a change of `entries`."""
-        first = next(self.all_rows()) if self.behind else self.rows.head
-        head = None if first is None else (*first, self.key)
-        if head == self.head:
-            return
-        if self.head is not None:
-            self.queue.limit_heads.remove(self.head)
-        if head is not None:
-            self.queue.limit_heads.add(head)
-        self.head = head
 
     def all_rows(self) -> Iterator[tuple[int, int]]:
         return iter(merge(self.rows, self.behind) if self.behind else self.rows)
@@ -88,15 +75,16 @@ class Limiter:
     `holders` counts the leases of its jobs, and `queues` has its waiting jobs. `tat_us` is the
     theoretical arrival time of the GCRA: when all starts so far would have been due, one interval
     apart. While the key is `closed`, no job with a rate may start. `due_lt` is when to check that
-    again, or 0. `rule` overrides the limits and rates that the jobs carry.
+    again, or 0. `rule` overrides the limits and rates that the jobs carry. `tenant_holders`
+    counts the holders that have a tenant.
     """
 
-    __slots__ = ("closed", "due_lt", "holders", "key", "queues", "rule", "tat_us")
+    __slots__ = ("closed", "due_lt", "holders", "key", "queues", "rule", "tat_us", "tenant_holders")
 
     def __init__(self, key: str, rule: Rule) -> None:
         self.key = key
         self.rule = rule
-        self.holders = self.tat_us = self.due_lt = 0
+        self.holders = self.tenant_holders = self.tat_us = self.due_lt = 0
         self.closed = False
         self.queues: dict[str, LimitQueue] = {}
 
@@ -164,8 +152,6 @@ class Limiters:
             limit_queue = limiter.queues[queue.name] = LimitQueue(queue, key)
             self.bytes += LIMIT_QUEUE_BYTES
         self._insert(limit_queue, row, entry)
-        limit_queue.update_head()
-        queue.limited += 1
         self.waiting += 1
         self._offer(limiter, limit_queue)
 
@@ -174,8 +160,6 @@ class Limiters:
         limiter = self.by_key[key]
         limit_queue = limiter.queues[queue.name]
         self._extract(limit_queue, row)
-        limit_queue.update_head()
-        queue.limited -= 1
         self.waiting -= 1
         self._offer(limiter, limit_queue)
         if not limit_queue.entries:
@@ -228,14 +212,15 @@ class Limiters:
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
         """Offer the next job of a limit queue to dispatch, if its key allows a start."""
         queue, turns = limit_queue.queue, limit_queue.turns
+        if turns:
+            turns.set_share(NO_TENANT, Share(limiter.holders - limiter.tenant_holders))
+            queue.turns.set_share(("", limiter.key), Share(limiter.holders))
         row = turns.first() if turns else limit_queue.rows.head
         offer, party = None, NO_TENANT
         job = limit_queue.entries[row[1]] if row else None
         if row and job and limiter.admits(job.limit, job.has_rate):
-            offer = (*row, limiter.key, job.id)
+            offer = row[0], row[1], limiter.key, job.id
             party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
-        if turns:
-            queue.turns.set_share(("", limiter.key), Share(limiter.holders))
         if offer == limit_queue.offer and party == limit_queue.party:
             return
         if offer is not None:  # It is added first, so that the party keeps its lane and its turn.

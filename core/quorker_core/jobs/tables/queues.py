@@ -36,6 +36,7 @@ LIMITER_ROW: Final = 20
 LIMIT_QUEUE_ROW: Final = 21
 TENANT_ENTRIES_ROW: Final = 133
 QUEUE_BYTES: Final = 1500
+LANE_ENTRY_BYTES: Final = 60
 RULE_UPDATED: Final = ""
 """`pop_next` returns this if it updated an outdated rule instead of removing an entry."""
 
@@ -141,16 +142,16 @@ class Queues(dict[str, Queue], Table):
         self.to_dispatch[queue.name] = None
 
     def _add_limited(self, queue: Queue, key: str, row: tuple[int, int], job: LimitedJob) -> None:
+        urgency, position = row
+        offer = urgency, position, key, job.id
+        queue.limited_rows.add(offer)
+        queue.limited += 1
         if key:
             self.limiters.join(queue, key, row, job)
         else:
-            offer = (*row, "", job.id)
             self.tenants.add_offer(queue.turns, job.tenant, offer)
-            queue.in_lanes.add(offer)
-            queue.limited += 1
             self._in_lanes += 1
             self.to_dispatch[queue.name] = None
-        urgency, position = row
         self._track(job.id, QueueEntry(queue.name, -urgency, position, key, job.tenant))
         self._count(queue, 1)
 
@@ -191,7 +192,7 @@ class Queues(dict[str, Queue], Table):
         _, position, key, job_id = offer
         if key and (turns := self.limiters.by_key[key].queues[queue.name].turns):
             turns.serve_first()
-        self._remove_limited(self._entry_of(offer), job_id)
+        self._remove_limited(queue, offer)
         self.dispatch_opened()
         self._untrack(job_id, position)
         self._count(queue, -1)
@@ -237,7 +238,7 @@ class Queues(dict[str, Queue], Table):
         for entry in entries:
             queue = self[entry.queue]
             if entry.key or entry.tenant:
-                self._remove_limited(entry, job.id)
+                self._remove_limited(queue, (-entry.priority, entry.position, entry.key, job.id))
             else:
                 queue.levels[entry.priority].remove(entry.position)
                 _drop_level_if_empty(queue, entry.priority)
@@ -247,15 +248,15 @@ class Queues(dict[str, Queue], Table):
             self.dispatch_opened()
         return len(entries)
 
-    def _remove_limited(self, entry: QueueEntry, job_id: str) -> None:
-        queue, row = self[entry.queue], (-entry.priority, entry.position)
-        if entry.key:
-            self.limiters.leave(queue, entry.key, row)
-            return
-        self.tenants.remove_offer(queue.turns, entry.tenant, (*row, "", job_id))
-        queue.in_lanes.remove((*row, "", job_id))
+    def _remove_limited(self, queue: Queue, offer: Offer) -> None:
+        urgency, position, key, _ = offer
+        queue.limited_rows.remove(offer)
         queue.limited -= 1
-        self._in_lanes -= 1
+        if key:
+            self.limiters.leave(queue, key, (urgency, position))
+        else:
+            self.tenants.remove_offer(queue.turns, self._entry_of(offer).tenant, offer)
+            self._in_lanes -= 1
 
     # --- following jobs, leases and rules ---
 
@@ -285,21 +286,18 @@ class Queues(dict[str, Queue], Table):
                 self.limiters.set_behind(self[entry.queue], entry.key, row, is_behind)
 
     def follow_lease(self, lease: Lease, change: int) -> None:
-        """Count that a lease with a tenant or a limit key has begun (1) or ended (-1)."""
-        places = [(lease.queue, lease.limit_key)] if lease.limit_key else []
-        places += [(lease.queue, "")] if lease.tenant else []
-        for place in places:
-            self.tenants.count_running(lease.tenant, place, change)
-        if lease.tenant:
-            tenant = self.tenants.of(lease.tenant)
-            was_blocked = tenant.is_blocked
-            tenant.running += change
-            self[lease.queue].tenant_leases += change
-            places = places if tenant.is_blocked == was_blocked else sorted(tenant.places)
-            self.tenants.after_change(tenant)
-        self._rerank(lease.tenant, places)
+        """Count that a lease with a tenant has begun (1) or ended (-1)."""
+        tenant, places = self.tenants.of(lease.tenant), [(lease.queue, "")]
         if lease.limit_key:
-            (self.limiters.acquire if change > 0 else self.limiters.release)(lease.limit_key)
+            places.append((lease.queue, lease.limit_key))
+            self.limiters.of(lease.limit_key).tenant_holders += change
+        for place in places:
+            self.tenants.count_running(tenant.name, place, change)
+        was_blocked = tenant.is_blocked
+        tenant.running += change
+        self[lease.queue].tenant_leases += change
+        self.tenants.after_change(tenant)
+        self._rerank(tenant.name, places if tenant.is_blocked == was_blocked else sorted(tenant.places))
         self.dispatch_opened()
 
     def _rerank(self, tenant: str, places: Iterable[Place]) -> None:
@@ -337,7 +335,9 @@ class Queues(dict[str, Queue], Table):
     def size(self) -> int:
         weights, limiters = self.weights, self.limiters
         entries = (
-            self._entries * weights.queue_entry + (limiters.waiting + self._in_lanes) * weights.limited_entry
+            self._entries * weights.queue_entry
+            + limiters.waiting * weights.limited_entry
+            + self._in_lanes * LANE_ENTRY_BYTES
         )
         return (
             len(self) * QUEUE_BYTES
@@ -379,7 +379,7 @@ class Queues(dict[str, Queue], Table):
                 )
                 yield from ((LIMIT_QUEUE_ROW, each.queue.name, each.key, part) for part in segments(entries))
             for lane in sorted(lanes):
-                yield from ((TENANT_ENTRIES_ROW, *lane, part) for part in segments(without_key(lanes[lane])))
+                yield from ((TENANT_ENTRIES_ROW, *lane, part) for part in segments(_without_key(lanes[lane])))
 
         return rows
 
@@ -450,7 +450,7 @@ class Queues(dict[str, Queue], Table):
                 yield f"key {limiter.key} is kept for nothing"
 
 
-def without_key(offers: Iterable[Offer]) -> Iterator[tuple[int, int, str]]:
+def _without_key(offers: Iterable[Offer]) -> Iterator[tuple[int, int, str]]:
     """Yield (-priority, position, job id) of the entries that wait in a lane itself."""
     return ((urgency, position, job_id) for urgency, position, key, job_id in offers if not key)
 

@@ -173,18 +173,16 @@ class Queue:
     `open_limits` has the offers of the limit queues without a tenant, and `turns` all other offers.
     `tenant_leases` counts the leased jobs that have a tenant.
 
-    Listing the first jobs visits neither all keys nor all tenants: `limit_heads` has the first job
-    of every limit queue, and `in_lanes` has the jobs with a tenant and no key.
+    `limited_rows` has all `limited` jobs in order, so that a page visits no keys and no tenants.
     """
 
     __slots__ = (
         "author",
         "fetched",
-        "in_lanes",
         "length",
         "levels",
-        "limit_heads",
         "limited",
+        "limited_rows",
         "name",
         "open_limits",
         "paused",
@@ -201,10 +199,9 @@ class Queue:
         self.levels: dict[int, PriorityLevel] = {}
         self.priorities: list[int] = []
         self.length = self.limited = self.tenant_leases = 0
-        self.limit_heads: OrderedRows[tuple[int, int, str]] = OrderedRows()
         self.turns: Turns[Offer] = Turns((name, ""))
         self.open_limits: OrderedRows[Offer] = OrderedRows()
-        self.in_lanes: OrderedRows[Offer] = OrderedRows()
+        self.limited_rows: OrderedRows[Offer] = OrderedRows()
         self.fetched: dict[int, str] = {}
         self.ready: dict[int, None] = {}
         self.paused = False

@@ -204,8 +204,11 @@ class Leases(dict[int, Lease], Table):
                 self.deadlines.add((lease.deadline_lt, token))
             if lease.session:
                 self._sessions[lease.session].leases[token] = None
-            if lease.limit_key or lease.tenant:
+            if lease.tenant:
                 queues.follow_lease(lease, 1)
+            if lease.limit_key:
+                queues.limiters.acquire(lease.limit_key)
+                queues.dispatch_opened()
 
     def renew(self, lease: Lease, lt: int) -> None:
         """Move a fetched lease behind all others. Its time never goes back."""
@@ -225,8 +228,11 @@ class Leases(dict[int, Lease], Table):
             self.deadlines.remove((lease.deadline_lt, token))
         if lease.session:
             del self._sessions[lease.session].leases[token]
-        if lease.limit_key or lease.tenant:
+        if lease.tenant:
             self._queues.follow_lease(lease, -1)
+        if lease.limit_key:
+            self._queues.limiters.release(lease.limit_key)
+            self._queues.dispatch_opened()
 
     def size(self) -> int:
         return len(self) * self.weights.lease

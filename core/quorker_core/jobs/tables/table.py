@@ -51,7 +51,7 @@ FIRST_WEIGHTS: Final = Weights(
 
 MEASURED_WEIGHTS: Final = Weights(
     job=120, state=55, header=4, tag=20, parameter=10, link=30, schedule_row=120, awaited_parent=250,
-    queue_entry=16, tracked_job=200, limited_entry=170, lease=1400, unique_key=200,
+    queue_entry=16, tracked_job=200, limited_entry=230, lease=1400, unique_key=200,
 )  # fmt: skip
 """The memory that records need on 64-bit CPython. A test compares these weights with the allocated
 memory."""

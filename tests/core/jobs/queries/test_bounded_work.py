@@ -5,8 +5,8 @@ import pytest
 from quorker_core.jobs.commands.catalogue import DeleteJob, NewJob
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.ordered import merged_page
 from quorker_core.jobs.queries import activity, search
-from quorker_core.jobs.queries import jobs as job_queries
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic
@@ -58,13 +58,25 @@ def test_first_jobs_of_a_queue_are_listed_without_visiting_all_limit_keys(monkey
         page = store.query("enqueued_jobs", {"queue": "default", "start": start, "count": count})
         return [job_id for job_id, _ in page]
 
-    lone, visited, read = LoneStore(), [], job_queries.in_limit_queue
-    monkeypatch.setattr(job_queries, "in_limit_queue", lambda each: visited.append(each) or read(each))
-    ids = lone.enqueue(*(NewJob("t", priority=n // 30, start=StartRules(f"k{n % 20}", 1)) for n in range(40)))
+    lone = LoneStore()
+    rules = [(StartRules(f"k{n % 20}", 1), None, StartRules(tenant="a"))[n % 3] for n in range(40)]
+    ids = lone.enqueue(*(NewJob("t", priority=n // 30, start=each) for n, each in enumerate(rules)))
     lone.worker("default")  # takes the first job, whose key is then blocked
     lone.do(DeleteJob(ids[31]))
     wanted = [*ids[32:], *ids[:30]]
-    visited.clear()
-    assert (listed(lone.store, 0, 3), len(visited)) == (wanted[:3], 3)
+    monkeypatch.delattr(lone.store.queues, "limiters")
     for store in (lone.store, lone.twin):
         assert [job_id for start in range(0, 40, 4) for job_id in listed(store, start, 4)] == wanted
+
+
+@pytest.mark.parametrize(("left", "right"), [(0, 0), (0, 90), (90, 0), (200, 3), (3, 200), (100, 100)])
+def test_page_of_a_merge_does_not_read_the_skipped_rows(left, right):
+    def pages_of(rows):
+        return lambda start, stop: read.extend(rows[start:stop]) or rows[start:stop]
+
+    first, second = [(n // 2, "a", n) for n in range(left)], [(n // 3, "b", n) for n in range(right)]
+    for start in range(left + right + 5):
+        read = []
+        page = merged_page(pages_of(first), pages_of(second), start, start + 3)
+        assert page == sorted(first + second)[start : start + 3]
+        assert len(read) <= 2 * (start.bit_length() + 3)

@@ -207,15 +207,26 @@ def test_enqueues_each_second_give_one_run_a_minute():
     assert {len(each.history) for each in lone.store.jobs.values()} == {4}
 
 
+def test_full_store_refuses_newer_arguments():
+    lone = LoneStore(Limits(max_state_bytes=100))
+    (first,) = lone.enqueue(debounced(1))
+    assert lone.reply(c.EnqueueJobs((debounced(22),)))[1] == "store_full"
+    assert lone.job(first).spec.args == b"1"
+
+
 def test_debounce_without_a_wait_only_replaces(lone):
-    first, _, again = lone.enqueue(debounced(1, 0), job(), debounced(22, 0))
+    first, _, again = lone.enqueue(
+        debounced(1, 0), job(), debounced(22, 0)._replace(headers=(("user", "b"),))
+    )
     lone.worker()
-    assert (again, lone.take_grant().args) == (first, b"22")
+    grant = lone.take_grant()
+    assert (again, grant.args, grant.headers) == (first, b"22", (("user", "b"),))
     assert lone.enqueue(debounced(3, 0)) != (first,)
 
 
 @pytest.mark.parametrize(
-    "change", [{"task": "other"}, {"start": None}, {"start": debounced(0, tenant="b").start}]
+    "change",
+    [{"task": "other"}, {"queue": "other"}, {"start": None}, {"start": debounced(0, tenant="b").start}],
 )
 def test_debounce_leaves_another_kind_of_holder_alone(lone, change):
     ids = lone.enqueue(debounced(1)._replace(**change), debounced(2), debounced(3))

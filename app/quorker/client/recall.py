@@ -21,7 +21,7 @@ def submit_recalling(request: Submit) -> Generator[Any, Any, Any]:
         try:
             return (yield request)
         except Rejected as refused:
-            if refused.reason != "not_found" or not (yield from recall(_named_jobs(request.command))):
+            if refused.reason != "not_found" or not (yield from recall(named_jobs(request.command))):
                 raise
     return (yield request)
 
@@ -46,6 +46,6 @@ def recall(job_ids: Iterable[str]) -> Generator[Any, Any, bool]:
     return exists
 
 
-def _named_jobs(command: Command) -> list[str]:
+def named_jobs(command: Command) -> list[str]:
     """Return the job that a command changes, or the parents of the jobs that it creates."""
     return [getattr(command, "job_id", ""), *(job.parent_id for job in getattr(command, "jobs", ()))]

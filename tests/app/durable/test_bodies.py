@@ -11,6 +11,7 @@ import trio
 
 from quorker import (
     NO_RETRY,
+    App,
     Busy,
     Filter,
     InvalidInput,
@@ -268,6 +269,32 @@ def test_other_tasks_need_keys(app, store, calls):
     assert job.result() == calls == ["eu", "us"]
 
 
+def test_body_cannot_cancel_its_step(app, store):
+    @app.task(durable=True, runs_in="trio", retry=NO_RETRY)
+    async def flow():
+        with trio.move_on_after(1):
+            await app.step(trio.sleep)(5)
+
+    with pytest.raises(JobFailed, match="has cancelled sleep#1"):
+        flow.enqueue().result()
+
+
+def test_large_values_of_a_child_are_written_once(tmp_path):
+    app = App("large", large_values=tmp_path, payload_bytes_max=1000)
+
+    @app.task
+    def double(text):
+        return 2 * text
+
+    @app.task(durable=True)
+    def flow():
+        return len(double.enqueue("x" * 2000).result())
+
+    with app.testing():
+        assert flow.enqueue().result() == 4000
+    assert len([*tmp_path.glob("*/arguments=double/*")]) == 1
+
+
 def test_swallowed_wait_has_no_effect(app, store, note, calls):
     @app.task(durable=True)
     def flow():
@@ -313,6 +340,8 @@ def test_trouble_of_the_cluster_never_reaches_a_body(app, store, note, monkeypat
         (lambda app: current_job.gather(current_job.commit), "in a branch"),
         (lambda app: current_job.gather(1), "functions"),
         (lambda app: current_job.sleep(), "either"),
+        (lambda app: current_job.receive("a", 60), "timeout=60"),
+        (lambda app: app.job(current_job.id).result(), "which waits for it"),
         (lambda app: current_job.wait_any(), "wait_any takes"),
         (lambda app: current_job.restart(1), "cannot be called like this"),
     ],

@@ -51,10 +51,16 @@ def hang():
     time.sleep(3600)
 
 
+@app.task
+def child():
+    return 1
+
+
 @app.task(durable=True, retry=NO_RETRY)
 def misbehave():
     with ThreadPoolExecutor() as pool:
         assert isinstance(pool.submit(hang).exception(), InvalidInput)
+    assert child.enqueue().result() == 1
     try:
         hang()
     except StepFailed as error:

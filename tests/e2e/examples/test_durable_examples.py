@@ -64,12 +64,13 @@ def test_approval_sends_one_reminder():
     try_faults(approval.app, scenario, runs=1)
 
 
-def test_agent_searches_each_question_once():
+def test_agent_searches_each_question_once(monkeypatch):
     example = import_module("agent_loop")
+    monkeypatch.setattr(example, "ROUNDS_BEFORE_RESTART", 1)
 
     def scenario(world):
         world.outside(example, "model", example.Model)
-        assert example.agent.enqueue(["green tea"]).result() == RECIPE
-        assert len(world.jobs(task="search")) == 3
+        assert example.agent.enqueue(["green tea", "leaves: 3 g"]).result() == RECIPE
+        assert len(world.jobs(task="search")) == 2
 
     try_faults(example.app, scenario, runs=1)

@@ -97,16 +97,16 @@ class Target(NamedTuple):
         if caller is None:
             return function(*args, **kwargs)
         if inspect.iscoroutinefunction(function):
-            return _observe_async(caller, text, function(*args, **kwargs))
+            return _observe_async(caller, text, lambda: function(*args, **kwargs))
         with caller.observed(text, "call") as event:
             value = function(*args, **kwargs)
             event.returned(value)
         return value
 
 
-async def _observe_async(caller: Caller, text: str, call: Awaitable[Any]) -> Any:
+async def _observe_async(caller: Caller, text: str, call: Callable[[], Awaitable[Any]]) -> Any:
     with caller.observed(text, "call") as event:
-        value = await call
+        value = await call()
         event.returned(value)
     return value
 

@@ -118,10 +118,17 @@ WITH_UPGRADES: Final = {
     "lateness judged after clocks were wrong": "clocks were wrong for good, and are right again",
     "older version refused by its disk": "a member cannot be taken back, because its disk needs the new level",
 }
+WITH_STEPS: Final = {
+    "stale step record refused": "a worker writes a step record after its lease has ended",
+    "wait ended before its job parked": "a wait ends between its record and the end of the run",
+    "step without a record undone": "a step loses its worker, and then its job closes",
+    "changed code met a step record": "a replay calls a step with other arguments",
+}
 SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] = (
     (ANYWHERE, lambda _: True),
     (WITHOUT_JOBS, lambda profile: not profile.jobs),
-    (WITH_JOBS, lambda profile: profile.jobs),
+    (WITH_JOBS, lambda profile: profile.jobs and not profile.durable_jobs),
+    (WITH_STEPS, lambda profile: profile.durable_jobs > 0),
     (IN_BURSTS, lambda profile: profile.bursts),
     (ALL_AT_ONCE, lambda profile: profile.mixed),
     (WITH_CHURN, lambda profile: profile.churn_ppm > 0),

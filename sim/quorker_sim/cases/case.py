@@ -349,6 +349,7 @@ class JobsKnobs:
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
+    durable_jobs: int = within(0, 0, 100)  # with random bodies, signals and cancels
 
 
 @dataclass(frozen=True, slots=True)

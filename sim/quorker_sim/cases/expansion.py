@@ -30,6 +30,7 @@ from quorker_sim.cases.expansion_bursts import in_bursts
 from quorker_sim.cases.expansion_clients import (
     OF_LEADERS,
     using_level_5,
+    with_durable_jobs,
     with_every_operation,
     with_more_operations,
     with_tenants,
@@ -71,6 +72,7 @@ class Profile:
     upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
     bursts: bool = False  # clients ask in bursts
     tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
+    durable_jobs: int = 0
     drawn_as: str = ""  # its name when tests picked their seeds
 
 
@@ -109,6 +111,7 @@ EVERYTHING: Final = replace(
     tenant_ops_max=2,
 )
 TENANTS: Final = replace(JOBS, name="tenants", faults_max=8, bursts=False, tenant_ops_max=12)
+STEPS: Final = replace(JOBS, name="steps", faults_max=8, ops_max=8, bursts=False, durable_jobs=6)
 PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)  # as real clusters are
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
 UPGRADES: Final = Profile(
@@ -127,6 +130,7 @@ PROFILES: Final = {
         DAMAGED_JOBS,
         EVERYTHING,
         TENANTS,
+        STEPS,
         PACED,
         FILES,
         UPGRADES,
@@ -184,6 +188,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
         case = using_level_5(case, always_administers=profile.mixed)
     if profile.tenant_ops_max:
         case = with_tenants(case, profile.tenant_ops_max)
+    if profile.durable_jobs:
+        case = with_durable_jobs(case, profile.durable_jobs)
     case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))
     is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
     return replace(case, steady=is_steady)

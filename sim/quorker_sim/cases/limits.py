@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, SupportsIndex
 
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.steps import WriteStep
 from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
@@ -22,6 +23,7 @@ AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this la
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
 OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP})
+BESIDE_DURABLE_JOBS: Final = (K.ENQUEUE, K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE)  # Others need the model.
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -95,6 +97,9 @@ def _of_knobs(case: Case) -> Iterator[str]:
         yield f"calm: {recovery} is too short to elect a leader; raft.election = {election} needs {needed}"
     if raft.heartbeat_ms >= raft.election_ms:
         yield f"raft.heartbeat: {raft.heartbeat_ms}ms must be below raft.election, {raft.election_ms}ms"
+    may_not_raise = case.changes_versions or case.dead_in_calm
+    if jobs is not None and jobs.durable_jobs and (jobs.supports < WriteStep.LEVEL or may_not_raise):
+        yield f"jobs.durable_jobs: all members must always support level {WriteStep.LEVEL}, and none may stay dead"
     if disk.segment_bytes % SECTOR_BYTES:
         yield f"disk.segment_bytes: {disk.segment_bytes} must be a multiple of {SECTOR_BYTES}"
     if jobs is not None and not 0 <= jobs.colocated <= (most := min(jobs.clients, case.voters)):
@@ -152,5 +157,7 @@ def _op_problems(op: Op, case: Case) -> Iterator[str]:
             yield f"node: {op.node} must be one of the nodes 1 to {len(case.nodes)}, or 0 for the leader"
     elif op.kind in OF_BARE_MEMBERS:
         yield f"kind: {op.kind} is for bare members; leave [jobs] out"
+    elif case.jobs.durable_jobs and op.kind not in BESIDE_DURABLE_JOBS:
+        yield f"kind: {op.kind} cannot be checked with jobs.durable_jobs; use {', '.join(BESIDE_DURABLE_JOBS)}"
     elif not 1 <= op.node <= case.jobs.clients:
         yield f"node: {op.node} must be one of the clients 1 to {case.jobs.clients}"

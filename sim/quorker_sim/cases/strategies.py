@@ -106,6 +106,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "max_jobs": (1_000_000, 1_000_000, 5),
         "least_retention_ms": (0, 200),
         "max_locks": (100_000, 1),
+        "durable_jobs": (0,),  # They would switch the reference model off.
     },
 }
 """Lists the values that Hypothesis may choose for each setting, the simplest first."""

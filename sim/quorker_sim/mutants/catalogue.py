@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, tenants, upgrades
+from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, steps, tenants, upgrades
 from quorker_sim.mutants.mutant import Mutant
 
 AREAS: Final = {
@@ -33,6 +33,7 @@ AREAS: Final = {
     "tenants": tenants.FAIRNESS,
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
+    "steps": steps.DURABLE_JOBS,
     "bursts": bursts.BURSTS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}

@@ -46,12 +46,14 @@ class JobsCluster(Phases[ReplicaNode]):
     """Runs members with a job store and their clients, which are numbered from 1."""
 
     empty_state = b""
+    client_class: type[SimClient] = SimClient
+    oracles_class: type[JobOracles] = JobOracles
 
     def prepare(self) -> None:
         self.knobs = self.case.jobs or JobsKnobs()
         pace = pace_of(self.case, MAINTENANCE_MS)
         lost_max = self.knobs.max_lost_deliveries
-        self.jobs = JobOracles(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
+        self.jobs = self.oracles_class(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
         self.beliefs = Beliefs(self.world)
         self.jobs.on_revoked = self.beliefs.revoke
         self.jobs.on_lease_expired = self._on_lease_expired
@@ -88,7 +90,7 @@ class JobsCluster(Phases[ReplicaNode]):
         position = len(self.nodes) + number - 1
         knobs = self.case.clocks[position] if position < len(self.case.clocks) else ClockKnobs()
         clock = home.clock if home is not None else NodeClock(knobs.rate_ppm, knobs.wall_offset_ms)
-        client = SimClient(number, clock, self._dialer, self.jobs, self.beliefs, home)
+        client = self.client_class(number, clock, self._dialer, self.jobs, self.beliefs, home)
         self.clients[number] = client
         if home is not None:
             home.colocated.append(client)

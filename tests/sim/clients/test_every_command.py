@@ -11,10 +11,11 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.raft.messages import EntryKind
-from quorker_sim.cases.expansion import LONG_JOBS, TENANTS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, STEPS, TENANTS, expand
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.strange import MALFORMED
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.runs.steps_cluster import StepsCluster
 from quorker_sim.world.trace import Trace
 
 BY_LEADERS: Final[dict[type[Any], str]] = {
@@ -31,6 +32,9 @@ BY_LEADERS: Final[dict[type[Any], str]] = {
 
 OF_THE_HISTORY: Final = {c.RecallJob, c.ConfigureHistory, c.SetRetention}
 """`quorker_sim.history` sends these commands, and has its own oracle."""
+
+OF_DURABLE_JOBS: Final = {c.WriteStep, c.EndRun, c.SignalJob, c.CancelJob}
+"""`StepOracles` checks these commands in place of the reference model."""
 
 RUNS_MAX: Final = 60
 
@@ -76,9 +80,9 @@ class Sent:
 @pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
-    with_tenants = JobsCluster(expand(0, TENANTS), Trace())
-    with_tenants.run()
-    sent.take(with_tenants)
+    for cluster in (JobsCluster(expand(0, TENANTS), Trace()), StepsCluster(expand(0, STEPS), Trace())):
+        cluster.run()
+        sent.take(cluster)
     for seed in count():
         case = replace(expand(seed, LONG_JOBS), dead_in_calm=0)
         cluster = JobsCluster(case, Trace())
@@ -92,7 +96,7 @@ def test_some_run_sends_every_command() -> None:
 
 @pytest.mark.parametrize(
     "kind",
-    [each for each in c.COMMANDS.values() if each not in OF_THE_HISTORY],
+    [each for each in c.COMMANDS.values() if each not in OF_THE_HISTORY | OF_DURABLE_JOBS],
     ids=lambda each: each.__name__,
 )
 def test_reference_model_replays_every_command(kind: type[Any]) -> None:

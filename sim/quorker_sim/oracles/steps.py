@@ -1,0 +1,239 @@
+"""Checks the guarantees of durable jobs, W1 to W7.
+
+The reference model does not know durable jobs, so it is off in these runs. Instead, a `Ledger` for
+each job collects what the log has acknowledged and what workers have really done. After each entry
+it is compared with what the public queries say about the job.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply
+from quorker_core.jobs.commands.steps import StepRecord, step_from_wire
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.records import Job
+from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.raft.messages import Entry
+from quorker_core.replay import UNDO
+from quorker_sim.oracles.checks import FIRST, Oracles, Violation
+from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.late_ends import Pace
+
+DURABLE: Final = "durable"  # the name of the task
+RECORDED: Final = "recorded steps stay [W1]"
+ONCE: Final = "commands of a body apply once [W2]"
+WOKEN: Final = "no wake-up is lost [W3]"
+RECEIVED: Final = "signals are received once [W4]"
+CANCELLED: Final = "cancelled jobs stop [W5]"
+UNDONE: Final = "undone before the end [W6]"
+MATCHED: Final = "no step after a mismatch [W7]"
+_codec: Any = msgpack
+_DECIDED: Final = ("done", "failed", "timed_out")
+_FINISHED: Final = ("Succeeded", "Failed", "Deleted")
+
+
+@dataclass(slots=True)
+class Ledger:
+    """Holds what is known about one durable job. A signal is a pair of its name and its value."""
+
+    job_id: str = ""
+    args: bytes = b""
+    records: dict[str, StepRecord] = field(default_factory=dict[str, StepRecord])
+    step_ids: dict[str, int] = field(default_factory=dict[str, int])
+    to_undo: set[str] = field(default_factory=set[str])
+    parked_at: tuple[str, ...] = ()
+    sent: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
+    received: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
+    signal_keys: set[str] = field(default_factory=set[str])
+    is_cancelled: bool = False
+    stepped_after_cancel: set[str] = field(default_factory=set[str])  # branches
+
+    def require(self, holds: object, oracle: str, problem: str) -> None:
+        if not holds:
+            raise Violation(oracle, f"{self.job_id} {problem}")
+
+
+class StepOracles(JobOracles):
+    """Checks a run with durable jobs. `store` has applied every entry that any member has."""
+
+    def __init__(self, raft: Oracles, rate_ppm_max: int, pace: Pace | None, lost_max: int) -> None:
+        super().__init__(raft, rate_ppm_max, pace, lost_max)
+        self.model = None
+        self.store = JobStore()
+        self._ledgers: defaultdict[str, Ledger] = defaultdict(Ledger)
+        self._ids: dict[bytes, str] = {}
+        self._mismatches: dict[int, str] = {}  # places, by the token of the run
+
+    # ------------------------------------------------------------------ what workers do
+
+    def _ledger_of(self, grant: c.JobGrant) -> Ledger | None:
+        """Return None if the run has lost its lease, so that nothing is promised about it [T4]."""
+        return self._ledgers[grant.job_id] if grant.token in self.store.leases else None
+
+    def on_called(self, grant: c.JobGrant, place: str, digest: bytes) -> None:
+        """Note whether a body calls a step with other arguments than it has recorded."""
+        record = self._ledgers[grant.job_id].records.get(place)
+        if record is not None and record.digest != digest:
+            self._mismatches[grant.token] = place
+            self._raft.note("changed code met a step record")
+
+    def on_step(self, grant: c.JobGrant, place: str, step_id: int) -> None:
+        """Check a step or an undo that a worker starts."""
+        if (ledger := self._ledger_of(grant)) is None:
+            return
+        record, mismatch = ledger.records.get(place), self._mismatches.get(grant.token)
+        ledger.require(not mismatch, MATCHED, f"starts {place}, although {mismatch} does not match")
+        ledger.require(not record or record.state == "due", RECORDED, f"runs {record} again")
+        ledger.require(
+            ledger.step_ids.setdefault(place, step_id) == step_id, RECORDED, f"has two ids of {place}"
+        )
+        if place.startswith(UNDO):
+            undone = place.removeprefix(UNDO)
+            if undone in ledger.to_undo and undone not in ledger.records:
+                self._raft.note("step without a record undone")
+            ledger.to_undo.discard(undone)
+            return
+        ledger.to_undo.add(place)
+        if ledger.is_cancelled:
+            branch = place.rpartition("/")[0]
+            ledger.require(branch not in ledger.stepped_after_cancel, CANCELLED, f"still starts {place}")
+            ledger.stepped_after_cancel.add(branch)
+
+    def on_outcome(self, grant: c.JobGrant, seen: StepRecord) -> None:
+        """Check that a body sees only outcomes that are in the log."""
+        if (ledger := self._ledger_of(grant)) is not None:
+            record = ledger.records.get(seen.place)
+            is_same = record and (record.state, record.value) == (seen.state, seen.value)
+            oracle = RECEIVED if seen.signals else RECORDED
+            ledger.require(is_same, oracle, f"sees {seen.place} {seen.state}, but the log has {record}")
+
+    # ------------------------------------------------------------------ what the log acknowledges
+
+    def _on_effect(self, session: int, seq: int, command: c.Command, reply: Reply, term: int) -> None:
+        super()._on_effect(session, seq, command, reply, term)
+        if reply[0] == 0:
+            self._on_accepted(command, reply[1])
+        elif isinstance(command, c.WriteStep) and command.token not in self.store.leases:
+            self._raft.note("stale step record refused")
+
+    def _on_enqueued(self, jobs: tuple[c.NewJob, ...], ids: tuple[str, ...]) -> None:
+        if jobs[0].task != DURABLE:
+            super()._on_enqueued(jobs, ids)
+
+    def _on_accepted(self, command: c.Command, value: Any) -> None:
+        match command:
+            case c.WriteStep(job_id, token, record, enclosed):
+                ledger = self._ledgers[job_id]
+                ledger.require(
+                    token in self.store.leases, RECORDED, f"gets {record.place} from stale {token}"
+                )
+                if enclosed is not None and record.place not in ledger.records:
+                    self._on_accepted(enclosed, reply_in(step_from_wire(value[1])))
+            case c.SignalJob(job_id, name, content, unique) if value:
+                ledger = self._ledgers[job_id]
+                ledger.require((name, content) not in ledger.sent, ONCE, f"is sent {content!r} twice")
+                if not unique or unique not in ledger.signal_keys:
+                    ledger.sent.append((name, content))
+                ledger.signal_keys.add(unique)
+            case c.CancelJob(job_id) if value:
+                self._ledgers[job_id].is_cancelled = True
+            case c.EndRun(job_id, how="park"):
+                self._ledgers[job_id].parked_at = command.waits
+                if command.waits and value != "Awaiting":
+                    self._raft.note("wait ended before its job parked")
+            case _:
+                pass
+
+    # ------------------------------------------------------------------ what the store says
+
+    def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
+        super()._judge(entry, outcome)
+        for each in self._raft.committed[max(0, self.store.applied_index - FIRST) : entry.index - FIRST]:
+            if batch := batch_in(each):
+                self.store.apply(each.index, batch)
+            elif level := level_in(each):
+                self.store.raise_level(each.index, level)
+        for job in self.durable_jobs():
+            ledger = self._ledgers[job.id]
+            ledger.job_id = job.id
+            first = self._ids.setdefault(job.spec.args, job.id)
+            ledger.require(first == job.id, ONCE, f"is a second copy of {first}")
+            self._check_records(ledger, job)
+            self._check_signals(ledger)
+            self._check_state(ledger, job)
+
+    def durable_jobs(self) -> list[Job]:
+        return [job for job in self.store.jobs.values() if job.spec.task == DURABLE]
+
+    def _query(self, name: str, ledger: Ledger) -> Any:
+        return self.store.query(name, {"job_id": ledger.job_id})
+
+    def _check_records(self, ledger: Ledger, job: Job) -> None:
+        if ledger.args != job.spec.args:  # It is new, or has restarted.
+            ledger.args, ledger.records, ledger.step_ids, ledger.to_undo = job.spec.args, {}, {}, set()
+        before = ledger.records
+        records = (StepRecord(*row) for row in self._query("job_steps", ledger)["rows"])
+        ledger.records = {record.place: record for record in records}
+        ledger.require(before.keys() <= ledger.records.keys(), RECORDED, "has lost a step record")
+        for place, record in ledger.records.items():
+            if record != before.get(place):
+                self._on_changed(ledger, before.get(place), record)
+
+    def _on_changed(self, ledger: Ledger, old: StepRecord | None, new: StepRecord) -> None:
+        if old is not None:
+            ledger.require(old.state not in _DECIDED, RECORDED, f"changes {old} to {new}")
+            is_same_wait = old.state == new.state == "waiting"
+            ledger.require(not is_same_wait or old.due_wt == new.due_wt, WOKEN, f"restarts {new.place}")
+        if new.state == "timed_out" or (new.kind, new.state) == ("sleep", "done"):
+            is_due = self.store.wt >= new.due_wt or self.store.lt >= new.due_lt > 0
+            ledger.require(is_due, WOKEN, f"ends {new.place} early")
+        if (new.kind, new.state) == ("receive", "done"):
+            ledger.received.append((new.signals[0], new.value))
+        if new.kind == "commit":
+            ledger.to_undo.clear()
+
+    def _check_signals(self, ledger: Ledger) -> None:
+        unread = [(row["name"], row["value"]) for row in self._query("job_signals", ledger)["rows"]]
+        for name in sorted({name for name, _ in (*ledger.sent, *ledger.received, *unread)}):
+            sent, taken, left = (
+                [value for of, value in signals if of == name]
+                for signals in (ledger.sent, ledger.received, unread)
+            )
+            is_in_order = sorted(sent[: len(taken)]) == sorted(taken) and sent[len(taken) :] == left
+            ledger.require(is_in_order, RECEIVED, f"was sent {sent}, has received {taken}, and lists {left}")
+
+    def _check_state(self, ledger: Ledger, job: Job) -> None:
+        if job.state == "Awaiting":
+            ledger.require(not job.token, WOKEN, "holds a lease while it waits")
+            names = {signal[0] for signal in ledger.sent if signal not in ledger.received}
+            for record in map(ledger.records.__getitem__, ledger.parked_at):
+                is_open = record.state == "waiting" and names.isdisjoint(record.signals)
+                ledger.require(is_open, WOKEN, f"still waits, although {record.place} is over")
+        ledger.require(
+            not ledger.is_cancelled or job.state != "Succeeded", CANCELLED, "succeeds after a cancel"
+        )
+        if job.state in ("Failed", "Deleted"):
+            ledger.require(
+                not ledger.to_undo, UNDONE, f"is {job.state} without undoing {sorted(ledger.to_undo)}"
+            )
+        if job.state == "Deleted":
+            children = [self.store.jobs[child] for each in ledger.records.values() for child in each.children]
+            ledger.require(
+                all(each.state in _FINISHED for each in children), UNDONE, "ends before its children"
+            )
+
+    def unfinished(self, store: JobStore) -> list[str]:
+        """Return the jobs that still have to run. Quarantined durable jobs must end too."""
+        durable = [f"{job.id} {job.state}" for job in self.durable_jobs() if job.state not in _FINISHED]
+        return durable or super().unfinished(store)
+
+
+def reply_in(record: StepRecord) -> Any:
+    """Return the value with which the store answered the command of a record, or None."""
+    return _codec.unpackb(record.value)[1] if record.state == "done" else None

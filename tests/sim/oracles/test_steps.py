@@ -1,0 +1,49 @@
+"""Random bodies keep the guarantees of durable jobs, and each oracle finds its planted bug."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.campaign.coverage import WITH_STEPS
+from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, at_level
+from quorker_sim.cases.limits import check_case
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.hunt import hunt
+from quorker_sim.mutants.steps import durable
+from quorker_sim.runs.cluster import run_case
+
+ONE_MEMBER = Case(voters=1, jobs=JobsKnobs(durable_jobs=8))
+
+
+@pytest.mark.slow
+def test_random_bodies_keep_the_guarantees_under_faults():
+    busy = replace(ONE_MEMBER, jobs=JobsKnobs(durable_jobs=24, slots=8))
+    reports = [run_case(case) for case in (durable(0), durable(1), busy)]
+    assert [report.violation for report in reports] == [None] * 3
+    assert {name for report in reports for name in report.sometimes} >= set(WITH_STEPS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "oracle"),
+    [
+        ("stale-tokens-write-steps", "recorded steps stay [W1]"),
+        ("enqueue-and-record-are-separate", "commands of a body apply once [W2]"),
+        ("parking-ignores-ended-waits", "no wake-up is lost [W3]"),
+        ("timeouts-are-not-recorded", "signals are received once [W4]"),
+        ("completion-ignores-the-cancel", "cancelled jobs stop [W5]"),
+        ("lost-steps-are-not-undone", "undone before the end [W6]"),
+        ("step-arguments-are-not-compared", "no step after a mismatch [W7]"),
+    ],
+)
+def test_oracle_rejects_a_run_with_its_bug(bug, oracle):
+    finding = hunt(replace(MUTANTS[bug], case=lambda seed: replace(ONE_MEMBER, seed=seed)))
+    assert finding.violation.oracle == oracle
+
+
+def test_cases_that_cannot_be_checked_are_refused():
+    with pytest.raises(InvalidInput, match="support level 5"):
+        check_case(at_level(ONE_MEMBER, 4), "case")
+    with pytest.raises(InvalidInput, match="fetch cannot be checked"):
+        check_case(replace(ONE_MEMBER, ops=(Op(0, OpKind.FETCH, 1),)), "case")

@@ -15,6 +15,7 @@ operation with `await run(connection, operation)`.
 * `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
   actor, and write to the trail in `audit`.
 * `rules` reads and changes the settings of tenants and limit keys.
+* `steps` reads the steps of durable jobs, signals these jobs and requeues them from a step.
 * `restoring` undoes deletions, also for job handles.
 * `declared_tasks` knows the parameters and options of tasks in processes without their code.
 * `text` formats the values that more than one front end displays.

@@ -83,16 +83,18 @@ def audited(
     what: str,
     path: str = "",
     is_change: Callable[[T], bool] = lambda _: True,
+    *,
+    routine: bool = False,
 ) -> Operation[T]:
     """Run a change and record it, unless `is_change` says that its result means "nothing
     changed"."""
     try:
         result = yield from change
     except Unknown:
-        yield from write(actor, f"{what} (outcome unknown)", path)
+        yield from write(actor, f"{what} (outcome unknown)", path, routine=routine)
         raise
     if is_change(result):
-        yield from write(actor, what, path)
+        yield from write(actor, what, path, routine=routine)
     return result
 
 

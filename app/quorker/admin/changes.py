@@ -87,6 +87,17 @@ def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States)
     return (yield from _why_unchanged(job_id, expected))
 
 
+def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
+    """Cancel a job. A durable job undoes its steps first, and refuses once it has committed."""
+    if (yield from jobs.cancel_job(job_id, expected)):
+        return ChangeResult(job_id, "changed")
+    result = yield from _why_unchanged(job_id, expected or UNFINISHED)
+    if result.ending == "skipped":
+        return result
+    why = "it has passed its commit or is being undone; `quorker job delete` stops it without undo"
+    return ChangeResult(job_id, "skipped", why)
+
+
 def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:
     try:
         restored = yield from restore_job(job_id)
@@ -117,7 +128,7 @@ def _why_unchanged(job_id: str, expected: States) -> Operation[ChangeResult]:
 REQUEUE: Final = JobVerb("requeue", "requeued", partial(_apply, RequeueJob))
 RUN_NOW: Final = JobVerb("run now", "enqueued", partial(_apply, RequeueJob), (SCHEDULED, AWAITING))
 DELETE: Final = JobVerb("delete", "deleted", partial(_apply, DeleteJob))
-CANCEL: Final = JobVerb("cancel", "cancelled", partial(_apply, DeleteJob), UNFINISHED)
+CANCEL: Final = JobVerb("cancel", "cancelled", _cancel, UNFINISHED)
 RESTORE: Final = JobVerb("restore", "restored", _restore, (DELETED,))
 NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable")
 

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 import trio
 from cyclopts import Parameter
@@ -24,6 +24,7 @@ from quorker.cli.job_check import check
 from quorker.cli.options import ChangeOptions, ClientOptions, client_program
 from quorker.cli.output import Format, print_fields, print_json, print_line, print_note, print_result
 from quorker.cli.resources import Resource, change_and_report, is_confirmed, note_staleness, read, show_each
+from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, StateOption, option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.tables.lifecycle import ENDED, STATES
@@ -129,6 +130,8 @@ def _argument_term(text: str) -> tuple[str, str]:
 job_program = client_program("job", "Enqueue, list, show and change jobs.")
 job_program.command(enqueue)
 job_program.command(check)
+job_program.command(list_steps, name="steps")
+job_program.command(signal)
 
 
 @job_program.command(name="ls")
@@ -227,12 +230,15 @@ async def print_log(
 
 # Changes ----------------------------------------------------------------------------------------
 
+JobIds: TypeAlias = Annotated[str, option("Job ids. Without them, filters choose the jobs.")]
+AtMost: TypeAlias = Annotated[int | None, option("Change at most this many, the newest matches.")]
+
 
 async def change(
     verb: JobVerb,
-    *ids: Annotated[str, option("Job ids. Without them, filters choose the jobs.")],
+    *ids: JobIds,
     which: SearchFilters = SearchFilters(),
-    limit: Annotated[int | None, option("Change at most this many, the newest matches.")] = None,
+    limit: AtMost = None,
     client: ChangeOptions = ChangeOptions(),
 ) -> None:
     search = which.search(wall_ms())
@@ -256,6 +262,21 @@ async def change(
     rows, _ = await read(client, search_page(search, limit or EVERYTHING))
     if is_confirmed(client, JOBS, verb.name, rows):
         await _change(client, verb, found_states(rows), search.text)
+
+
+async def requeue(
+    *ids: JobIds,
+    which: SearchFilters = SearchFilters(),
+    limit: AtMost = None,
+    from_step: Annotated[
+        str | None, option("Run one durable job again from this step, such as 'charge#2', without undo.")
+    ] = None,
+    client: ChangeOptions = ChangeOptions(),
+) -> None:
+    if from_step is None:
+        await change(REQUEUE, *ids, which=which, limit=limit, client=client)
+    else:
+        await requeue_from(ids, from_step, which != SearchFilters() or limit is not None, client)
 
 
 async def _change(
@@ -297,10 +318,10 @@ for _verb, _help in (
     (REQUEUE, "Requeue jobs and reset their attempts."),
     (DELETE, "Delete jobs in any state. Running jobs are stopped."),
     (RESTORE, "Return deleted jobs and their continuations to their former states and due times."),
-    (CANCEL, "Delete jobs that have not finished. Running jobs are stopped."),
+    (CANCEL, "Delete jobs that have not finished. Running jobs are stopped, and durable jobs are undone."),
 ):
     job_program.command(
-        partial(change, _verb),
+        requeue if _verb is REQUEUE else partial(change, _verb),
         name=_verb.name,
         help=f"{_help}\n\n"
         "Give ids, or filters for all that match. With ids, --state is the state they must be in.",

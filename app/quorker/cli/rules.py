@@ -11,8 +11,8 @@ from quorker.admin.rows import LimitRow
 from quorker.admin.rules import HeldKeyRow, RuleRow, TenantRow
 from quorker.admin.text import age_text, duration_text
 from quorker.cli.options import ClientOptions, PageOptions, client_program
-from quorker.cli.output import Columns, print_note, print_result
-from quorker.cli.resources import print_page, read_back
+from quorker.cli.output import Columns, print_note, print_one, print_result
+from quorker.cli.resources import print_page, read, read_back
 from quorker.cli.values import option
 
 TenantName: TypeAlias = Annotated[str, option("Name of the tenant, or '*' for the defaults of all tenants.")]
@@ -67,6 +67,15 @@ async def list_tenants(*, page: PageOptions = PageOptions(), client: ClientOptio
     WAITING counts the jobs that have never started. OLDEST is the longest wait of a ready job.
     """
     await print_page(client, rules.tenants, TENANT_COLUMNS, page)
+
+
+@tenant_program.command(name="show")
+async def show_tenant(name: TenantName, /, *, client: ClientOptions = ClientOptions()) -> None:
+    """Show the jobs and settings of one tenant, or the defaults."""
+    found = await read(client, rules.tenant(name))
+    print_one(
+        client.output, found, lambda row: {head.lower(): of(row) for head, of in TENANT_COLUMNS.items()}
+    )
 
 
 @tenant_program.command(name="set")

@@ -33,7 +33,8 @@ ACTIONS: Final[Mapping[str, Action]] = {
         UNFINISHED,
         "Cancelled.",
         "Waiting jobs do not run any more. Running ones are stopped, and what they have done stays done. "
-        "You can restore cancelled jobs until they expire.",
+        "You can restore cancelled jobs until they expire. "
+        "A durable job first cancels its children and undoes its steps.",
     ),
     "delete": Action(
         "Delete",
@@ -48,6 +49,8 @@ RESULTS: Final = {
     **{name: action.done for name, action in ACTIONS.items()},
     "edit": "The job has its new arguments.",
     "edit-requeue": "The job has its new arguments, and was requeued.",
+    "signal": "The signal is sent.",
+    "requeue-from": "Requeued from that step.",
     "unchanged": "Nothing was changed: the job had left the state that the page showed.",
 }
 """Maps each value of the query parameter `done` to the message that a job's page shows after a

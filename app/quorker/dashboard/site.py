@@ -26,6 +26,7 @@ from quorker.dashboard.pages import (
     overview,
     recurring,
     rules,
+    steps,
     store,
     workers,
 )
@@ -40,6 +41,7 @@ from quorker_transport.connection import Connection
 ROUTES: Final = (
     *overview.ROUTES,
     *jobs.ROUTES,
+    *steps.ROUTES,  # before job_changes, which takes any action
     *job_changes.ROUTES,
     *recurring.ROUTES,
     *batches.ROUTES,

@@ -26,6 +26,7 @@ def test_rules_are_set_listed_and_reset(app, tmp_path, capsys, monkeypatch):
         assert "over_quota" in run("job enqueue export --tenant acme", 1).err
         assert ["tenant", "acme"] in [line.split() for line in run(f"job show {job_id}").out.splitlines()]
         assert run("tenant ls").out.splitlines()[-1].split()[:3] == ["acme", "1", "0"]
+        assert "weight       3" in run("tenant show acme").out
         assert "removed" in run("tenant reset acme").out
 
         assert run("limit pause export").err == ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
 from importlib.metadata import version
@@ -16,11 +16,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from quorker.admin import kinds, reads, rules
-from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
+from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import without_duplicates
 from quorker.admin.search_language import NAMES
-from quorker.dashboard.api import jobs, resources, streams
+from quorker.dashboard.api import jobs, resources, steps, streams
 from quorker.dashboard.api.responses import error_response, json_response, to_json
 from quorker.dashboard.api.schemas import (
     DURATION,
@@ -84,6 +84,8 @@ KEY: Final = Parameter(
     {**TEXT, "minLength": 1, "maxLength": 512},
     "header",
 )
+SIGNAL_KEY: Final = replace(KEY, text="For 24 hours, the job ignores further signals with the same key.")
+FROM_STEP: Final = Parameter("from_step", "Run a durable job again from this step, such as `charge#2`.")
 SEARCH: Final = Parameter("q", "As in the search box: `state:failed task:send_*`.")
 PAGE: Final = (
     Parameter("limit", "Rows on a page.", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX}),
@@ -156,12 +158,16 @@ ENDPOINTS: Final = (
              "Delete a job in any state."),
     Endpoint("GET /jobs/{job_id}/result", "readResult", jobs.result, "Result",
              "Wait for the result of a job.", [WAIT]),
-    Endpoint("POST /jobs/{job_id}/requeue", "requeueJob", partial(jobs.change, REQUEUE), "Changed",
-             "Run a job again, with all its attempts."),
+    Endpoint("POST /jobs/{job_id}/requeue", "requeueJob", steps.requeue, "Changed",
+             "Run a job again, with all its attempts.", [FROM_STEP]),
+    Endpoint("GET /jobs/{job_id}/steps", "readSteps", steps.read, "Steps",
+             "Read the steps, waits and children of a durable job.", PAGE),
+    Endpoint("POST /jobs/{job_id}/signals/{name:path}", "signalJob", steps.signal, "Signalled",
+             "Send a signal to a durable job.", [SIGNAL_KEY], ("SignalValue", {"approved": True})),
     Endpoint("POST /jobs/{job_id}/edit", "editJob", jobs.edit, "Changed",
              "Replace the arguments of a job.", body=("NewArguments", {"args": [42], "kwargs": {}})),
     Endpoint("POST /jobs/{job_id}/cancel", "cancelJob", partial(jobs.change, CANCEL), "Changed",
-             "Delete a job unless it has finished."),
+             "Delete a job unless it has finished. A durable job undoes its steps first."),
     Endpoint("POST /jobs/{job_id}/restore", "restoreJob", partial(jobs.change, RESTORE), "Changed",
              "Return a deleted job to its former state and due time."),
     Endpoint("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
@@ -291,7 +297,7 @@ async def _respond_to_error(request: Request, error: Exception) -> Response:
         code = HTTPStatus(error.status_code).phrase.lower().replace(" ", "_")
         return error_response(error.status_code, code, error.detail, **(error.headers or {}))
     if isinstance(error, Rejected):
-        status = 429 if error.reason == "over_quota" else 409
+        status = 429 if error.reason in ("over_quota", "mailbox_full") else 409
         return error_response(status, error.reason, error.detail or error.reason)
     for kind, status, code in ERRORS:
         if isinstance(error, kind):

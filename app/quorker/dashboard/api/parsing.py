@@ -22,16 +22,20 @@ async def read_object(
 ) -> Mapping[str, Any]:
     """Parse the request body as a JSON object, and return its fields that are not null. Raises
     `InvalidInput` for a field that `schema` does not have."""
-    body = await read_body(request, bytes_max, "body")
+    return fields_of(await read_json(request, bytes_max), schema, what)
+
+
+async def read_json(request: SiteRequest, bytes_max: int = BODY_BYTES_MAX, if_empty: bytes = b"") -> Any:
+    """Parse the request body as any JSON value. `if_empty` stands for a missing body."""
+    body = await read_body(request, bytes_max, "body") or if_empty
     try:
-        found = await request.sources.compute(partial(exact_json, body))
+        return await request.sources.compute(partial(exact_json, body))
     except InvalidInput:
         raise
     except ValueError as error:
         raise InvalidInput(f"the body is not JSON: {error}") from None
     except RecursionError:
         raise InvalidInput("the body is nested too deeply") from None
-    return fields_of(found, schema, what)
 
 
 def fields_of(value: Any, schema: Schema, what: str, where: str = "the body") -> Mapping[str, Any]:

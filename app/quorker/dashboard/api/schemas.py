@@ -132,6 +132,21 @@ SCHEMAS: Final[Schema] = {
         result={"description": "What the task returned."},
         message={**TEXT, "description": "Why there is no result."},
     ),
+    "Steps": _page(
+        steps=_list(
+            _object(
+                **dict.fromkeys(("place", "kind", "state", "error", "trace"), TEXT),
+                **dict.fromkeys(("started_at", "ended_at", "due_at"), TIME),
+                tries=WHOLE,
+                value={"description": "The result of a step, or the value of a signal."},
+                jobs=_list(TEXT),
+                signals=_list(TEXT),
+            )
+        ),
+        unread_signals=NUMBERS,
+    ),
+    "SignalValue": {"description": "Any JSON value. `current_job.receive` returns it."},
+    "Signalled": _object(id=TEXT, signal=TEXT),
     "Changed": _object(id=TEXT, changed=FLAG),
     "Counts": _object(
         matches=WHOLE,

@@ -9,18 +9,20 @@ from typing import Final
 
 from starlette.responses import Response
 
-from quorker.admin import kinds, reads
+from quorker.admin import kinds, reads, steps
 from quorker.admin.editing import why_not
 from quorker.admin.rows import JobRow
 from quorker.admin.search import reached_wt, search_page, time_limit
 from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.job_actions import RESULTS, actions_for
 from quorker.dashboard.pages.attempts import parts_of, steps_of
-from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.pages.rendering import ROWS, page, redirect
+from quorker.dashboard.pages.steps import TimeAxis
 from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
-from quorker_core.jobs.tables.lifecycle import FAILED, SCHEDULED
+from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, FAILED, SCHEDULED
+from quorker_transport.clock import wall_ms
 
 JOBS_PER_PAGE: Final = 50
 SEARCH_SECONDS: Final = 0.5
@@ -102,15 +104,24 @@ async def retries(request: SiteRequest) -> Response:
 
 
 async def show(request: SiteRequest) -> Response:
-    """Show a job with its attempts, progress and log. Raises `JobNotFound`."""
+    """Show a job with its steps, attempts, progress and log. Raises `JobNotFound`."""
     job = await request.run(reads.job(request.path_params["job_id"]))
     alike, others = await _same_failures(request, job)
+    recorded = await request.sources.run_in_thread(steps.history(job.id, ROWS, request.parameter("start")))
+    # "Run now" would not end the wait of a durable job.
+    useless = {
+        "run": recorded.version and job.state == AWAITING,
+        "cancel": recorded.committed or recorded.closing,
+    }
     return await page(
         request,
         "job.html",
         job=job,
-        actions=actions_for(job.state),
-        is_editable=not await request.sources.compute(partial(why_not, job)),
+        actions={name: each for name, each in actions_for(job.state).items() if not useless.get(name)},
+        recorded=recorded,
+        axis=TimeAxis.of(recorded.steps.items, job.state_wt if job.state in ENDED else wall_ms()),
+        has_ended=job.state in ENDED,
+        is_editable=not recorded.total and not await request.sources.compute(partial(why_not, job)),
         result=RESULTS.get(request.parameter("done"), ""),
         steps=steps_of(job.history, job.deliveries),
         parts_of=parts_of,

@@ -1,0 +1,182 @@
+"""Reads the steps of durable jobs, sends them signals, and requeues them from a step."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from quorker import jobs
+from quorker.admin import audit, kinds, reads
+from quorker.admin.changes import ChangeResult
+from quorker.admin.parsing import suggestion
+from quorker.admin.records import Page, result_value
+from quorker.admin.rows import Row
+from quorker.admin.text import count_text, instant_text
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere
+from quorker.client.step_records import failure_of, new_signal, stored_record
+from quorker.values.checks import checked_option
+from quorker.values.failure import error_line
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.catalogue import RequeueJob
+from quorker_core.jobs.commands.steps import StepRecord
+from quorker_core.replay import UNDO
+
+
+@dataclass(frozen=True, kw_only=True)
+class StepRow(Row):
+    """A recorded call of a durable job; see `StepRecord`. `value` is the result of a step or the
+    value of a signal. `error` and `trace` describe the latest try of a step that has not
+    succeeded."""
+
+    place: str
+    kind: str
+    state: str
+    tries: int
+    ran_ms: int
+    started_wt: int
+    ended_wt: int
+    due_wt: int
+    jobs: Sequence[str]
+    signals: Sequence[str]
+    value: Any
+    error: str
+    trace: str
+
+    @property
+    def is_open(self) -> bool:
+        return self.state in ("waiting", "due")
+
+    @property
+    def is_undo(self) -> bool:
+        return self.place.startswith(UNDO)
+
+    @property
+    def took_ms(self) -> int:
+        return max(0, self.ended_wt - self.started_wt)
+
+    @property
+    def waits_text(self) -> str:
+        """Describe what the call waits for, as in `for signal paid until ...`, or return ""."""
+        if self.state != "waiting":
+            return ""
+        awaited = [f"signal {name}" for name in self.signals] + ([self.jobs_text] if self.jobs else [])
+        what = "its next try" if self.kind == "step" else " or ".join(awaited)
+        until = instant_text(self.due_wt, " UTC")
+        return f"{what and f'for {what}'} {until and f'until {until}'}".strip()
+
+    @property
+    def jobs_text(self) -> str:
+        if len(self.jobs) == 1:
+            return self.jobs[0].replace("#", " ") if "#" in self.jobs[0] else f"job {self.jobs[0]}"
+        return count_text(len(self.jobs), "job") if self.jobs else ""
+
+    @property
+    def outcome_text(self) -> str:
+        """Return the error or the value of the call, or "" if it has neither."""
+        return self.error or ("" if self.value is None else repr(self.value))
+
+
+@dataclass(frozen=True, kw_only=True)
+class StepHistory:
+    """Holds a page of the `total` steps of a job. `version` is 0 unless the job has started as a
+    durable job. `closing` is "cancel" or "failure" while its steps are undone. `unread` counts the
+    signals in its mailbox by name."""
+
+    steps: Page[StepRow]
+    total: int = 0
+    version: int = 0
+    closing: str = ""
+    committed: bool = False
+    unread: Mapping[str, int]
+
+
+def history(job_id: str, limit: int | None = None, after: str = "") -> Operation[StepHistory]:
+    """Return a page of a job's steps, the oldest first. Raises `JobNotFound`."""
+    kinds.JOB.checked([job_id])
+    start, rows = reads.position(after), list[StepRow]()
+    while True:
+        count = PAGE_ROWS if limit is None else min(PAGE_ROWS, limit - len(rows))
+        try:
+            reply = yield from read_anywhere("job_steps", {"job_id": job_id, "start": start, "count": count})
+        except (InvalidInput, Rejected):  # members before 0.3.0 have no durable jobs
+            return StepHistory(steps=Page((), ""), unread={})
+        if reply is None:
+            raise kinds.JOB.not_found([job_id])
+        rows += [_step_row(stored_record(row)) for row in reply["rows"]]
+        start += len(reply["rows"])
+        if start >= reply["total"] or len(rows) == limit:
+            break
+    return StepHistory(
+        steps=Page(tuple(rows), str(start) if start < reply["total"] else ""),
+        unread=(yield from _unread(job_id, reply["unread"])),
+        **{name: reply[name] for name in ("total", "version", "closing", "committed")},
+    )
+
+
+def _unread(job_id: str, total: int) -> Operation[dict[str, int]]:
+    names = Counter[str]()
+    while names.total() < total:
+        page = yield QueryRequest(
+            "job_signals", {"job_id": job_id, "start": names.total(), "count": PAGE_ROWS}
+        )
+        if not page or not page["rows"]:  # the job has received some meanwhile
+            break
+        names.update(row["name"] for row in page["rows"])
+    return dict(names)
+
+
+def _step_row(step: StepRecord) -> StepRow:
+    same = ("place", "kind", "state", "tries", "ran_ms", "started_wt", "due_wt", "jobs", "signals")
+    failure, has_value = failure_of(step), step.state == "done" and step.kind in ("step", "receive")
+    return StepRow.of(
+        {name: getattr(step, name) for name in same},
+        ended_wt=0 if step.state in ("waiting", "due") else step.ended_wt,
+        value=result_value(step.value) if has_value else None,
+        error=error_line(failure.kind, failure.message) if failure else "",
+        trace=failure.trace if failure else "",
+    )
+
+
+def _checked_place(place: str) -> str:
+    if not place:  # to the store, that means an ordinary requeue
+        raise InvalidInput("the step is empty: give one that `quorker job steps` lists, such as charge#2")
+    return checked_option("from_step", place, bounds.PLACE)
+
+
+def steps_from(job_id: str, place: str) -> Operation[Sequence[StepRow]]:
+    """Return the steps that a requeue from `place` would drop. Raises `Rejected` if the job has no
+    such step."""
+    _checked_place(place)
+    rows = (yield from history(job_id)).steps.items
+    places = [row.place for row in rows]
+    if place not in places:
+        raise Rejected("no_such_step", f"job {job_id} has no step {place!r}. {suggestion(place, places)}")
+    return rows[places.index(place) :]
+
+
+def requeue_from(actor: str, job_id: str, place: str) -> Operation[ChangeResult]:
+    """Drop a step and all later ones without undo, and run the job again. Raises `Rejected`."""
+    kinds.JOB.checked([job_id])
+    change = jobs.change_job(RequeueJob(job_id, from_step=_checked_place(place)))
+    what = f"Requeue: job {job_id} from step {place}"
+    if not (yield from audit.audited(change, actor, what, f"/jobs/{job_id}", is_change=bool)):
+        raise Rejected("wrong_state", f"job {job_id} is running: try again when it waits or has finished")
+    return ChangeResult(job_id, "changed")
+
+
+def signal(
+    actor: str, job_id: str, name: str, value: Any, unique: str | None = None, *, is_routine: bool = False
+) -> Operation[None]:
+    """Send a signal. Its value is not written to the audit trail. Raises `Rejected` if the job
+    takes no more signals."""
+    kinds.JOB.checked([job_id])
+    change = jobs.change_job(new_signal(job_id, name, value, unique))
+    what, path = f"Signal: {name} to job {job_id}", f"/jobs/{job_id}"
+    if not (yield from audit.audited(change, actor, what, path, is_change=bool, routine=is_routine)):
+        raise Rejected(
+            "wrong_state", f"job {job_id} did not get the signal: it has finished or is being undone"
+        )

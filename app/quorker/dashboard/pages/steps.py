@@ -1,0 +1,91 @@
+"""Draws the steps of a durable job on a time axis, and serves the forms that send it a signal or
+requeue it from a step."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from starlette.responses import Response
+
+from quorker.admin import reads, steps
+from quorker.admin.parsing import exact_json
+from quorker.admin.steps import StepRow
+from quorker.dashboard.forms import read_form
+from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
+
+NARROWEST: Final = 0.8  # percent, so that a step of a millisecond is visible beside a wait of days
+
+
+@dataclass(frozen=True, slots=True)
+class TimeAxis:
+    """Maps wall times to percentages of the width of a chart."""
+
+    start_wt: int
+    end_wt: int
+
+    @classmethod
+    def of(cls, rows: Sequence[StepRow], now_wt: int) -> TimeAxis:
+        """Return the axis that fits these steps. A step that has not ended lasts until `now_wt`."""
+        times = [at for row in rows for at in (row.started_wt, row.ended_wt or now_wt)] or [now_wt]
+        return cls(min(times), max(times))
+
+    def bar(self, from_wt: int, to_wt: int) -> tuple[float, float]:
+        """Return the left edge and the width of a bar. If `to_wt` is 0, it reaches to the end."""
+        scale = (100 - NARROWEST) / max(1, self.end_wt - self.start_wt)
+        width = max(0, (to_wt or self.end_wt) - from_wt) * scale + NARROWEST
+        return round((from_wt - self.start_wt) * scale, 2), round(width, 2)
+
+
+async def show_signal(
+    request: SiteRequest, entered: Mapping[str, str] | None = None, error: QuorkerError | None = None
+) -> Response:
+    """Show the form for a signal, or the text that was `entered` with its `error`."""
+    return await page(
+        request,
+        "signal.html",
+        200 if error is None else status_of(error),
+        job=await request.run(reads.job(request.path_params["job_id"])),
+        entered={"name": request.parameter("name"), "value": "", **(entered or {})},
+        error=str(error or ""),
+    )
+
+
+async def send_signal(request: SiteRequest) -> Response:
+    """Send a signal, and return to the page of the job."""
+    form, job_id = await read_form(request), request.path_params["job_id"]
+    try:
+        await request.run(steps.signal(request.actor, job_id, form["name"].strip(), _parse(form["value"])))
+    except (InvalidInput, Rejected) as error:
+        return await show_signal(request, form, error)
+    return redirect(request, f"/jobs/{job_id}", done="signal")
+
+
+def _parse(text: str) -> object:
+    try:
+        return exact_json(text.strip() or "null")
+    except (ValueError, RecursionError) as error:
+        raise InvalidInput(f'the value is not valid JSON ({error}): write true, 42 or "text"') from None
+
+
+async def confirm_requeue(request: SiteRequest) -> Response:
+    """List the steps that a requeue from the parameter `step` would run again."""
+    job = await request.run(reads.job(request.path_params["job_id"]))
+    rows = await request.sources.run_in_thread(steps.steps_from(job.id, request.parameter("step")))
+    return await page(request, "requeue_from.html", job=job, rows=rows)
+
+
+async def requeue(request: SiteRequest) -> Response:
+    """Requeue a job from the parameter `step`, and return to the page of the job."""
+    job_id = request.path_params["job_id"]
+    await request.run(steps.requeue_from(request.actor, job_id, request.parameter("step")))
+    return redirect(request, f"/jobs/{job_id}", done="requeue-from")
+
+
+ROUTES: Final = (
+    route("/jobs/{job_id}/signal", get=show_signal, post=send_signal),
+    route("/jobs/{job_id}/requeue-from", get=confirm_requeue, post=requeue),
+)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, overload
 
@@ -87,7 +87,7 @@ class Step(Generic[P, R]):
             raise InvalidInput(f"{kind} body cannot call step {self.name}: write the step with `{keyword}`")
         if not self.is_async:
             return run_now(body.step(self, key, args, kwargs))
-        call: Coroutine[Any, Any, Any] = self._await(body, key, args, kwargs)
+        call: Any = self._await(body, key, args, kwargs)
         call.__qualname__ = self.name  # for Python's warning if it is never awaited
         return call
 

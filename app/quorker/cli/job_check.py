@@ -13,7 +13,7 @@ from typing import Annotated
 import trio
 
 from quorker.admin.reads import run
-from quorker.application import load_app
+from quorker.application import App, load_app
 from quorker.cli.options import ClientOptions
 from quorker.cli.output import print_result
 from quorker.cli.values import option
@@ -37,7 +37,7 @@ def check(
     """
     with redirect_stdout(sys.stderr):  # The app may print.
         loaded = load_app(app)
-        jobs = trio.run(_read, client) if source is None else _load(source)
+        jobs = trio.run(_read, loaded, client) if source is None else _load(source)
         problems = [find_mismatch(loaded, job) for job in jobs]
     if save is not None:
         _save(save, jobs)
@@ -58,9 +58,9 @@ def check(
     return EXIT_REFUSED if mismatches else EXIT_OK
 
 
-async def _read(client: ClientOptions) -> list[SavedJob]:
+async def _read(app: App, client: ClientOptions) -> list[SavedJob]:
     async with client.connect() as connection:
-        return await run(connection, read_unfinished())
+        return await run(connection, read_unfinished(app))
 
 
 def _load(path: Path) -> list[SavedJob]:

@@ -35,6 +35,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import TENANT_HEADER
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, PROCESSING, QUARANTINED, SCHEDULED
+from quorker_core.jobs.tables.records import PARKED
 from quorker_core.wire.records import pack
 
 FILE_FORMAT: Final = "quorker step records 1"
@@ -50,20 +51,26 @@ class SavedJob(NamedTuple):
     records: list[StepRecord]
 
 
-def read_unfinished() -> Operation[list[SavedJob]]:
-    """Return the durable jobs that have started, and are unfinished or quarantined."""
-    job_ids: dict[str, None] = {}
+def read_unfinished(app: AppHost) -> Operation[list[SavedJob]]:
+    """Return the durable jobs that have started, and are unfinished or quarantined.
+
+    Each job takes requests of its own. So only the tasks are read that are durable in this code, or
+    that have a waiting job and so were durable before.
+    """
+    durable = {name for name, task in app.tasks.items() if task.options.version}
+    tasks: dict[str, str] = {}
     for state in _STATES:
         after = 0
         while after is not None:
             args = {"state": state, "count": PAGE_ROWS, "newest_first": False, "after": after}
             page = yield QueryRequest("jobs_by_state", args, "linearizable")
-            job_ids |= dict.fromkeys(row["id"] for row in page["rows"])
+            tasks |= {row["id"]: row["task"] for row in page["rows"]}
+            durable |= {row["task"] for row in page["rows"] if PARKED in row["data"]}
             after = page["next"]
     jobs: list[SavedJob] = []
-    for job_id in job_ids:
-        if (job := (yield from _read_job(job_id))) is not None:
-            jobs.append(job)  # noqa: PERF401  # A comprehension cannot yield.
+    for job_id, task in tasks.items():
+        if task in durable and (job := (yield from _read_job(job_id))) is not None:
+            jobs.append(job)  # A comprehension cannot yield.
     return jobs
 
 

@@ -51,7 +51,7 @@ def deploy(app, calls, code, version=1):
 def test_check_predicts_what_a_deploy_does(app, store, calls, tmp_path, monkeypatch, capsys, code, problem):
     job = deploy(app, calls, ORIGINAL).enqueue()
     store.drain()
-    (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished())))
+    (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished(app))))
     deploy(app, calls, code, version=2)
     monkeypatch.setattr(job_check, "load_app", lambda _: app)
     assert job_check.check("tasks:app", source=saved, client=ClientOptions(output="json")) == bool(problem)
@@ -71,7 +71,9 @@ def test_check_predicts_what_a_deploy_does(app, store, calls, tmp_path, monkeypa
 def test_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_path, monkeypatch, capsys):
     deploy(app, calls, ORIGINAL).enqueue()
     store.drain()
-    (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished())))
+    (saved := tmp_path / "jobs.steps").write_bytes(
+        pack_jobs(run_sync(app, "", read_unfinished(App("empty"))))
+    )
     monkeypatch.setattr(job_check, "load_app", App)
     assert job_check.check("empty", source=saved) == 1
     assert "no durable task" in capsys.readouterr().out

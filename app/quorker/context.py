@@ -14,6 +14,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
 
 from quorker.durable.scope import DurableCalls
@@ -133,6 +134,8 @@ def job_context(
 
 
 _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
+in_job: Final = partial(_running.get, None)
+"""Returns a true value inside a job. Every enqueue asks, so this is cheaper than `current_job`."""
 
 
 def enter_job(job: JobContext | Callable[[], JobContext]) -> None:

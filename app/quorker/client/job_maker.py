@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorker.client.unique_jobs import warn_about_missing_key
-from quorker.context import current_job
+from quorker.context import current_job, in_job
 from quorker.errors import BadPayload
 from quorker.limits import KeyMaker, StartPlan, debounced, start_plan, with_tenant
 from quorker.options import ELSEWHERE, JobSettings
@@ -138,6 +138,6 @@ class JobMaker:
             job = debounced(job, self._options.debouncing)
         if self._tenant is not None:
             return with_tenant(job, self._tenant.key_of(args, kwargs))
-        if (running := current_job.get()) and running.tenant and self._options.tenant_of is None:
-            return with_tenant(job, running.tenant)
+        if in_job() and self._options.tenant_of is None and (tenant := current_job.tenant):
+            return with_tenant(job, tenant)
         return job

@@ -272,8 +272,13 @@ class Monitoring:
     def audit(
         self, *, limit: int = JOBS_PER_PAGE, after: str = "", operators_only: bool = False
     ) -> Page[AuditEntry]:
-        """Return who changed what, the newest change first. `operators_only` leaves out the
-        routine changes of apps, such as `job.cancel()`."""
+        """Return who changed what, the newest change first.
+
+        Args:
+            limit: The largest number of entries on the page.
+            after: The cursor of the previous page.
+            operators_only: Leave out the routine changes of apps, such as `job.cancel()`.
+        """
         return run_sync(
             self._host,
             "app.monitoring.aaudit()",

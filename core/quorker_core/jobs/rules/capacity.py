@@ -106,6 +106,8 @@ def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Res
         found.append(each)
         too_many -= not isinstance(each, _Result)
         too_large -= each.size
+        if tables.steps and isinstance(each, Job):
+            too_large -= tables.steps.bytes_of(each.id)
         if (too_many <= 0 and too_large <= 0) or len(found) >= most:
             return found
     return []

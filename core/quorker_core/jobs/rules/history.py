@@ -30,6 +30,7 @@ MOVE_EVERY: Final = 256  # running numbers; a job takes about four
 MOVED_BYTES_MAX: Final = 16 << 20  # in one entry
 CROWDED_BYTES: Final = 64 << 20
 CROWDED_JOBS: Final = 100  # finished jobs that stay in memory while jobs take `CROWDED_BYTES`
+DURABLE_BYTES_MAX: Final = 1 << 20  # a job with its steps; half of what `RecallJob` can carry
 RECALLS_KEPT: Final = 1000
 RECALLED_MS: Final = 10_000
 RULES_MAX: Final = 1000
@@ -41,7 +42,7 @@ def move_surplus(tables: Tables, most: int) -> None:
     The cursor passes over jobs that must stay, and returns to them when it has reached the end.
     """
     history, kept = tables.history, tables.history.memory_jobs
-    if tables.jobs.size() > CROWDED_BYTES:
+    if tables.jobs.size() + tables.steps.size() > CROWDED_BYTES:
         kept = min(kept, CROWDED_JOBS)
     if len(tables.jobs) <= kept or not history.max_bytes:
         return
@@ -53,7 +54,7 @@ def move_surplus(tables: Tables, most: int) -> None:
     jobs, size = list[Job](), 0
     for order, job_id in oldest:
         history.cursor, job = order, tables.jobs[job_id]
-        size += job.size
+        size += job.size + (tables.steps.bytes_of(job_id) if job_id in tables.steps else 0)
         if _may_move(tables, job):
             jobs.append(job)
         if size > MOVED_BYTES_MAX:
@@ -81,7 +82,10 @@ def _may_move(tables: Tables, job: Job) -> bool:
 
 
 def _fits_history(tables: Tables, job: Job) -> bool:
-    """Return whether the job expires later, and has an id that no other job can get."""
+    """Return whether the job expires later, can be recalled, and has an id that no other job can
+    get."""
+    if job.id in tables.steps and job.size + tables.steps.bytes_of(job.id) > DURABLE_BYTES_MAX:
+        return False
     return job.expires_lt > tables.lt and 0 < number_of(job.id) < tables.first_future_token
 
 

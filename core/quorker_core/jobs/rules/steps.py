@@ -99,18 +99,29 @@ def _check_job(tables: Tables, job: Job, record: StepRecord) -> Reply | None:
             f"job {job.id} has {len(durable.records)} step records of {c.STEP_RECORDS_MAX}, with {durable.size} "
             f"bytes of {c.STEP_BYTES_MAX}: use current_job.restart() in long loops",
         )
-    return _check_deadlock(tables, job, record) if record.kind in ("job", "all") else None
+    return _check_deadlock(tables, job, record) if record.kind in ("job", "all", "any") else None
 
 
 def _check_deadlock(tables: Tables, job: Job, record: StepRecord) -> Reply | None:
-    for reference in record.jobs:
-        other = tables.jobs.get(reference)
-        is_behind = other is not None and tables.ordered_keys.first_ahead_of(other) == job.id
-        if is_behind or reference in (job.id, c.BATCH_REFERENCE + job.spec.batch_id):
-            return rejected(
-                "waits_for_itself", f"{reference} cannot end before job {job.id}, which waits for it"
-            )
-    return None
+    blocked = [each for each in record.jobs if _ends_after(tables, each, job)]
+    if not blocked or (record.kind == "any" and len(blocked) < len(record.jobs + record.signals)):
+        return None
+    return rejected("waits_for_itself", f"{blocked[0]} cannot end before job {job.id}, which waits for it")
+
+
+def _ends_after(tables: Tables, reference: str, job: Job) -> bool:
+    """Return whether a job or batch needs the end of `job`. Longer cycles are not found."""
+    own = job.id, c.BATCH_REFERENCE + job.spec.batch_id
+    if reference in own:
+        return True
+    if other := tables.jobs.get(reference):
+        is_continuation = other.state == AWAITING and not other.is_parked and other.spec.parent_id in own
+        return is_continuation or tables.ordered_keys.first_ahead_of(other) == job.id
+    line = tables.ordered_keys.get(job.spec.start.key) if job.spec.start else None
+    if not line or job.id not in line or not reference.startswith(c.BATCH_REFERENCE):
+        return False
+    members = tables.index.batches.get(reference.removeprefix(c.BATCH_REFERENCE), ())
+    return any(member in line for _, member in members)
 
 
 def _make_room(tables: Tables, command: c.WriteStep) -> Reply | None:

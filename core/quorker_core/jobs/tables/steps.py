@@ -193,6 +193,13 @@ class Steps(dict[str, DurableJob], Table):
     def size(self) -> int:
         return self._bytes + len(self) * DURABLE_JOB_BYTES
 
+    def bytes_of(self, job_id: str) -> int:
+        """Return one job's part of `size`."""
+        if (job := self.get(job_id)) is None:
+            return 0
+        unread = sum(signal.size for signal in job.mailbox)
+        return DURABLE_JOB_BYTES + STEP_BYTES * len(job.records) + job.size + unread
+
     def rows_of(self, job_id: str) -> tuple[Row, ...]:
         return tuple(_rows(job_id, self[job_id])) if job_id in self else ()
 

@@ -5,6 +5,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands import steps
+from quorker_core.jobs.rules import history
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
@@ -327,3 +328,38 @@ def test_a_snapshot_does_not_see_later_records():
     view = flow.store.snapshot()
     flow.write("a#2")
     assert [*JobStore.restore(view.chunks()).steps[flow.id].records] == ["a#1"]
+
+
+def test_waits_for_a_batch_in_the_same_line_or_for_an_own_continuation_are_refused():
+    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    batch, behind, free = flow.write(
+        "b#1", "command", c.EnqueueBatch("b", (flow.job(flow.id).spec, CHILD))
+    ).jobs
+    for awaited in (batch, behind, *flow.spawn(CHILD._replace(parent_id=flow.id))):
+        for kind in ("job", "all", "any"):
+            assert flow.write("a#1", kind, jobs=(awaited,)) == "waits_for_itself"
+    assert flow.write("a#1", "any", jobs=(behind, free)).state == "waiting"
+    assert flow.write("a#2", "any", jobs=(behind,), signals=("stop",)).state == "waiting"
+
+
+def finish_with_records(flow, count):
+    for number in range(count):
+        flow.do(c.WriteStep(*flow.lease, c.StepRecord(f"a#{number}", value=bytes(200_000))))
+    flow.do(c.CompleteJob(*flow.lease))
+
+
+def test_a_full_store_counts_the_records_that_an_eviction_frees():
+    flow = Flow(Limits(max_state_bytes=1_100_000))
+    finish_with_records(flow, 6)
+    assert [*flow.enqueue()] == [*flow.store.jobs]
+
+
+@pytest.mark.parametrize(("count", "stays"), [(1, False), (6, True)])
+def test_records_move_to_disk_early_unless_they_could_not_be_recalled(monkeypatch, count, stays):
+    monkeypatch.setattr(history, "CROWDED_BYTES", 100_000)
+    monkeypatch.setattr(history, "CROWDED_JOBS", 0)
+    flow = Flow()
+    flow.do(c.ConfigureHistory(max_bytes=1 << 30))
+    finish_with_records(flow, count)
+    flow.enqueue(*[CHILD] * history.MOVE_EVERY)
+    assert (flow.id in flow.store.jobs) == stays

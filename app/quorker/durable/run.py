@@ -114,7 +114,8 @@ class BodyRun:
     def start_from(self, records: Iterable[StepRecord]) -> None:
         self.records = {record.place: record for record in records}
         self._bytes = sum(record.size for record in self.records.values())
-        self._children.update(*(record.children for record in self.records.values()))
+        if self.grant.deliveries == 1:  # Before a requeue, the children may have moved to disk.
+            self._children.update(*(record.children for record in self.records.values()))
         self.matcher = Matcher(self.records)
 
     def step_id(self, place: str) -> str:

@@ -6,11 +6,13 @@ from dataclasses import replace
 import pytest
 import trio
 
-from quorker import App
+from quorker import NO_RETRY, App, JobFailed
 from quorker.cli import main
 from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
+from quorker.client.gateway import QueryRequest, Submit
 from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.history.queries import RECORD_QUERY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
@@ -134,3 +136,33 @@ async def test_handles_and_commands_work_on_jobs_on_disk(tmp_path, capsys):
         assert not await jobs[3].acancel()
         await command("job delete --state succeeded --yes")
         assert {await job.astate() for job in jobs} == {"Deleted"}
+
+
+async def test_requeued_durable_job_finds_its_child_on_disk(tmp_path):
+    app, children = App("shop", runs_in="trio"), []
+
+    @app.task
+    async def child():
+        return 7
+
+    @app.step(retry=NO_RETRY)
+    async def fail_once(child_id):
+        children.append(child_id)
+        assert len(children) > 1
+
+    @app.task(durable=True)
+    async def parent():
+        job = await child.aenqueue()
+        await fail_once(job.id)
+        return await job.aresult()
+
+    async with app.node(tmp_path, workers=2, listen="127.0.0.1:0"):
+        job, request = await parent.aenqueue(), app.gateway().request
+        with pytest.raises(JobFailed):
+            await job.aresult()
+        await app.job(children[0]).aresult()
+        await request(Submit(c.ConfigureHistory(memory_jobs=0)))
+        await request(Submit(c.EnqueueJobs((c.NewJob("task", queue="other"),) * 300)))
+        assert await request(QueryRequest(RECORD_QUERY, {"job_id": children[0]}, "linearizable"))
+        assert await job.arequeue()
+        assert await job.aresult() == 7

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 import quorker
-from quorker import App, monitoring, options, task_options
+from quorker import App, monitoring, options, steps, task_options
 from quorker.cli import celery_words
 from quorker.cli.program import program
+from quorker.durable.scope import DurableCalls
 from quorker.testing import AppUnderTest, survives
 
 pytestmark = pytest.mark.slow
@@ -166,14 +167,14 @@ def variables():
 def settings():
     """The names of all parameters and options of the public API."""
     found = set()
-    for each in [*(getattr(quorker, name) for name in quorker.__all__), AppUnderTest, survives]:
+    for each in [*(getattr(quorker, name) for name in quorker.__all__), AppUnderTest, DurableCalls, survives]:
         members = vars(each).values() if inspect.isclass(each) else ()
         for function in filter(callable, (each, *members)):
             try:
                 found |= inspect.signature(function).parameters.keys()
             except (TypeError, ValueError):  # a type alias, or written in C
                 continue
-    for module in (monitoring, options, task_options):
+    for module in (monitoring, options, steps, task_options):
         found |= {
             name
             for each in vars(module).values()

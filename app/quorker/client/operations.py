@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from operator import attrgetter
+from types import CoroutineType
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
@@ -107,7 +108,7 @@ def _answer(request: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, 
             return call_hooks(request)
         case Future():
             return wait_for(request)
-        case Coroutine():
+        case CoroutineType():
             return request
         case _:
             return gateway.request(request)
@@ -119,7 +120,7 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
             return call_hooks_blocking(request)
         case Future():
             return request.result()
-        case Coroutine():
+        case CoroutineType():
             return run_now(request)
         case _:
             return gateway.request_blocking(request)

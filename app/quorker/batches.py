@@ -9,9 +9,8 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime
 from itertools import count
-from typing import Any, Final, Self, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar, cast
 
-from quorker.admin import audit
 from quorker.admin.records import instant
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
@@ -32,6 +31,7 @@ from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
 from quorker.options import After
+from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import Duration, JobState, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
@@ -39,6 +39,11 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED
+
+if TYPE_CHECKING:
+    from quorker.admin import audit
+else:
+    audit = LateModule("quorker.admin.audit")
 
 logger = logging.getLogger("quorker.batches")
 

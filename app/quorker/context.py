@@ -94,10 +94,10 @@ class JobContext:
     batch_id: str | None
     parent_id: str | None
     parent_batch_id: str | None
-    tenant: str | None
     journal: JobLogWriter = field(repr=False, compare=False)
     parent: ReadsParent = field(repr=False, compare=False)
     stopping: StopState = field(repr=False, compare=False)
+    tenant: str | None = None
 
 
 def timeout_seconds(grant: JobGrant) -> float | None:

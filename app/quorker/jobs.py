@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
-from quorker.admin import audit
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
 from quorker.admin.restoring import restore_job
 from quorker.client.bulk_enqueue import require_whole_chain
@@ -35,6 +34,7 @@ from quorker.options import After
 from quorker.retry import Retry
 from quorker.runtime.app_origin import require_same_cluster
 from quorker.runtime.hints import no_attribute
+from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import (
     Duration,
     JobState,
@@ -60,6 +60,11 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
+
+if TYPE_CHECKING:
+    from quorker.admin import audit
+else:
+    audit = LateModule("quorker.admin.audit")
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)

@@ -8,9 +8,8 @@ from __future__ import annotations
 import builtins
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Final, TypeAlias, Unpack
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, Unpack
 
-from quorker.admin import audit
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import (
     PAGE_ROWS,
@@ -32,6 +31,7 @@ from quorker.recurring import (
     read_timing,
     recurring_job,
 )
+from quorker.runtime.late_imports import LateModule
 from quorker.tasks import AppHost
 from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
@@ -45,6 +45,11 @@ from quorker_core.jobs.commands.recurring import (
 )
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency
+
+if TYPE_CHECKING:
+    from quorker.admin import audit
+else:
+    audit = LateModule("quorker.admin.audit")
 
 Row: TypeAlias = dict[str, Any]
 Change: TypeAlias = PauseRecurring | TriggerRecurring

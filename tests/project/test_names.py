@@ -38,6 +38,7 @@ OF_OTHERS = {
     "--backend": "manage.py quorker",
     "--help": "all commands",
     "--keep": "the beginning of --keep-failed and others",
+    "--out": "quorker_jepsen_like.chaos",
     "--preload": "gunicorn",
     "--pythonpath": "manage.py",
     "--seconds": "bench/",

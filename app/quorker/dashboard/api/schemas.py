@@ -145,7 +145,7 @@ SCHEMAS: Final[Schema] = {
         ),
         unread_signals=NUMBERS,
     ),
-    "SignalValue": {"description": "Any JSON value. `current_job.receive` returns it."},
+    "SignalValue": {"description": "Any JSON value. `current_job.receive` returns it.", "properties": {}},
     "Signalled": _object(id=TEXT, signal=TEXT),
     "Changed": _object(id=TEXT, changed=FLAG),
     "Counts": _object(

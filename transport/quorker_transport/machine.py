@@ -19,7 +19,7 @@ from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from quorker_core.disk.filesystem import FileSystem
-from quorker_core.wire.handshake import INSTANCE_BYTES
+from quorker_core.wire.instance import INSTANCE_BYTES
 
 if TYPE_CHECKING:
     import trio

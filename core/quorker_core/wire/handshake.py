@@ -33,6 +33,7 @@ from quorker_core.errors import (
 )
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.frames import Outgoing
+from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_core.wire.records import checked_bytes, checked_int, checked_text, list_of, pack, unpack
 from quorker_core.wire.requests import Role
 
@@ -40,7 +41,6 @@ MAGIC: Final = b"quorker\x00"
 PROTO_MIN: Final = 1
 PROTO_MAX: Final = 1
 ID_BYTES: Final = 16
-INSTANCE_BYTES: Final = 8
 NONCE_BYTES: Final = 32
 PROOF_BYTES: Final = 32
 SECRET_BYTES_MIN: Final = 16

@@ -23,7 +23,8 @@ from quorker.filters import Fail, Succeed
 from quorker.values import folders
 from quorker.values.failure import describe
 from quorker.values.references import PATH, PREFIX, LargeValue, reference_in
-from quorker_core.errors import Rejected
+from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.history.queries import STATUS_QUERY
 
 logger = logging.getLogger("quorker.worker")
 
@@ -80,7 +81,9 @@ def sweep(url: str, grace_ms: int) -> Operation[None]:
         marks = owners.setdefault(found[1].split("/")[1], {}).setdefault(found[1], [])
         marks += [int(found[2])] if found[2] else []
     for owner, files in owners.items():
+        yield from _require_whole_history()
         used = yield from _paths_in_use(owner)
+        yield from _require_whole_history()  # The connection may have moved to another member.
         now_lt = (yield QueryRequest("clock", {}, "linearizable"))["lt"]
         if (yield from cluster_directory()) != directory:
             return  # The cluster was replaced during the sweep, so its answers are about other jobs.
@@ -98,6 +101,16 @@ def _mark_or_remove(
             folders.write(url, f"{path}.unused-{now_lt}", b"")
         elif now_lt - max(marks) >= grace_ms:
             folders.remove(url, [path, *markers])
+
+
+def _require_whole_history() -> Operation[None]:
+    """Raise `NotApplied` if the member lacks finished jobs that other members may still have."""
+    try:
+        status = yield QueryRequest(STATUS_QUERY, {})
+    except InvalidInput:  # A store in memory has no history.
+        return
+    if status["gaps"]:
+        raise NotApplied(f"the history of member {status['member']} has gaps: see `quorker status`")
 
 
 def _paths_in_use(owner: str) -> Operation[set[str]]:

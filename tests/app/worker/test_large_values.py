@@ -9,13 +9,17 @@ import pytest
 from quorker import App, Retry
 from quorker.admin.editing import edit_job
 from quorker.admin.reads import find_job
+from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import run_sync
 from quorker.errors import BadPayload, JobFailed
 from quorker.values import folders
 from quorker.values.references import Reference, reference_in
 from quorker.worker import large_values
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.jobs.commands.catalogue import ConfigureHistory
+from quorker_core.jobs.rules.history import MOVE_EVERY
 from quorker_core.jobs.store import JobStore
+from quorker_transport.member.job_history import HistoryService
 
 LARGE = b"x" * 100_000
 HOUR_MS = 3_600_000
@@ -66,7 +70,9 @@ def sweep(app, grace_ms=0):
 
 
 @pytest.mark.slow
-def test_values_reach_worker_processes_and_asyncio_tasks(app, task, folder, tmp_path):
+def test_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history(
+    app, task, folder, tmp_path, monkeypatch
+):
     typed = app.task(runs_in="asyncio")(adouble)
 
     async def call():
@@ -75,7 +81,15 @@ def test_values_reach_worker_processes_and_asyncio_tasks(app, task, folder, tmp_
     with app.node(tmp_path / "data", profile="fast", workers=1):
         assert task.enqueue(LARGE * 30).result(90) == LARGE * 60
         assert asyncio.run(call()) == Page("x" * 6_000_000)
+        request = app.gateway().request_blocking
+        request(Submit(ConfigureHistory(memory_jobs=0)))
+        app.enqueue_many([task.using(delay=3600).call(n) for n in range(MOVE_EVERY)])
+        assert request(QueryRequest("history_status", {}))["last"] >= 2
         sweep(app)
+        with monkeypatch.context() as patch:
+            patch.setattr(HistoryService, "gaps", ((1, 2),))
+            with pytest.raises(NotApplied, match="has gaps"):
+                sweep(app)
     assert len(files(folder)) == 4
 
 
@@ -114,6 +128,14 @@ def test_the_file_of_a_duplicate_goes_and_those_on_all_pages_stay(app, task, job
     assert len(files(folder)) == 3
     jobs.drain()
     assert app.results(made) == [LARGE * 2] * 4
+
+
+def test_a_debounced_job_keeps_only_its_last_arguments(app, task, jobs, folder):
+    made = [task.using(unique="key", debounce=5).enqueue(LARGE + end) for end in (b"1", b"2")]
+    sweep(app)
+    assert len(files(folder)) == 1
+    jobs.run(6)
+    assert app.results(made) == [(LARGE + b"2") * 2] * 2
 
 
 def test_another_cluster_leaves_the_files_alone(task, jobs, folder):

@@ -24,7 +24,7 @@ from quorker import (
 )
 from quorker.client.gateway import Submit
 from quorker.testing import AppUnderTest, TestingStopped
-from quorker_core.jobs.commands.catalogue import SetLimits
+from quorker_core.jobs.commands.catalogue import RequeueJob, SetLimits
 
 
 class Decide(Filter):
@@ -141,7 +141,8 @@ def test_outdated_election_is_refused(app: App, quorker: AppUnderTest) -> None:
 
     class Watch(Filter):
         async def performed(self, attempt: Performed) -> None:
-            await app.job(attempt.job.id).arequeue()
+            # `arequeue` would still write its audit entry when the limit stops the drain.
+            await app.gateway().request(Submit(RequeueJob(attempt.job.id)))
 
         def electing(self, election: Election) -> None:
             election.delete("too late")

@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.catalogue import (
     TryLock,
 )
 from quorker_core.jobs.levels import NEWEST, RULES
-from quorker_core.jobs.storage_api import call_alone
+from quorker_core.jobs.storage_api import call_alone, set_range_in_hash
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
 
@@ -181,4 +181,5 @@ def test_detail_of_a_failed_precondition_is_bounded(lone: LoneStore) -> None:
 
 
 def test_storage_api_calls_have_one_common_handler() -> None:
-    assert all(RULES[NEWEST].handlers[op] is call_alone for op in range(1, 35))
+    handlers = [RULES[NEWEST].handlers[op] for op in range(1, 35)]
+    assert [each for each in handlers if each is not call_alone] == [set_range_in_hash]

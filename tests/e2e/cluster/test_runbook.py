@@ -129,11 +129,10 @@ async def test_busy_store_that_is_full_of_succeeded_jobs_has_no_finding(operator
             for grant in await receive(worker, 20):
                 worker.complete_nowait(grant, b"")
         await worker.wait_reported()
-    stored = len(node.replica.store.jobs)
-    assert stored < 200
+    assert len(node.replica.store.jobs) < 200
     assert await operator.status() == []
     printed = (await operator.run("status")).out
-    assert re.search(rf"jobs +{stored} succeeded\n", printed), "it counts the stored jobs"
+    assert re.search(r"jobs +200 succeeded\n", printed), "it counts the jobs in memory and on disk"
 
 
 # Members ------------------------------------------------------------------------------------------

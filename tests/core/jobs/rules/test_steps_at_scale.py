@@ -40,9 +40,11 @@ def test_sleeping_jobs_hold_no_slot_cause_no_entries_and_all_wake_after_a_restor
     lone.store = JobStore.restore(lone.store.snapshot().chunks())
     assert lone.pass_time(HOUR_MS - 1) == 0
     lone.pass_time(1)
+    woken = []
     while grants := lone.take_grants():
+        woken += [each.job_id for each in grants]
         do_all(lone, [c.CompleteJob(each.job_id, each.token) for each in grants])
-    assert [job.state for job in lone.store.jobs.values()] == ["Succeeded"] * (ROUNDS * AT_ONCE)
+    assert len(woken) == len(set(woken)) == ROUNDS * AT_ONCE
 
 
 def test_job_receives_each_signal_once_through_restarts_in_bounded_memory():

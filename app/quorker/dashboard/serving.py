@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 import trio
 from hypercorn.config import Config
@@ -49,7 +49,7 @@ async def serve(
     check_listen(endpoint, access)
     bound, listeners = await open_tcp(endpoint)
     config = Config()
-    config.bind = [f"fd://{listener.socket.detach()}" for listener in listeners]
+    config.bind = [f"fd://{cast('trio.SocketListener', each).socket.detach()}" for each in listeners]
     config.graceful_timeout = GRACE_SECONDS
     config.keep_alive_timeout = IDLE_SECONDS
     config.include_server_header = False

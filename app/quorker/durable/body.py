@@ -137,7 +137,8 @@ class Body:
         record = await Waits(self.branch, timeout).wait("wait_any", "any", [job.id for job in jobs], names)
         if record is None:
             raise recorded(WaitTimeout(f"none of {choices!r:.200} was ready within the timeout of {timeout}"))
-        return [*jobs, *names][decode_result(record.value)]
+        position: int = decode_result(record.value)
+        return [*jobs, *names][position]
 
     # ---------------------------------------- jobs and batches
 

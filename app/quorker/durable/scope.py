@@ -198,6 +198,7 @@ class DurableCalls:
         """Start the job again with these arguments, the newest version and no step records. It
         keeps its id and its unread signals. A branch cannot call this."""
         run_now(_sync_body("restart").restart(args, kwargs))
+        raise AssertionError("a restart always unwinds the body")
 
     async def arestart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Like `restart`, for async code."""

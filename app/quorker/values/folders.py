@@ -20,7 +20,7 @@ _urls: list[str] = []  # of all Apps in this process
 
 def register_folder(location: object) -> str:
     """Allow this process to read large values from a folder, and return its URL or path."""
-    url = str(location) if isinstance(location, (str, os.PathLike)) else ""
+    url = str(location) if isinstance(location, str) or hasattr(location, "__fspath__") else ""
     if url in _urls:
         return url
     if "://" not in url and not os.path.isabs(url):

@@ -549,7 +549,7 @@ class Worker:
         if error is not None:
             logger.info("the store refused to suspend job %s (%s): %s", grant.job_id, grant.task, error)
             release = command_of(GiveBack(POSTPONE_MS), grant)
-            self._gateway.connection.submit_nowait(release, lambda *_: None)
+            self._gateway.connection.submit_nowait(release, lambda _value, _error: None)
 
     async def _send_successes_later(self) -> None:
         await trio.sleep(LINGER_SECONDS)

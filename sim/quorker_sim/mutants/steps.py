@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -24,7 +25,9 @@ def _any_token_writes(held_by: Any, tables: Tables, command: Any) -> Any:
     return (None, tables.jobs[command.job_id]) if is_write else held_by(tables, command)
 
 
-def _enqueue_then_record(write: Any, run: BodyRun, record: c.StepRecord, command: Any) -> Running[Any]:
+def _enqueue_then_record(
+    write: Callable[..., Running[Any]], run: BodyRun, record: c.StepRecord, command: Any
+) -> Running[Any]:
     if not isinstance(command, c.EnqueueJobs):
         return (yield from write(run, record, command))
     ids = yield command

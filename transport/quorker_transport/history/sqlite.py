@@ -11,6 +11,7 @@ import json
 import sqlite3
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, Final
@@ -84,7 +85,7 @@ class SqliteDatabase:
                 self._connection = sqlite3.connect(
                     self._path, timeout=0, check_same_thread=False, cached_statements=16
                 )
-                self._connection.text_factory = lambda text: text.decode(errors="replace")
+                self._connection.text_factory = partial(bytes.decode, errors="replace")
                 self._connection.executescript(_SETUP)
             with self._connection:
                 yield self._connection

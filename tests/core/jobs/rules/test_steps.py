@@ -322,6 +322,17 @@ def test_records_that_could_never_end_are_refused():
         assert flow.write("a#1", "job", jobs=(awaited,)) == "waits_for_itself"
 
 
+def test_an_ordered_job_keeps_its_place_while_it_waits():
+    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    (behind,) = flow.enqueue(flow.job(flow.id).spec)
+    flow.wait("sleep#1", "sleep", delay_ms=1000)
+    assert flow.state(behind) == "Enqueued"
+    flow.pass_time(1000)
+    assert (flow.now, flow.state(behind)) == ("Processing", "Enqueued")
+    flow.do(c.CompleteJob(*flow.lease))
+    assert flow.state(behind) == "Processing"
+
+
 def test_a_snapshot_does_not_see_later_records():
     flow = Flow()
     flow.write("a#1")

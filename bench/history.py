@@ -59,7 +59,7 @@ def first_records(store: JobStore) -> list[Record]:
 
     store.order = FIRST
     apply(c.EnqueueJobs(tuple(work.call(n, TEXT).job._replace(task=f"task{n}") for n in range(TASKS))))
-    session = apply(c.OpenSession(name="worker", nonce=1, ttl_ms=10_000))
+    session = apply(c.OpenSession(name="worker", ttl_ms=10_000))
     apply(c.Subscribe(("default",), TASKS), session)
     apply(c.CompleteJobs(tuple(store.leases), (b"\x01",) * TASKS), session)
     apply(c.CloseSession(), session)

@@ -200,7 +200,7 @@ def page_of(kind: Kind, name: str) -> str:
 
 def _submit(kind: Kind, name: str, command: Command) -> Operation[Any]:
     try:
-        return (yield from submit_recalling(Submit(command)))
+        return (yield Submit(command))
     except Rejected as refused:
         if refused.reason == "not_found":
             raise kind.not_found([name]) from None
@@ -214,7 +214,7 @@ def submit_audited(actor: str, command: Command, what: str, path: str = "") -> O
     """Submit a command, write `what` to the audit trail, and return the command's result."""
 
     def submit() -> Operation[Any]:
-        return (yield Submit(command))
+        return (yield from submit_recalling(Submit(command)))
 
     return audited(submit(), actor, what, path)
 

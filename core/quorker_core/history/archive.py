@@ -155,10 +155,10 @@ class Archive:
                     has_more or 0 < sum(hit.size for hit in oldest) < surplus,
                 )
         surplus = sum(group.size for group in groups) - max_bytes
-        if surplus > 0 and (oldest := up_to_bytes(database.scan(Scan("number", REMOVED_MAX)), surplus)):
-            older = 1, oldest[-1].number  # what is missing before it would not fit either
-            self._write((), [hit.number for hit in oldest], union([older, *self.covered]))
-            has_more |= len(oldest) == REMOVED_MAX
+        if surplus > 0 and (hits := up_to_bytes(database.scan(Scan("number", REMOVED_MAX)), surplus)):
+            older = 1, hits[-1].number  # what is missing before it would not fit either
+            self._write((), [hit.number for hit in hits], union([older, *self.covered]))
+            has_more |= len(hits) == REMOVED_MAX
         return has_more
 
 

@@ -23,7 +23,7 @@ class FakeDatabase:
         self.unreadable: set[int] = set()
         self.is_damaged = False
         self._covered: Ranges = ()
-        self._durable = self.records, self._covered
+        self._durable: tuple[dict[int, Record], Ranges] = self.records, self._covered
 
     def crash(self) -> None:
         """Undo the writes since the last sync."""

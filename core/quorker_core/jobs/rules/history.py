@@ -98,7 +98,7 @@ def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
 def record_jobs(tables: Tables, jobs: Iterable[Job]) -> None:
     """Add a record of each job to the outcome. The caller then removes the jobs."""
     history, pack, records = tables.history, _codec.Packer().pack, tables.outcome.records
-    owners = [table for table in _owners(tables) if table]
+    owners = _owners(tables)
     for job in jobs:
         spec, state, rows = job.spec, job.state, [tables.jobs.packed_row(job.id)]
         for table in owners:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from quorker_core.disk import wal
@@ -168,11 +168,23 @@ class RecoveredLog:
 
     def replay(self, batch: WalBatch, path: str) -> None:
         for record in batch.records:
-            self._replay_record(record, path, batch.start.offset)
+            self._replay_record(self._as_applied(record, batch), path, batch.start.offset)
         if self.shape.last_index != batch.last_index:
             why = f"batch {batch.number} leads to entry {self.shape.last_index}, but names {batch.last_index}"
             raise CorruptionError(path, batch.start.offset, why)
         self.hard_state = batch.hard_state
+
+    def _as_applied(self, record: Record, batch: WalBatch) -> Record:
+        """Return the record, with `installed` cleared if its snapshot left the log in place.
+
+        The writer decided that by the term of the snapshot's last entry. If that entry's segment
+        has been deleted since, the end of the batch tells what the writer did.
+        """
+        if isinstance(record, Entry | Truncate) or record is not batch.records[-1]:
+            return record
+        index, shape = record.meta.index, self.shape
+        kept_log = index < shape.first_index and index < shape.last_index == batch.last_index
+        return replace(record, installed=False) if kept_log else record
 
     def _replay_record(self, record: Record, path: str, offset: int) -> None:
         start = self.shape.first_index

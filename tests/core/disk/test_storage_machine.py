@@ -146,3 +146,16 @@ StorageMachine.TestCase.settings = hypothesis_settings(
     max_examples=120, stateful_step_count=40, deadline=None, derandomize=True
 )
 TestStorageMachine = pytest.mark.slow(StorageMachine.TestCase)
+
+
+def test_snapshot_that_kept_the_log_is_recovered_after_its_entry_was_compacted():
+    state = StorageMachine()
+    state.install_snapshot(ahead=0, chunks=[], sizes=[0])
+    state.append_in_a_new_term(sizes=[0, 0], vote=0)
+    state.witness.save(SnapshotMeta(3, 1, MEMBERS), [])
+    state.kill_and_start()
+    state.install_snapshot(ahead=-1, chunks=[], sizes=[0])
+    state.install_snapshot(ahead=1, chunks=[], sizes=[0])
+    state.compact(keep=0)
+    state.kill_and_start()
+    assert state.witness.storage.last_index == 8

@@ -307,7 +307,8 @@ class ModelCommands:
         if actual != expected:
             raise self.differ(f"grant of {grant.job_id}", actual, expected)
         if tenants.is_debounced(job.spec) and grant.args != job.spec.args:
-            raise self.differ(f"arguments of {job.id}", grant.args, job.spec.args, tenants.NEWEST_ARGUMENTS)
+            detail = f"job {job.id} starts with {grant.args!r}, not with {job.spec.args!r}"
+            raise Violation("newest arguments run [F4]", detail)
         job.token = self.take_token("jobs", grant.token)
 
     def _is_full(self, jobs: int, needed: Collection[str]) -> bool:

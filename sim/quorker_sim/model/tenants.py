@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.model.lifecycle import remove_from_queues, schedule_in
 from quorker_sim.model.state import ENDED, ModelJob, ModelState
-
-NEWEST_ARGUMENTS: Final = "newest arguments run [F4]"
 
 
 def set_rule(state: ModelState, command: c.SetRule) -> Reply:

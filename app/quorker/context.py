@@ -134,7 +134,7 @@ def job_context(
 
 
 _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
-in_job: Final = partial(_running.get, None)
+in_job: Final[Callable[[], Any]] = partial(_running.get, None)
 """Returns a true value inside a job. Every enqueue asks, so this is cheaper than `current_job`."""
 
 

@@ -1,8 +1,8 @@
 """Defines the one object through which members and clients reach the machine that they run on.
 
-By default that is the real machine. The simulator gives each simulated process a `Machine` of its
+By default that is the real machine. A test can give each of its processes a `Machine` of its
 own with `running_on`. A context variable carries it, so all tasks of that process inherit it, and
-many processes can share one event loop (decision 38).
+many processes can share one event loop.
 """
 
 from __future__ import annotations

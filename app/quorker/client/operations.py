@@ -111,7 +111,7 @@ def _answer(request: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, 
         case CoroutineType():
             return request
         case _:
-            return gateway.request(request)  # pyright: ignore[reportArgumentType]  # every coroutine is native
+            return gateway.request(request)  # type: ignore[arg-type]  # every coroutine is native
 
 
 def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
@@ -123,7 +123,7 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
         case CoroutineType():
             return run_now(request)
         case _:
-            return gateway.request_blocking(request)  # pyright: ignore[reportArgumentType]  # as above
+            return gateway.request_blocking(request)  # type: ignore[arg-type]  # as above
 
 
 def make_jobs(

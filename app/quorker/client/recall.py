@@ -9,7 +9,6 @@ from quorker.client.gateway import QueryRequest, Submit, SubmitEach
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.history.queries import RECORD_QUERY
 from quorker_core.jobs.commands.catalogue import Command, RecallJob
-from quorker_core.jobs.tables.records import number_of
 from quorker_transport.connection import Consistency
 
 ATTEMPTS: Final = 3  # a full store may evict a job again before the command arrives
@@ -28,6 +27,8 @@ def submit_recalling(request: Submit) -> Generator[Any, Any, Any]:
 
 def recall(job_ids: Iterable[str]) -> Generator[Any, Any, bool]:
     """Move these jobs from the history into memory, and return whether any of them exists."""
+    from quorker_core.jobs.tables.records import number_of  # late: declaring tasks needs no store
+
     commands: list[RecallJob] = []
     consistency: Consistency = "linearizable"
     exists = False

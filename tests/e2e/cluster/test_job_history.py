@@ -16,6 +16,7 @@ from quorker_core.history.queries import RECORD_QUERY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.hangfire_api.storage import StorageConnection
 from quorker_transport.member.job_history import HistoryService
 from tests.support.local_cluster import cluster_configs, local_cluster
 
@@ -166,3 +167,11 @@ async def test_requeued_durable_job_finds_its_child_on_disk(tmp_path):
         assert await request(QueryRequest(RECORD_QUERY, {"job_id": children[0]}, "linearizable"))
         assert await job.arequeue()
         assert await job.aresult() == 7
+
+
+async def test_storage_api_changes_a_job_on_disk(tmp_path):
+    async with local_cluster(tmp_path) as cluster:
+        job_id = (await fill(cluster))[0]
+        storage = StorageConnection(cluster[1])
+        await storage.set_job_parameter(job_id, "name", "value")
+        assert await storage.get_job_parameter(job_id, "name") == "value"

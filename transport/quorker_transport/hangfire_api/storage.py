@@ -32,6 +32,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_transport.connection import Connection, Consistency
 from quorker_transport.hangfire_api.monitoring import MonitoringApi
+from quorker_transport.hangfire_api.recall import recall_jobs_of
 from quorker_transport.hangfire_api.records import (
     DistributedLockTimeout,
     Invocation,
@@ -94,7 +95,9 @@ class StorageConnection:
 
     async def set_job_parameter(self, job_id: str, name: str, value: str | None) -> None:
         """Set or replace a parameter of a job. An unknown job is ignored."""
-        await self._submit(SetJobParameter(job_id, name, value))
+        command = SetJobParameter(job_id, name, value)
+        await recall_jobs_of(self.connection, [command])
+        await self._submit(command)
 
     async def get_job_parameter(self, job_id: str, name: str) -> str | None:
         """Return a parameter's value, or None if the job, the name or the value is missing."""

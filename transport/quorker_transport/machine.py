@@ -14,7 +14,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -22,6 +21,8 @@ from quorker_core.disk.filesystem import FileSystem
 from quorker_core.wire.instance import INSTANCE_BYTES
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     import trio
 
 T = TypeVar("T")

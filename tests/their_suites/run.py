@@ -79,11 +79,12 @@ def run(home, url, redis_url, arguments):
     """The outcome of each test. Some tasks of Celery write to Redis, whatever the broker is."""
     host, port = redis_url.removeprefix("redis://").split(":")
     servers = {"TEST_BROKER": url, "TEST_BACKEND": url, "REDIS_HOST": host, "REDIS_PORT": port}
+    path = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}  # for `celery`
     report = home / f"{url.partition(':')[0]}.xml"
     report.unlink(missing_ok=True)
     options = ["-q", "--tb=short", "--rootdir=.", "-p", "no:quorker", "-p", "no:trio", "--timeout=300"]
     command = [sys.executable, "-m", "pytest", *options, f"--junitxml={report}", *arguments]
-    subprocess.run(command, cwd=home, env=os.environ | servers, check=False)
+    subprocess.run(command, cwd=home, env=os.environ | servers | path, check=False)
     return {name_of(case): outcome_of(case) for case in ElementTree.parse(report).iter("testcase")}
 
 

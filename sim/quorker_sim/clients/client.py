@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorker_core.errors import NotApplied, QuorkerError, Rejected
+from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
-from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy
+from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.session import ClientSession, SessionConfig, SessionState
@@ -22,6 +22,7 @@ from quorker_core.wire.requests import ProposeRefused
 from quorker_core.worker import Worker
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
 from quorker_sim.clients.job_requests import JobRequests
+from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
 from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.clients.tenant_requests import TenantRequests
@@ -46,13 +47,7 @@ SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1  # in place of the ticket, once the lock is granted
 REBORN_NS: Final = 40 * MS
 FAIL, RELEASE = 8, 9  # ways to report a job, of ten; the others complete it
-POISON: Final = "poison"  # kills its worker, if that has its own process
-RETRIES: Final = (
-    RetryPolicy(attempts=2, delays_ms=(20, 40)),
-    RetryPolicy(attempts=2, base_ms=20, cap_ms=30, jitter=True),
-)
 POSTPONE_MS: Final = (0, 0, 30)  # delays of released jobs, in turn
-PLAIN: Final = b"plain "  # how arguments of jobs without options begin
 RETRY_MS: Final = (None, 0, 10)  # delays of retries, in turn
 
 
@@ -69,7 +64,7 @@ class Dialer:
         return SimConnection(self.world, self.made, client, member, near=client.home is not None)
 
 
-class SimClient:
+class SimClient(OrderingClient):
     """Runs one client. It lives in the process of the member `home`, or tries members in turn."""
 
     def __init__(
@@ -115,7 +110,6 @@ class SimClient:
         self._completed: list[int] = []  # tokens that will be reported together
         self._locks: dict[str, int] = {}  # resource -> token
         self._wanted: dict[str, int] = {}  # resource -> ticket; 0 until it is known
-        self._ordered = 0
         self._leaving = False  # it has closed its session
         self._ends = False  # its process ends, so it opens no other session
         self._received_ms = 0
@@ -498,49 +492,6 @@ class SimClient:
         order = self.enqueue(Op(0, OpKind.ENQUEUE, self.id, priority=-1))
         self._send_pending()
         return order
-
-    def enqueue(self, op: Op) -> Order:
-        job, order = self.new_job(op)
-
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
-            self.on_enqueued((order,), value[0] if kind is c.EnqueueUnique and value else value, error)
-
-        of_level_5 = c.EnqueueFollowUps if self._ordered % 4 == 3 else c.EnqueueUnique
-        kind = of_level_5 if op.asks_existed else c.EnqueueJobs
-        self.submit(kind((job,)), op.patience_ms, on_answer)
-        return order
-
-    def new_job(self, op: Op) -> tuple[NewJob, Order]:
-        """Return a new job, and the `Order` that tracks the outcome of enqueueing it. The oracles
-        identify the job by its arguments."""
-        self._ordered += 1
-        order = Order(shared=op.unique)
-        payload = b"job %d.%d.%d" % (self.id, self.incarnation, self._ordered)
-        if op.kind is OpKind.SEND:
-            payload = PLAIN + payload
-        self.oracles.orders[payload] = order
-        if op.kind is OpKind.SEND:
-            return NewJob("task", payload, op.queue), order
-        job = NewJob(
-            POISON if op.poison else "task",
-            payload,
-            op.queue,
-            priority=op.priority,
-            timeout_ms=self._knobs.work_ms * op.timeout,
-            retry=RETRIES[op.jitter],
-            delay_ms=op.delay_ms,
-            unique_key=f"key {op.key}" if op.unique else "",
-        )
-        return job, order
-
-    def on_enqueued(self, orders: Sequence[Order], value: Any, error: QuorkerError | None) -> None:
-        if error is None:
-            self.known_jobs.extend(value)
-            fate = "acknowledged"
-        else:
-            fate = "refused" if isinstance(error, NotApplied | Rejected) else "unknown"
-        for order in orders:
-            order.fate = fate
 
     def _lock(self, op: Op) -> None:
         resource = f"resource {op.resource}"

@@ -1,13 +1,17 @@
 """Receives messages for a worker, and holds them until the worker reports their outcome.
 
 A session runs in its own thread, so its lease is renewed even while a task blocks the worker.
-Completions wait a moment for each other, because they then share one entry of the log.
+Completions wait a moment for each other, because they then share one entry of the log. Waking
+the session's thread costs more than a short task, so the worker's threads record outcomes under a
+lock, and wake it only when it has to send something or to start its timer.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import threading
+import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -79,7 +83,8 @@ class Lease:
     def report(self, outcome: Command, then: Command | None = None) -> None:
         """End the lease with `outcome`, and send the command `then` directly after it."""
         self.on_lost = None
-        self._session.call_soon(self._session.add_report, _Report(self, outcome, then))
+        if self._session.is_in_this_process:
+            self._session.add_report(_Report(self, outcome, then))
 
     def release(self, delay_ms: int = 0) -> None:
         """Return the job to the head of its queue, or to the end after a delay."""
@@ -87,7 +92,8 @@ class Lease:
 
     def acknowledge_early(self) -> None:
         """Record `ACKNOWLEDGED`, and stop counting the job as prefetched while its task runs."""
-        self._session.call_soon(self._session.add_acknowledgement, self.grant)
+        if self._session.is_in_this_process:
+            self._session.add_acknowledgement(self.grant)
 
 
 class _Report(NamedTuple):
@@ -138,6 +144,8 @@ class _Session:
         self._settings = settings
         self._wanted = queues, prefetch
         self._on_arrival = on_arrival
+        self._lock = threading.RLock()  # reentrant, because Celery's signal handlers report too
+        self._is_timer_running = False
         self._reports: list[_Report] = []
         self._report_at = 0.0
         self._acknowledged: set[int] = set()  # tokens
@@ -151,18 +159,69 @@ class _Session:
         self._thread = LoopThread(self._open)
         self._thread.start()
 
+    @property
+    def is_in_this_process(self) -> bool:
+        return os.getpid() == self._process
+
     def change(self, queues: tuple[str, ...], prefetch: Prefetch, *, at_once: bool) -> None:
         self._wanted = queues, prefetch
         self.call_soon(self._subscribe if at_once else lambda: self._changed.set())
 
     def close(self) -> None:
-        if os.getpid() == self._process:
+        if self.is_in_this_process:
             self._thread.stop()
 
     def call_soon(self, function: Callable[..., object], *args: object) -> None:
-        if os.getpid() == self._process:
+        if self.is_in_this_process:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function, *args)
+
+    def add_acknowledgement(self, grant: JobGrant) -> None:
+        """Note that a running task has acknowledged its message early, and add a slot so that the
+        message no longer counts as prefetched. The slot is kept for the next such task. The
+        acknowledgement is stored only if the task runs longer than `COALESCE_SECONDS`."""
+        with self._lock:
+            self._acknowledged.add(grant.token)
+            self._unrecorded[grant.token] = time.monotonic() + COALESCE_SECONDS
+            self._start_timer()
+            if len(self._acknowledged) > self._extra_slots:
+                self._extra_slots += 1
+                self.call_soon(self._subscribe)
+
+    def add_report(self, report: _Report) -> None:
+        """Queue a job's outcome for sending. Successes are held briefly to be sent together, unless
+        they occupy half of the slots. Other outcomes are sent at once."""
+        token = report.lease.grant.token
+        with self._lock:
+            self._leases.pop(token, None)
+            self._unrecorded.pop(token, None)
+            if token not in self._acknowledged and self._extra_slots:
+                self._extra_slots = len(self._acknowledged)
+                self.call_soon(self._subscribe)
+            self._acknowledged.discard(token)
+            if not self._reports:
+                self._report_at = time.monotonic() + COALESCE_SECONDS
+            self._reports.append(report)
+            has_slots = 2 * len(self._reports) < self._fewest_slots - self._extra_slots
+            if isinstance(report.outcome, CompleteJob) and has_slots:
+                self._start_timer()
+            else:
+                self.call_soon(self._send_reports, self._take_reports())
+
+    def _take_reports(self) -> list[_Report]:
+        with self._lock:
+            reports, self._reports = self._reports, []
+        return reports
+
+    def _start_timer(self) -> None:
+        if not self._is_timer_running:
+            self._is_timer_running = True
+            self.call_soon(lambda: self._has_pending.set())
+
+    @property
+    def _fewest_slots(self) -> int:
+        _, slots, allocation = self._subscribed
+        return min(allocation.slots_by_queue, default=slots)
 
     # ------------------------------------------------------------------ in the session's thread
 
@@ -180,7 +239,7 @@ class _Session:
             nursery.start_soon(self._keep_subscribed)
             nursery.start_soon(self._send_when_due)
             yield OpenConnection(LoopGateway(self._client, nursery, NO_MEMBERS), "", 0)
-            self._send_reports()
+            self._send_reports(self._take_reports())
             with trio.move_on_after(CLOSE_SECONDS):
                 await self._receiver.wait_reported()
             nursery.cancel_scope.cancel()
@@ -226,63 +285,34 @@ class _Session:
             if on_lost := lease.on_lost:
                 on_lost()
 
-    def add_acknowledgement(self, grant: JobGrant) -> None:
-        """Note that a running task has acknowledged its message early, and add a slot so that the
-        message no longer counts as prefetched. The slot is kept for the next such task. The
-        acknowledgement is stored only if the task runs longer than `COALESCE_SECONDS`."""
-        self._acknowledged.add(grant.token)
-        self._unrecorded[grant.token] = trio.current_time() + COALESCE_SECONDS
-        self._has_pending.set()
-        if len(self._acknowledged) > self._extra_slots:
-            self._extra_slots += 1
-            self._subscribe()
-
-    def add_report(self, report: _Report) -> None:
-        """Queue a job's outcome for sending. Successes are held briefly to be sent together, unless
-        they occupy half of the slots. Other outcomes are sent at once."""
-        token = report.lease.grant.token
-        self._leases.pop(token, None)
-        self._unrecorded.pop(token, None)
-        if token not in self._acknowledged and self._extra_slots:
-            self._extra_slots = len(self._acknowledged)
-            self._subscribe()
-        self._acknowledged.discard(token)
-        if not self._reports:
-            self._report_at = trio.current_time() + COALESCE_SECONDS
-        self._reports.append(report)
-        if (
-            isinstance(report.outcome, CompleteJob)
-            and 2 * len(self._reports) < self._fewest_slots - self._extra_slots
-        ):
-            self._has_pending.set()
-        else:
-            self._send_reports()
-
-    @property
-    def _fewest_slots(self) -> int:
-        _, slots, allocation = self._subscribed
-        return min(allocation.slots_by_queue, default=slots)
-
     async def _send_when_due(self) -> None:
         while True:
             await self._has_pending.wait()
-            while deadlines := [*self._unrecorded.values(), *([self._report_at] if self._reports else [])]:
-                await trio.sleep_until(min(deadlines))
-                self._send_due(trio.current_time())
+            while (deadline := self._next_deadline()) is not None:
+                await trio.sleep(max(0, deadline - time.monotonic()))
+                self._send_due(time.monotonic())
             self._has_pending = trio.Event()
+
+    def _next_deadline(self) -> float | None:
+        """Return when the timer has to send something. If nothing waits, mark it as stopped."""
+        with self._lock:
+            deadlines = [*self._unrecorded.values(), *([self._report_at] if self._reports else [])]
+            self._is_timer_running = bool(deadlines)
+            return min(deadlines, default=None)
 
     def _send_due(self, now: float) -> None:
         if now >= self._report_at:
-            self._send_reports()
-        for token in [token for token, due in self._unrecorded.items() if due <= now]:
-            del self._unrecorded[token]
-            record = AddJobState(self._leases[token].grant.job_id, ACKNOWLEDGED, "the task has started", ())
-            self._client.submit_nowait(record, _log_refusal)
+            self._send_reports(self._take_reports())
+        with self._lock:
+            for token in [token for token, due in self._unrecorded.items() if due <= now]:
+                del self._unrecorded[token]
+                job_id = self._leases[token].grant.job_id
+                record = AddJobState(job_id, ACKNOWLEDGED, "the task has started", ())
+                self._client.submit_nowait(record, _log_refusal)
 
-    def _send_reports(self) -> None:
-        """Send the queued reports. While slots are free, the leader may keep completions until it
+    def _send_reports(self, reports: list[_Report]) -> None:
+        """Send reports together. While slots are free, the leader may keep completions until it
         appends the next message."""
-        reports, self._reports = self._reports, []
         may_wait = len(reports) > 1 and self._receiver.held < self._fewest_slots
         for report in reports:
             self._receiver.report_nowait(

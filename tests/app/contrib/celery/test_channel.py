@@ -87,7 +87,7 @@ def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, ent
     monkeypatch.setattr(
         reader._Session,
         "_send_reports",
-        lambda self: (sent.append(len(self._reports)), send_reports(self)),
+        lambda self, reports: (sent.append(len(reports)), send_reports(self, reports)),
     )
     for number in range(6):
         send(channel, name, number)

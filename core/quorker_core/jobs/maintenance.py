@@ -176,7 +176,7 @@ def _next_lease(tables: Tables) -> int | None:
 
 def next_retention(tables: Tables) -> int | None:
     """Return the earliest log time at which a record of any table expires, or None."""
-    return _earliest(*[table.next_expiry() for table in tables.all_tables])
+    return _earliest(*[table.next_expiry() for table in tables.expiring_tables])
 
 
 def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:

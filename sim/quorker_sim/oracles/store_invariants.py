@@ -60,6 +60,9 @@ NOT_COMPARED: Final = frozenset(
         *OF_ONE_APPLY,
         "replies",  # the digest covers them
         "all_tables",  # each is also an attribute
+        "expiring_tables",
+        "_computing_size",
+        "_counting_size",
         "wanted",  # a setting
         "tracked",  # compared as sets
         "priorities",  # may have empty levels

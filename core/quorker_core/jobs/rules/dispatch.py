@@ -267,20 +267,11 @@ def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: i
     start_by_wt = tables.start_by.get(job.id, 0) if spec.start else 0
     limit_key = started_under(tables, job) if spec.start else ""
     had_key = spec.unique_ms == UNTIL_START and release_key(tables, job.id, spec)
-    return Lease(
-        token,
-        job.id,
-        queue_name,
-        session.id,
-        kind,
-        lt,
-        tables.wt,
-        deadline_lt,
-        limit_key,
-        start_by_wt,
-        had_key,
-        spec.start.tenant if spec.start else "",
-    )
+    lease: Lease = new_tuple(Lease, (
+        token, job.id, queue_name, session.id, kind, lt, tables.wt, deadline_lt, limit_key, start_by_wt,
+        had_key, spec.start.tenant if spec.start else "",
+    ))  # fmt: skip
+    return lease
 
 
 def held_grants(tables: Tables, session: Session) -> list[JobGrant]:
@@ -301,10 +292,11 @@ def _granted(tables: Tables, job: Job, token: int, queue_name: str, kind: LeaseK
         headers += ((TENANT_HEADER, spec.start.tenant),)
     if job.id in tables.steps and tables.steps.has_started(job.id):
         headers += (steps_grant(tables, job).header,)
-    return JobGrant(
+    granted: JobGrant = new_tuple(JobGrant, (
         job.id, token, queue_name, spec.task, spec.args, job.failures + 1, spec.timeout_ms,
         job.created_wt, job.deliveries, headers, spec.batch_id, spec.parent_id, kind is _PREFETCHED,
-    )  # fmt: skip
+    ))  # fmt: skip
+    return granted
 
 
 def may_start(tables: Tables, queue: Queue, job: Job, rules: StartRules) -> bool:

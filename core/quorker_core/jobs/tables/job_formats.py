@@ -131,15 +131,16 @@ def pack_bodies(jobs: Iterable[Job]) -> Iterator[bytes]:
         yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), states))
 
 
+_START: Final = _OWN.index("start")
 _CREATED_WT: Final = _IN_BODY.index("created_wt")
 
 
 def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     """Return the job whose body `pack_bodies` encoded."""
     own, fields, current, states = _codec.unpackb(body, use_list=False)
+    if own[_START] is not None:
+        own = (*own[:_START], StartRules(*own[_START]), *own[_START + 1 :])
     spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))
-    if spec.start is not None:
-        spec = spec._replace(start=StartRules(*spec.start))
     history: tuple[StateRecord, ...] = ()
     for layout, reason, after_ms, log_index, values in states:
         name, keys = _LAYOUTS[layout] if type(layout) is int else layout

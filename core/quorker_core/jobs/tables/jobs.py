@@ -257,6 +257,8 @@ class StartDeadlines(dict[str, int], Table):
 
     def put(self, job_id: str, start_by_wt: int) -> None:
         """Set the deadline of a job, or remove it with 0."""
+        if not start_by_wt and job_id not in self:
+            return
         self.timers.move(job_id, self.pop(job_id, 0), start_by_wt)
         if start_by_wt:
             self[job_id] = start_by_wt

@@ -128,11 +128,11 @@ class Limiters:
         """Return a slice of the limiters, in the order of their keys."""
         return [self.by_key[key] for (key,) in self.sorted_keys.page(start, stop)]
 
-    def admits(self, rules: StartRules) -> bool:
+    def admits(self, rules: StartRules, has_rate: bool) -> bool:
         limiter = self.by_key.get(rules.key)
         if limiter is None:
             return not self._rules.effective("limit", rules.key).paused
-        return limiter.admits(rules.limit, rules.rate > 0)
+        return limiter.admits(rules.limit, has_rate)
 
     def set_rule(self, limiter: Limiter, rule: Rule) -> None:
         """Give a key another rule. A changed rate does not count the starts under the old one."""
@@ -153,7 +153,8 @@ class Limiters:
             self.bytes += LIMIT_QUEUE_BYTES
         self._insert(limit_queue, row, entry)
         self.waiting += 1
-        self._offer(limiter, limit_queue)
+        if limit_queue.turns or limit_queue.rows.head == row:  # Otherwise the same job is next.
+            self._offer(limiter, limit_queue)
 
     def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> None:
         """Remove an entry from a limit queue."""
@@ -204,9 +205,8 @@ class Limiters:
             first = next(iter(limit_queue.rows))
             tenant = limit_queue.entries[first[1]].tenant
             self._tenants.add_offer(limit_queue.turns, tenant, first)
-            limit_queue.turns.lanes[
-                tenant, ""
-            ].offers = limit_queue.rows.copy()  # far quicker than adding each
+            lane = limit_queue.turns.lanes[tenant, ""]
+            lane.offers = limit_queue.rows.copy()  # far quicker than adding each
         return limit_queue.turns
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:

@@ -265,7 +265,7 @@ class Queues(dict[str, Queue], Table):
         tenant = self.tenants.by_name.get(rules.tenant)
         if (tenant and tenant.is_blocked) or (rules.ordered and self._ordered_keys.first_ahead_of(job)):
             return False
-        return not rules.key or self.limiters.admits(rules._replace(rate=0) if job.is_woken else rules)
+        return not rules.key or self.limiters.admits(rules, rules.rate > 0 and not job.is_woken)
 
     def follow_job(self, rules: StartRules, job_id: str, old: Job | None, new: Job | None) -> None:
         """Update the tenant and the ordered key of a job that was created, changed or removed."""

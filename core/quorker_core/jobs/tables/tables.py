@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Final, TypeVar
 
 from quorker_core.jobs.commands import bounds
@@ -31,6 +32,7 @@ ORDINALS_FOR_COMMANDS: Final = 60_000  # the rest is for grants
 FIRST_LEVEL: Final = bounds.FIRST_LEVEL
 
 TableT = TypeVar("TableT", bound=Table)
+_COUNTED_BYTES: Final = attrgetter("_bytes")
 
 
 class Tables:
@@ -72,6 +74,12 @@ class Tables:
         self.history = self._declare(HistoryState())
         self.index = self.jobs.index
 
+        # Every log entry needs the size and the next expiry, so tables without their own method for
+        # these are not called.
+        self.expiring_tables = self.tables_with("next_expiry")
+        self._computing_size = self.tables_with("size")
+        self._counting_size = [table for table in self.all_tables if type(table).size is Table.size]
+
         # These belong to the entry that is being applied.
         self.outcome = ApplyResult()
         self.session: Session | None = None  # that sent the command
@@ -89,10 +97,18 @@ class Tables:
         self.all_tables.append(table)
         return table
 
+    def tables_with(self, method: str) -> list[Table]:
+        """Return the tables that override a method of `Table`."""
+        default = getattr(Table, method)
+        return [table for table in self.all_tables if getattr(type(table), method) is not default]
+
     @property
     def state_bytes(self) -> int:
         """Return the estimated memory in use, which is the same on every member."""
-        return sum([table.size() for table in self.all_tables])
+        total: int = sum(map(_COUNTED_BYTES, self._counting_size))
+        for table in self._computing_size:
+            total += table.size()
+        return total
 
     # --- one apply ---
 

@@ -11,6 +11,7 @@ stops after a bounded time and returns a cursor, so an HTTP client can continue 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -21,6 +22,7 @@ import trio
 
 from quorker.admin import audit, kinds
 from quorker.admin.changes import DELETE, RESTORE, ChangeResult, JobVerb, States
+from quorker.admin.ordered_changes import find_keys, keys_of, rounds
 from quorker.admin.reads import run
 from quorker.admin.restoring import restore_jobs
 from quorker.admin.rows import JobRow
@@ -76,10 +78,51 @@ def found_states(rows: Sequence[JobRow]) -> dict[str, States]:
     return {row.id: (row.state or "",) for row in reversed(rows)}
 
 
+def _next_matches(
+    search: JobSearch, count: int, after: str, is_over: Callable[[], bool] = lambda: False
+) -> Operation[tuple[dict[str, States], dict[str, str], str]]:
+    """Return the states and the ordered keys of a page of jobs, and the next cursor. A page with an
+    ordered job includes all remaining matches, because they may be ahead of that job."""
+    rows, after = yield from search_page(search, count, after, is_over=is_over)
+    expected, keys = found_states(rows), keys_of(rows)
+    while keys and after:
+        rows, after = yield from search_page(search, count, after)
+        expected |= found_states(rows)
+        keys |= keys_of(rows)
+    return expected, keys, after
+
+
+async def _change_in_rounds(
+    connection: Connection,
+    verb: JobVerb,
+    expected: Mapping[str, States],
+    keys: Mapping[str, str],
+    on_result: Callable[[ChangeResult], None],
+) -> None:
+    """Change jobs in the order that their keys need. A failure stops the changes of its key."""
+    failed: dict[str, str] = {}  # job ids by key
+
+    def note(result: ChangeResult) -> None:
+        if result.id in keys and _has_failed(result):
+            failed[keys[result.id]] = result.id
+        on_result(result)
+
+    for ids in rounds(verb, list(expected), keys):
+        ready: list[str] = []
+        for each in ids:
+            if other := failed.get(keys.get(each, "")):
+                why = f"not tried: job {other} has the same ordered key and must be changed first"
+                on_result(ChangeResult(each, "failed", why))
+            else:
+                ready.append(each)
+        await change_all(connection, lambda job_id: verb.apply(job_id, expected[job_id]), ready, note)
+
+
 async def _apply_all(
     connection: Connection,
     verb: JobVerb,
     expected: Mapping[str, States],
+    keys: Mapping[str, str],
     on_result: Callable[[ChangeResult], None],
 ) -> None:
     """Apply an action, such as delete or restore, to each job, and pass each outcome to
@@ -99,7 +142,7 @@ async def _apply_all(
     pending = sorted(expected) if verb is RESTORE else list(expected)
     while pending:
         before = len(changed)
-        await change_all(connection, lambda job_id: verb.apply(job_id, expected[job_id]), pending, note)
+        await _change_in_rounds(connection, verb, {each: expected[each] for each in pending}, keys, note)
         pending = list[str]()
         for result in skipped:
             if result.id in changed:
@@ -130,19 +173,23 @@ async def change_jobs(
     expected: Mapping[str, States],
     scope: str | None = None,
     on_result: Callable[[ChangeResult], None] = lambda _: None,
+    keys: Mapping[str, str] | None = None,
 ) -> list[ChangeResult]:
     """Change each job if it is in its expected states, and return the outcomes. `scope` is the
-    search that found the jobs, or None if the user named them."""
+    search that found the jobs, or None if the user named them. `keys` has the keys of the ordered
+    jobs by id, if the caller knows them."""
     results: list[ChangeResult] = []
 
     def note(result: ChangeResult) -> None:
         results.append(result)
         on_result(result)
 
+    if keys is None:
+        keys = await run(connection, find_keys(expected)) if len(expected) > 1 else {}
     if scope is not None and len(expected) > PAGE_ROWS:
         await run(connection, _record(actor, verb, len(expected), scope, "started"))
     try:
-        await _apply_all(connection, verb, expected, note)
+        await _apply_all(connection, verb, expected, keys, note)
     finally:
         await _record_results(connection, actor, verb, results, scope)
     return results
@@ -227,14 +274,15 @@ def states_to_change(search: JobSearch, verb: JobVerb, allowed: States) -> State
 async def change_step(
     connection: Connection, actor: str, verb: JobVerb, search: JobSearch, after: str = ""
 ) -> Step:
-    """Change matching jobs for about a second, starting at the cursor `after`."""
+    """Change matching jobs for about a second, starting at the cursor `after`. A step that finds an
+    ordered job changes all remaining jobs."""
     is_over, results = time_limit(STEP_SECONDS), list[ChangeResult]()
     try:
         while True:
-            rows, following = await run(
-                connection, search_page(search, ROWS_AT_A_TIME, after, is_over=is_over)
+            expected, keys, following = await run(
+                connection, _next_matches(search, ROWS_AT_A_TIME, after, is_over)
             )
-            await _apply_all(connection, verb, found_states(rows), results.append)
+            await _apply_all(connection, verb, expected, keys, results.append)
             if any(map(_has_failed, results)):
                 return Step.of(results, after)
             after = following
@@ -271,27 +319,36 @@ def change_matches(
     running total."""
     change_page = {DELETE: _delete_page, RESTORE: _restore_page}[verb]
     changed, after, is_recorded = 0, "", False
+    pending: deque[dict[str, States]] = deque()
     while True:
-        rows, after = yield from search_page(search, PAGE_ROWS, after)
+        if not pending:
+            expected, keys, after = yield from _next_matches(search, PAGE_ROWS, after)
+            pending.extend(
+                {each: expected[each] for each in ids[start : start + PAGE_ROWS]}
+                for ids in rounds(verb, list(expected), keys)
+                for start in range(0, len(ids), PAGE_ROWS)
+            )
+        page = pending.popleft() if pending else {}
+        has_more = bool(pending or after)
         try:
-            changed += (yield from change_page(rows)) if rows else 0
+            changed += (yield from change_page(page)) if page else 0
         except Rejected:
             raise
         except QuorkerError:
             yield from _record(
-                actor, verb, changed + len(rows), search.text, f"outcome unknown for {len(rows)}"
+                actor, verb, changed + len(page), search.text, f"outcome unknown for {len(page)}"
             )
             raise
-        if changed and not (after and is_recorded):
-            yield from _record(actor, verb, changed, search.text, "so far" if after else "")
+        if changed and not (has_more and is_recorded):
+            yield from _record(actor, verb, changed, search.text, "so far" if has_more else "")
             is_recorded = True
-        if not after:
+        if not has_more:
             return changed
         on_progress(changed)
 
 
-def _delete_page(rows: Sequence[JobRow]) -> Operation[int]:
-    deleted, expected = 0, found_states(rows)
+def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
+    deleted = 0
     for states in sorted(set(expected.values())):
         ids = tuple([job_id for job_id in expected if expected[job_id] == states])
         try:
@@ -304,9 +361,9 @@ def _delete_page(rows: Sequence[JobRow]) -> Operation[int]:
     return deleted
 
 
-def _restore_page(rows: Sequence[JobRow]) -> Operation[int]:
-    if restored := (yield from restore_jobs(row.id for row in rows)):
+def _restore_page(expected: Mapping[str, States]) -> Operation[int]:
+    if restored := (yield from restore_jobs(expected)):
         return len(restored)
     with suppress(JobNotFound):  # a single command raises if the cluster cannot restore at all
-        return len(_changed_ids([(yield from RESTORE.apply(rows[0].id, RESTORE.states))]))
+        return len(_changed_ids([(yield from RESTORE.apply(max(expected), RESTORE.states))]))
     return 0

@@ -129,6 +129,8 @@ class JobRow(CallRow):
     lease: LeaseRow | None = None
     parent: ParentRow | None = None
     tenant: str = ""
+    limit_key: str = ""
+    ordered: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -191,12 +193,10 @@ class JobDetailRow(JobRow):
     history: Sequence[HistoryRow]
     result: bytes | None
     expires_wt: int
-    limit_key: str
     waits_for_limit: bool
     start_by_wt: int
     continuations: Sequence[str]
     batch: str | None
-    ordered: str = ""
     behind: str = ""  # the first job of its ordered key, if that is another job
     progress: ProgressRow | None = None
     log: Sequence[LogLineRow] = ()

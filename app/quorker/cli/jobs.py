@@ -14,6 +14,7 @@ from cyclopts import Parameter
 from quorker.admin import kinds, reads
 from quorker.admin.bulk import change_jobs, found_states
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States
+from quorker.admin.ordered_changes import keys_of
 from quorker.admin.reads import run
 from quorker.admin.rows import JobDetailRow, JobRow, LogLineRow
 from quorker.admin.search import JobSearch, search_page
@@ -261,7 +262,7 @@ async def change(
     search = replace(search, states=states)
     rows, _ = await read(client, search_page(search, limit or EVERYTHING))
     if is_confirmed(client, JOBS, verb.name, rows):
-        await _change(client, verb, found_states(rows), search.text)
+        await _change(client, verb, found_states(rows), search.text, keys_of(rows))
 
 
 async def requeue(
@@ -280,14 +281,18 @@ async def requeue(
 
 
 async def _change(
-    client: ClientOptions, verb: JobVerb, expected: Mapping[str, States], scope: str | None
+    client: ClientOptions,
+    verb: JobVerb,
+    expected: Mapping[str, States],
+    scope: str | None,
+    keys: Mapping[str, str] | None = None,
 ) -> None:
     await change_and_report(
         client,
         JOBS,
         verb.done,
         list(expected),
-        lambda connection, note: change_jobs(connection, client.actor, verb, expected, scope, note),
+        lambda connection, note: change_jobs(connection, client.actor, verb, expected, scope, note, keys),
         are_named=scope is None,
     )
 

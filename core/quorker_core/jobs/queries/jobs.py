@@ -132,9 +132,6 @@ def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
         "lease": _lease_fields(tables, lease) if lease else None,
         "queues": sorted({entry.queue for entry in tables.queues.entries_of(found)}),
         "parent": _parent_fields(tables, found),
-        "limit_key": found.spec.start.key if found.spec.start else "",
-        "tenant": found.spec.start.tenant if found.spec.start else "",
-        "ordered": found.spec.start.ordered if found.spec.start else "",
         "behind": tables.ordered_keys.first_ahead_of(found),
         "waits_for_limit": _waits_for_limit(tables, found),
         "start_by_wt": tables.start_by.get(job_id, 0),
@@ -239,6 +236,8 @@ def summary(of: Job) -> Fields:
         "due_wt": of.due_wt,
         "tags": of.spec.tags,
         "tenant": of.spec.start.tenant if of.spec.start else "",
+        "limit_key": of.spec.start.key if of.spec.start else "",
+        "ordered": of.spec.start.ordered if of.spec.start else "",
         "error": last_error(of),
         "hidden": dict(of.spec.headers).get(HIDDEN_HEADER, ""),
     }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -153,10 +154,13 @@ def taken_options(given: dict[str, Any], kind: Any) -> dict[str, Any]:
     return {name: given.pop(name) for name in kind.__optional_keys__ & given.keys()}
 
 
-def read_options(given: Mapping[str, Any], signature: inspect.Signature | None = None) -> dict[str, Any]:
+def read_options(
+    given: Mapping[str, Any], signature: inspect.Signature | None = None, order: Ordered | None = None
+) -> dict[str, Any]:
     """Return the fields of `JobSettings` for options as users write them. Raises `InvalidInput`.
 
-    With the `signature` of the task, its arguments can be part of a `unique` key.
+    With the `signature` of the task, its arguments can be part of a `unique` key. If the task has
+    an `order`, a key in `ordered` replaces only its key, so that the job stays in the same group.
     """
     if given.get("unique_for") is not None and given.get("unique_while") is not None:
         raise InvalidInput("unique_for and unique_while both say how long a key is taken: give one of them")
@@ -178,6 +182,8 @@ def read_options(given: Mapping[str, Any], signature: inspect.Signature | None =
             found |= _READERS[name](template_of(value, signature) or literal_key(value))
         else:
             found |= _READERS[name](value)
+    if order and found.get("ordered") and not isinstance(given["ordered"], Ordered):
+        found["ordered"] = replace(order, key=found["ordered"].key)
     return found
 
 

@@ -216,7 +216,9 @@ class Task(Generic[P, R]):
         known: Self | None = self._copies.get(key)
         if known is not None:
             return known
-        changes = read_options(known_options("Task.using", options, UsingOptions), self.signature)
+        changes = read_options(
+            known_options("Task.using", options, UsingOptions), self.signature, self.options.ordered
+        )
         for name in ("after", "batch"):  # an id of one cluster may mean another job in another cluster
             if name in options:
                 require_same_cluster(

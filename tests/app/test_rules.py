@@ -166,6 +166,17 @@ def test_job_that_is_enqueued_by_name_gets_the_options_of_its_task(app, quorker)
     assert other.start.key == "docs/{key}"
 
 
+def test_key_of_one_job_keeps_the_group_and_failure_rule_of_its_task(app, quorker):
+    @app.task(ordered=Ordered(lambda key: key, group="docs", on_failure="continue"))
+    def index(key): ...
+
+    run_operation_sync(publish(app.tasks), app.gateway())
+    request = JobRequest(task="index", args=["a"], kwargs={}, options={"ordered": "b"})
+    (by_name,) = run_operation_sync(prepare_jobs([request], None), app.gateway())
+    assert by_name.start == index.using(ordered="b").new_job("a").start == index.new_job("b").start
+    assert index.using(ordered=Ordered("b")).new_job("a").start.key == "index/b"
+
+
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -42,12 +42,14 @@ _RECORDS: Final[Mapping[str, Callable[..., Any]]] = {
 
 @dataclass(frozen=True, slots=True)
 class DeclaredTask:
-    """A task as its workers describe it. `unknown` names the options that need the app's code."""
+    """A task as its workers describe it. `unknown` names the options that need the app's code.
+    `order` is its option `ordered` without the key, which is known even if the key is not."""
 
     name: str
     signature: Signature
     options: JobSettings
     unknown: tuple[str, ...] = ()
+    order: Ordered | None = None
 
     def mismatch(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
         """Return why the task cannot be called with these arguments, or "" if it can."""
@@ -71,7 +73,9 @@ class DeclaredTask:
             for kind, name in ((Parameter.VAR_POSITIONAL, "_args"), (Parameter.VAR_KEYWORD, "_kwargs"))
         ]
         options, unknown = _without_keys(self.options, is_computable=lambda key: False)
-        return DeclaredTask(self.name, Signature([*named, *rest]), options, self.unknown + unknown)
+        return DeclaredTask(
+            self.name, Signature([*named, *rest]), options, self.unknown + unknown, self.order
+        )
 
 
 def find_task(name: str) -> Operation[DeclaredTask | None]:
@@ -126,7 +130,8 @@ def _describe(task: RegisteredTask) -> str:
     own = {
         name: _to_json(value) for name, value in options._asdict().items() if value != getattr(defaults, name)
     }
-    return json.dumps({"parameters": parameters, "options": own, "unknown": unknown})
+    order = {"order": _to_json(replace(task.options.ordered, key=None))} if task.options.ordered else {}
+    return json.dumps({"parameters": parameters, "options": own, "unknown": unknown, **order})
 
 
 def _parse(name: str, found: Mapping[str, Any]) -> DeclaredTask:
@@ -142,7 +147,8 @@ def _parse(name: str, found: Mapping[str, Any]) -> DeclaredTask:
         if option in JobSettings._fields
     }
     newer = [option for option in found["options"] if option not in options]
-    return DeclaredTask(name, Signature(parameters), JobSettings(**options), (*found["unknown"], *newer))
+    unknown, order = (*found["unknown"], *newer), _from_json(found.get("order"))
+    return DeclaredTask(name, Signature(parameters), JobSettings(**options), unknown, order)
 
 
 def _to_json(value: Any) -> Any:

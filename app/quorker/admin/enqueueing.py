@@ -6,7 +6,7 @@ import hashlib
 import inspect
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from quorker.admin import audit, reads
@@ -49,7 +49,8 @@ class JobRequest:
 def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = None) -> NewJob:
     """Return the job for a request. The options of the request override those of `task`, if that is
     known. Raises `InvalidInput`."""
-    options = _read_options(request.options, task.options.ordered if task else None)
+    order = task.order if isinstance(task, DeclaredTask) else task.options.ordered if task else None
+    options = _read_options(request.options, order)
     if task is None:
         checked_option("task", request.task, bounds.TASK)
         task = DeclaredTask(request.task, inspect.Signature(), JobSettings())
@@ -65,20 +66,17 @@ def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = No
 
 
 def _read_options(options: Mapping[str, Any], order: Ordered | None) -> dict[str, Any]:
-    """Return the fields of `JobSettings` for a request. A key in `ordered` replaces only the key of
-    the task's own `order`, so that the job joins the same group."""
+    """Return the fields of `JobSettings` for a request. `order` is that of the task."""
     given = {name: value for name, value in options.items() if value is not None}
     if "retries" in given:
         given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
     for name in given.keys() & {"tenant", "ordered"}:
         given[name] = literal_key(checked_option(name, given[name], bounds.KEY))
-    if order and "ordered" in given:
-        given["ordered"] = replace(order, key=given["ordered"])
     if (at_most := given.pop("debounce_at_most", None)) is not None:
         if "debounce" not in given:
             raise InvalidInput("the longest time of a debounce was given without a debounce: give both")
         given["debounce"] = Debounce(given["debounce"], at_most)
-    return read_options(given)
+    return read_options(given, order=order)
 
 
 def _untyped() -> None:

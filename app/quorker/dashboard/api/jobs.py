@@ -68,7 +68,7 @@ async def enqueue(request: SiteRequest) -> Response:
     fields = await read_object(request, NEW_JOB, "a job")
     job = _job_request(fields, request.headers.get("idempotency-key"))
     prepared = await request.run(prepare_jobs([job], _remedy(fields)))
-    (job_id,), notes = await _submit(request, prepared)
+    (job_id,), notes = await _submit(request, [job], prepared)
     return json_response({"id": job_id, **notes}, 201, Location=f"{root_of(request)}/jobs/{job_id}")
 
 
@@ -83,7 +83,7 @@ async def enqueue_many(request: SiteRequest) -> object:
             job = fields_of(item, JOB_CALL, "a job", "the item")
             jobs.append(_job_request(job, key and key_of_item(key, index)))
     prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
-    ids, notes = await _submit(request, prepared)
+    ids, notes = await _submit(request, jobs, prepared)
     return {"ids": ids, **notes}
 
 
@@ -92,7 +92,9 @@ def _remedy(fields: Mapping[str, Any]) -> str | None:
     return None if field_value(fields, "unchecked", bool, "true or false") else 'Send "unchecked": true'
 
 
-async def _submit(request: SiteRequest, jobs: Sequence[NewJob]) -> tuple[Sequence[str], Mapping[str, object]]:
+async def _submit(
+    request: SiteRequest, asked: Sequence[JobRequest], jobs: Sequence[NewJob]
+) -> tuple[Sequence[str], Mapping[str, object]]:
     """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
     is_idempotent = "idempotency-key" in request.headers
     tasks = [await request.run(find_task(name)) for name in sorted({job.task for job in jobs})]
@@ -101,9 +103,8 @@ async def _submit(request: SiteRequest, jobs: Sequence[NewJob]) -> tuple[Sequenc
         for task in tasks
         if task
         for option in task.unknown
-        if not (
-            option in ("unique", "debounce") and is_idempotent
-        )  # the key of the request replaces that of the task
+        if any(each.task == task.name and each.options.get(option) is None for each in asked)
+        and not (option == "debounce" and is_idempotent)  # An idempotent request is never debounced.
     ]
     ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
     return ids, {"warnings": warnings} if warnings else {}

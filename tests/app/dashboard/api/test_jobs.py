@@ -207,6 +207,8 @@ async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
             assert (job["queue"], job["retry"]["attempts"], list(created.json())) == (queue, 0, ["id"])
         created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1]})
         assert "the option unique of charge was not applied" in created.json()["warnings"][0]
+        created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1], "unique": "own"})
+        assert "warnings" not in created.json()
 
 
 @pytest.mark.trio

@@ -14,7 +14,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.member import Member
 from quorker_core.raft import election
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
-from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand
+from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import load
 from quorker_sim.mutants.cases import forwarded_reads
 from quorker_sim.mutants.mutant import always, around, before, bug, instead, planted
@@ -65,13 +65,13 @@ def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
     A client dialed a crashed member and kept the connection after its restart. The member did not
     know the client, so grants never arrived and the lease lasted forever.
     """
-    assert run_case(at_level(expand(8102006, LONG_JOBS), 3)).violation is None
+    assert run_case(at_level(expand_plain(8102006, LONG_JOBS), 3)).violation is None
 
 
 @pytest.mark.slow
 def test_client_whose_commands_are_refused_is_not_gone() -> None:
     """It came back through another member, and rightly got a job. The oracle was wrong."""
-    assert run_case(at_level(expand(600002718, JOBS), NEWEST)).violation is None
+    assert run_case(at_level(expand_plain(600002718, JOBS), NEWEST)).violation is None
 
 
 @pytest.mark.slow
@@ -81,7 +81,7 @@ def test_job_scheduled_by_a_fast_clock_is_not_awaited() -> None:
     A client with a fast clock scheduled a job that arrived after all clocks were corrected. The run
     waited for a time that never came.
     """
-    assert run_case(at_level(expand(37, replace(LONG_JOBS, files_ppm=MILLION)), 3)).violation is None
+    assert run_case(at_level(expand_plain(37, replace(LONG_JOBS, files_ppm=MILLION)), 3)).violation is None
 
 
 def test_members_campaign_again_after_their_disks_recover() -> None:
@@ -143,7 +143,7 @@ def test_frozen_leader_learns_the_fate_of_its_snapshot() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_saved_case_stays_the_same_case(path: Path) -> None:
-    """The seed may expand differently later, so the file holds the whole case."""
+    """The seed may expand_plain differently later, so the file holds the whole case."""
     scenario = load(path)
     assert scenario.name == path.stem
     assert len(scenario.description.split()) >= 5

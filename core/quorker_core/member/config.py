@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from quorker_core.raft.config import RaftConfig
+
+# Real members use these limits, and the simulator starts from them.
+KEEP_BYTES: Final = 4 << 20  # of the applied log in memory, for followers that lag
+APPLY_BYTES: Final = 128 << 10  # of a long log, before other tasks run
+INFLIGHT_BYTES: Final = 2 << 20  # for a follower that catches up, so much is encoded in one go
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,6 +44,7 @@ WITHOUT_JOBS: Final = {
 }
 WITH_JOBS: Final = {
     "job lost with its worker": "a session ends while it holds jobs",
+    "snapshot failed": "a job store cannot save its snapshot, and keeps its log",
     "job quarantined": "a job lost so many workers that it may be the cause",
     "lease not renewed in time": "a running holder stops because its lease may be over",
     "lease expired while its holder was alive": "a session expires while its process runs, cut off",

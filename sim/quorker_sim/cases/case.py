@@ -285,6 +285,10 @@ class RaftKnobs:
     max_inflight_messages: int = within(256, 1, MANY)
     max_uncommitted_bytes: int = within(1 << 24, 1, 1 << 30)
     forwarding: bool = True  # followers forward proposals to the leader
+    lazy_commit: bool = False  # as in real members, a new commit index waits for entries or for `announce`
+    announce_ms: int = within(0, 0, 1_000)  # after this time, a lazy leader sends a new commit index
+    max_inflight_bytes: int = within(8 << 20, 1, 1 << 30)  # sent to one follower and not acknowledged
+    max_apply_bytes: int = within(4 << 20, 1, 1 << 30)  # of the entries that are applied at once
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,7 +327,37 @@ class MachineKnobs:
     keep_entries: int = within(0, 0, MANY)  # behind a snapshot
     apply_ns: int = within(0, 0, SECOND)
     chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such chunks
-    keep_bytes: int = within(0, 0, MANY)  # of the log of a job store in memory; 0: all since the snapshot
+    keep_bytes: int = within(0, 0, 1 << 30)  # of the log of a job store in memory; 0: all since the snapshot
+    snapshot_bytes: int = within(16 << 20, 1, 1 << 30)  # a job store saves a snapshot after this much log
+    spaced_snapshots: bool = False  # a job store also waits for as much log as its last snapshot had bytes
+    snapshot_failure_ppm: int = chance()  # that a job store cannot save a snapshot during the chaos
+    batch_bytes: int = within(1 << 20, 1, 8 << 20)  # of the commands in one entry of a job store
+    pending_bytes: int = within(16 << 20, 1, 16 << 20)  # of commands waiting at the leader during the chaos
+
+
+@dataclass(frozen=True, slots=True)
+class SizeKnobs:
+    """Smaller values for size constants of the core. With 0, a constant keeps its real value."""
+
+    unpacked_jobs: int = within(0, 0, MANY)  # changed jobs before the store packs them as bytes
+    option_sets: int = within(0, 0, MANY)  # sets of options that packed jobs share
+    bucket_rows: int = within(0, 0, MANY)  # in one bucket of a sorted index; at least 2
+    chunk_items: int = within(0, 0, MANY)  # in one chunk of a queue or of the packed jobs
+    reseal_every: int = within(0, 0, MANY)  # changed items before their chunk is made compact again
+    joined_bytes: int = within(0, 0, MANY)  # of a chunk that is stored as one object
+    segment_items: int = within(0, 0, MANY)  # in one row of a snapshot
+    segment_chars: int = within(0, 0, MANY)  # of a collection in one row of a snapshot
+    snapshot_rows: int = within(0, 0, MANY)  # that are encoded at once
+    sync_bytes: int = within(0, 0, MANY)  # of a snapshot file between two fsyncs
+    session_window: int = within(0, 0, MANY)  # unanswered commands of a session
+    group_commands: int = within(0, 0, MANY)  # that a session sends together
+    group_bytes: int = within(0, 0, MANY)  # that a session sends together
+    overtaking_commands: int = within(0, 0, MANY)  # urgent commands that a refused session sends together
+    slots_per_step: int = within(0, 0, MANY)  # missed slots of a recurring job that fire together
+    digests: int = within(0, 0, MANY)  # of past entries, which a member keeps to compare them
+    unconfirmed_reads: int = within(0, 0, MANY)  # that a member tracks to know the age of its state
+    ended_sessions: int = within(0, 0, MANY)  # whose routes a leader remembers
+    log_marks: int = within(0, 0, MANY)  # quarters of machine.keep_bytes kept for a follower; at least 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,6 +384,9 @@ class JobsKnobs:
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
     durable_jobs: int = within(0, 0, 100)  # with random bodies, signals and cancels
+    max_bytes: int = within(0, 0, 1 << 30)  # of the store during the chaos, without the model; 0: as usual
+    compare_entries: bool = False  # compare the touched records with the reference model after every entry
+    expire_all: bool = False  # at the end, let every time to live pass in the store and the model
 
 
 @dataclass(frozen=True, slots=True)
@@ -374,6 +411,7 @@ class Case:
     thorough: bool = False  # check every invariant of the core after every step
     jobs: JobsKnobs | None = None
     steady: bool = False  # after the recovery, check that a leader stays while it can and goes when it must
+    sizes: SizeKnobs = field(default_factory=SizeKnobs)
 
     @property
     def nodes(self) -> range:

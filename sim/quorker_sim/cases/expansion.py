@@ -45,6 +45,7 @@ from quorker_sim.cases.expansion_faults import (
     with_upgrades,
     with_wrong_hosts,
 )
+from quorker_sim.cases.expansion_settings import with_settings
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.oracles.steady import obstacle
@@ -153,6 +154,13 @@ OF_WORK: Final = (
 
 def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
+    case = expand_plain(seed, profile)
+    return with_settings(case, may_fill_store=profile.bursts)
+
+
+def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
+    """Return the case of this seed without what `expansion_settings` draws. Planted bugs and tests
+    that need one particular run start from here, so that a new setting does not change the run."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)

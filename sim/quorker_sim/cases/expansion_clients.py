@@ -10,7 +10,7 @@ from typing import Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_rules import rule_of
-from quorker_sim.cases.limits import BESIDE_DURABLE_JOBS, OF_MEMBERSHIP
+from quorker_sim.cases.limits import OF_MEMBERSHIP, WITHOUT_MODEL
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -199,7 +199,7 @@ def using_level_5(case: Case, *, always_administers: bool) -> Case:
 
 def with_durable_jobs(case: Case, count: int) -> Case:
     """Return the case with durable jobs, and with only the operations that can run beside them."""
-    ops = tuple(op for op in case.ops if op.kind in BESIDE_DURABLE_JOBS or op.kind in OF_MEMBERSHIP)
+    ops = tuple(op for op in case.ops if op.kind in WITHOUT_MODEL or op.kind in OF_MEMBERSHIP)
     case = replace(case, ops=ops, dead_in_calm=0, events_max=case.events_max + 10_000 * count)
     return _with_jobs(case, durable_jobs=count, work_ms=20)
 

@@ -10,6 +10,7 @@ from typing import Any, Final, SupportsIndex
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.steps import WriteStep
+from quorker_core.member.snapshot_plan import MARKS_KEPT
 from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
@@ -23,7 +24,7 @@ AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this la
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
 OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP})
-BESIDE_DURABLE_JOBS: Final = (K.ENQUEUE, K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE)  # Others need the model.
+WITHOUT_MODEL: Final = (K.ENQUEUE, K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE)  # Others need the model.
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -50,10 +51,11 @@ def is_meaningful(case: Case) -> bool:
 def _problems(case: Case) -> Iterator[str]:
     yield from _out_of_range(case)
     yield from _of_size(case)
-    for section in ("raft", "network", "disk", "machine", "jobs"):
+    for section in ("raft", "network", "disk", "machine", "jobs", "sizes"):
         if (knobs := getattr(case, section)) is not None:
             yield from (f"{section}.{each}" for each in _out_of_range(knobs))
     yield from _of_knobs(case)
+    yield from _of_small_limits(case)
     checks: dict[str, Callable[[Any], Iterator[str]]] = {
         "clocks": _out_of_range,
         "plan": lambda fault: _of_fault(fault, case),
@@ -104,6 +106,17 @@ def _of_knobs(case: Case) -> Iterator[str]:
         yield f"disk.segment_bytes: {disk.segment_bytes} must be a multiple of {SECTOR_BYTES}"
     if jobs is not None and not 0 <= jobs.colocated <= (most := min(jobs.clients, case.voters)):
         yield f"jobs.colocated: {jobs.colocated} must be from 0 to {most}, as there are clients and voters"
+
+
+def _of_small_limits(case: Case) -> Iterator[str]:
+    raft, jobs = case.raft, case.jobs
+    if raft.max_inflight_bytes < raft.max_append_bytes:
+        yield f"raft.max_inflight_bytes: {raft.max_inflight_bytes} must be at least raft.max_append_bytes, {raft.max_append_bytes}"
+    for name, lowest in (("bucket_rows", 2), ("log_marks", MARKS_KEPT)):
+        if 0 < (value := getattr(case.sizes, name)) < lowest:
+            yield f"sizes.{name}: {value} must be at least {lowest}, or 0 for the real value"
+    if jobs is not None and jobs.max_bytes and jobs.durable_jobs:
+        yield "jobs.max_bytes: the checks of jobs.durable_jobs do not allow evictions; leave one of the two out"
 
 
 def _of_fault(fault: Fault, case: Case) -> Iterator[str]:
@@ -157,7 +170,8 @@ def _op_problems(op: Op, case: Case) -> Iterator[str]:
             yield f"node: {op.node} must be one of the nodes 1 to {len(case.nodes)}, or 0 for the leader"
     elif op.kind in OF_BARE_MEMBERS:
         yield f"kind: {op.kind} is for bare members; leave [jobs] out"
-    elif case.jobs.durable_jobs and op.kind not in BESIDE_DURABLE_JOBS:
-        yield f"kind: {op.kind} cannot be checked with jobs.durable_jobs; use {', '.join(BESIDE_DURABLE_JOBS)}"
+    elif (case.jobs.durable_jobs or case.jobs.max_bytes) and op.kind not in WITHOUT_MODEL:
+        key = "durable_jobs" if case.jobs.durable_jobs else "max_bytes"
+        yield f"kind: {op.kind} cannot be checked with jobs.{key}; use {', '.join(WITHOUT_MODEL)}"
     elif not 1 <= op.node <= case.jobs.clients:
         yield f"node: {op.node} must be one of the clients 1 to {case.jobs.clients}"

@@ -30,10 +30,12 @@ from quorker_sim.cases.case import (
     OpKind,
     Point,
     RaftKnobs,
+    SizeKnobs,
     Target,
     Trap,
     by_time,
 )
+from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
 from quorker_sim.cases.limits import OF_BARE_MEMBERS, OF_MEMBERSHIP
 from quorker_sim.cases.numbered_ops import parts_of
@@ -57,6 +59,10 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "max_inflight_messages": (256, 8, 1),
         "max_uncommitted_bytes": (1 << 24, 1 << 10),
         "forwarding": (True, False),
+        "lazy_commit": (False, True),
+        "announce_ms": (0, 25),
+        "max_inflight_bytes": (8 << 20, 200),
+        "max_apply_bytes": (4 << 20, 100),
     },
     NetworkKnobs: {
         "latency": LATENCIES,
@@ -84,7 +90,13 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "apply_ns": (0, MS),
         "chunk_bytes": (1 << 16, 100),
         "keep_bytes": (0, 1, 600),
+        "snapshot_bytes": (16 << 20, 1_000),
+        "spaced_snapshots": (False, True),
+        "snapshot_failure_ppm": (0, 500_000),
+        "batch_bytes": (1 << 20, 100),
+        "pending_bytes": (16 << 20, 1_000),
     },
+    SizeKnobs: {name: (0, lowest) for name, (lowest, _) in SMALL[SizeKnobs].items()},
     ClockKnobs: {"rate_ppm": (0, 20_000, -20_000, 90_000, -90_000), "wall_offset_ms": (0, 1_000, -60_000)},
     JobsKnobs: {
         "clients": (1, 2, 3, 4),
@@ -107,6 +119,9 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "least_retention_ms": (0, 200),
         "max_locks": (100_000, 1),
         "durable_jobs": (0,),  # They would switch the reference model off.
+        "max_bytes": (0,),  # So would this limit.
+        "compare_entries": (True,),
+        "expire_all": (True,),
     },
 }
 """Lists the values that Hypothesis may choose for each setting, the simplest first."""
@@ -143,6 +158,7 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
     voters, spares = draw(st.sampled_from((3, 1, 2, 5))), draw(st.sampled_from((0, 0, 1, 2)))
     nodes, clients, jobs = voters + spares, 0, None
     raft = draw(_knobs(RaftKnobs))
+    raft = replace(raft, max_append_bytes=min(raft.max_append_bytes, raft.max_inflight_bytes))
     requested = member_ops(chaos_ms, nodes, spares)
     if has_jobs:
         jobs = draw(_knobs(JobsKnobs))
@@ -182,6 +198,7 @@ def _troubled(draw: st.DrawFn, case: Case) -> Case:
         network=draw(_knobs(NetworkKnobs)),
         disk=disk,
         machine=draw(_knobs(MachineKnobs)),
+        sizes=draw(_knobs(SizeKnobs)) if case.jobs else SizeKnobs(),
         plan=by_time(plan),
         traps=tuple(draw(st.lists(_TRAPS, max_size=TRAPS_MAX))),
         dead_in_calm=min(dead_max, draw(st.integers(0, 2))),

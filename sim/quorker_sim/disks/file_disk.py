@@ -14,8 +14,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from quorker_core.disk.filesystem import DiskFull
-from quorker_core.disk.identity import Identity
-from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
+from quorker_core.disk.identity import IDENT, Identity
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY, snapshot_path
+from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, CorruptionError, StorageError, StorageFailed
@@ -34,6 +35,7 @@ FULL_PAUSE_NS: Final = 5 * MS  # before a write without space is retried
 CHUNK_BYTES: Final = 700  # of a snapshot
 LOW_SEGMENTS: Final = 2  # with less space the disk is low
 SERVED: Final = "corruption is never served"
+REDUNDANT: Final = "redundant copies are used"
 CLUSTER_ID: Final = b"a simulated one."
 
 
@@ -95,7 +97,8 @@ class FileDisk(LogDisk):
     `damaged` describes the damage to the durable data. Without damage, a recovery must lose
     nothing. In a cluster of three or more, a damaged member may start again with no data and no
     vote. If the member refuses to start or cannot notice a loss, a simulated operator makes it
-    rejoin at its next start.
+    rejoin at its next start. But if the directory has an intact substitute for the `damaged_files`,
+    the recovery must lose nothing either.
     """
 
     def __init__(
@@ -104,6 +107,7 @@ class FileDisk(LogDisk):
         super().__init__(kernel, seed, node_id, knobs, durable)
         self.fs = ForgetfulFileSystem()
         self.damaged = ""
+        self.damaged_files: set[str] = set()  # empty if the whole directory was replaced
         self.storage: LogStorage | None = None
         self._found_damaged: Mapping[str, bytes] | None = None  # the files before the first recovery
         self.happened: list[str] = []  # for coverage
@@ -267,6 +271,8 @@ class FileDisk(LogDisk):
         found, promised = held_by(storage), storage.hard_state
         ledger = next((ledger for ledger in self._candidates() if self._explains(ledger, found)), None)
         if ledger is None and self._begins_anew(found, promised.forgotten):
+            if self._has_substitute():
+                raise Violation(REDUNDANT, f"{self._name} discards its data after {self.damaged}")
             ledger = Ledger(promised)
             self.durable.put_back(DurableLog(promised, NO_SNAPSHOT, self._empty))
             self.happened.append("began anew")
@@ -290,6 +296,16 @@ class FileDisk(LogDisk):
             return False
         promises = [(ledger.hard_state.term, ledger.hard_state.voted_for) for ledger in self._candidates()]
         return forgotten is DataLoss.HARD_STATE or (found.term, found.voted_for) in promises
+
+    def _has_substitute(self) -> bool:
+        """Return whether the damage has hit only one of the two state slots, or only a snapshot
+        while one of the last two is intact."""
+        if len(self.damaged_files) != 1:
+            return False
+        (path,) = self.damaged_files
+        if not path.startswith(SNAPSHOT_DIRECTORY):
+            return path in SLOT_NAMES
+        return all(set(map(snapshot_path, ledger.last_two)) - {path} for ledger in self._candidates())
 
     def _check_numbers(self, identity: Identity, forgotten: DataLoss) -> None:
         directory, incarnation = self._opened
@@ -352,6 +368,9 @@ class FileDisk(LogDisk):
         self.trouble.calls_left = None
         if not self.damaged:
             raise Violation("intact disks are read", f"{self._name} does not start: {why}")
+        can_rejoin = self.trust.others_help and self.damaged_files and IDENT not in self.damaged_files
+        if can_rejoin or self._has_substitute():
+            raise Violation(REDUNDANT, f"{self._name} does not start after {self.damaged}: {why}")
         if self.fs.image() != before:
             raise Violation("damage is left as it is", f"{self._name} changed files that it refused to read")
         self.happened.append("recovery refused")

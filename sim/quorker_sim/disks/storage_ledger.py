@@ -43,6 +43,11 @@ class Ledger:
     def newest(self) -> SnapshotMeta:
         return max(self.snapshots, key=lambda meta: meta.index)
 
+    @property
+    def last_two(self) -> list[SnapshotMeta]:
+        """Return the snapshots that a storage must keep, with the log that follows them."""
+        return sorted(self.snapshots.keys() - {NO_SNAPSHOT}, key=lambda meta: meta.index)[-2:]
+
     def write(self, persist: Persist) -> None:
         if persist.truncate_from is not None:
             self._cut(persist.truncate_from)

@@ -28,6 +28,7 @@ from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.stories.story import Event, Kind, Story
 from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import Call
+from quorker_sim.world.sizes import resized
 from quorker_sim.world.trace import Trace
 
 LAST: Final = 1 << 30  # the rank of what happens after everything else of an instant
@@ -151,7 +152,7 @@ class Moment:
         self._cluster.world.kernel.after(at_ns, _stop, rank=LAST)
         self.is_over = True
         self.ended_by: BaseException | None = None  # the violation, if the run ended with one
-        with collection_paused():
+        with collection_paused(), resized(case.sizes):
             try:
                 self._cluster.live()
                 self.ended_by = violation  # found on the disks, if there is one

@@ -172,11 +172,13 @@ class FileFaults(Faults):
         disk = _files_of(node)
         if not self._can_afford(node):
             return missed
+        before = dict(disk.fs.at_rest())
         what = act(disk.fs, mix(fault.amount))
         if not what:
             self.damaged.remove(node.id)
             return missed
         disk.damaged = f"{fault.kind}: {what}"
+        disk.damaged_files = {path for path, data in disk.fs.at_rest().items() if data != before[path]}
         self._record_damage(node, disk.damaged)
         if fault.amount & 1:
             node.crash(fault.for_ns)

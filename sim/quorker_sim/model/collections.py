@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -14,6 +15,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.model.state import DAY_MS
 
 AUDIT: Final = "quorker:audit"
+HOUR_MS: Final = 3_600_000
+KINDS: Final = ("sets", "lists", "hashes", "counters")  # in this order, keys of one instant expire
 TOP: Final = 2**63 - 1
 
 
@@ -173,10 +176,17 @@ class ModelCollections:
 
     # ------------------------------------------------------------------ time
 
+    def count_ended(self, state: str, jobs: int, wt: int) -> None:
+        """Count ended jobs by day for a month, and by hour for a day. The counters expire at a full
+        hour of log time."""
+        now = datetime.fromtimestamp(wt // 1000, UTC)
+        for period, ttl_ms in ((f"{now:%Y-%m-%d}", 31 * DAY_MS), (f"{now:%Y-%m-%d-%H}", DAY_MS)):
+            self._increment(c.IncrementCounter(f"stats:{state}:{period}", jobs, ttl_ms + -self.lt % HOUR_MS))
+
     def expire(self, limit: int) -> int:
         """Drop at most `limit` expired keys, the oldest first. Return how many."""
-        due = sorted((at, kind, key) for (kind, key), at in self.expiries.items())[:limit]
-        gone = [(kind, key) for at, kind, key in due if at <= self.lt]
+        due = sorted((at, KINDS.index(kind), key) for (kind, key), at in self.expiries.items())[:limit]
+        gone = [(KINDS[kind], key) for at, kind, key in due if at <= self.lt]
         for kind, key in gone:
             self._drop(kind, key)
         return len(gone)
@@ -198,4 +208,6 @@ class ModelCollections:
             yield f"hash {key}", read("hash_entries", key=key), fields
         for key, value in self.counters.items():
             yield f"counter {key}", read("counter", key=key), value
+        due = store.collections.due(TOP, len(self.expiries) + 1)
+        yield "keys that expire", sorted((KINDS[kind], key) for kind, key in due), sorted(self.expiries)
         yield "servers", sorted(row["server_id"] for row in read("servers")), sorted(self.servers)

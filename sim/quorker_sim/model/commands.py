@@ -141,12 +141,19 @@ class ModelCommands:
             return (1, "bad_command", "")
         if level < 5 and tenants.needs_level_5(command):
             return (1, "bad_command", "")
+        self._touch(command)
         handler = self._handlers.get(command.__class__)
         if handler is not None:
             return handler(command)
         if self._lacks_capacity_for((command,), (command,)):
             return (*FULL, "")
         return (0, self._operate(command, None if self.actual[0] else self.actual[1]))
+
+    def _touch(self, command: Any) -> None:
+        """Record the kind of a command and the job that it names, even if it changes nothing."""
+        self.state.commands.add(command.__class__)
+        if job_id := getattr(command, "job_id", ""):
+            self.state.touched[job_id] = None
 
     def _lacks_capacity_for(self, ops: Sequence[Any], naming: Sequence[Any]) -> bool:
         """Return whether the store is too full for the jobs that `ops` create, and evict for them
@@ -160,6 +167,7 @@ class ModelCommands:
 
     def _operate(self, op: Any, actual: Any) -> Any:
         """Return the expected value of a storage API call, given the store's `actual` value."""
+        self._touch(op)
         if op.__class__ not in STORAGE_CALLS:
             return self.collections.perform(op)
         if isinstance(op, c.TryLock) and actual:

@@ -104,6 +104,7 @@ def _return_to(state: ModelState, job: ModelJob, former: str) -> None:
         job.due_lt = due_lt
     if former == "Failed":
         state.stats["failed"] -= 1  # it has not failed again
+        state.ended["failed"] -= 1
     if former == "Awaiting":
         decide(state, job, state.state_of(job.parent) or "")
     if former not in FAILURES and _needs_key(job):

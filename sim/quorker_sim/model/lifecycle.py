@@ -22,6 +22,7 @@ def enter(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) ->
     if state_name in state.kept:
         job.expires = 0 if _holds_its_key(job) else state.lt + retention(state, job)
         state.stats[state_name.lower()] += 1
+        state.ended[state_name.lower()] += 1
 
 
 def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) -> None:

@@ -15,15 +15,17 @@ names, or else `witness [C1]`. Beyond single replies the model judges:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
+from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.records import Job
 from quorker_sim.model import job_logs
 from quorker_sim.model.commands import ANY_ANSWER, ModelCommands
 from quorker_sim.model.dispatch import dispatch, give_slots, what_forbids
@@ -35,6 +37,9 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.world.host import ignore
 
 COUNTED_IN_ORDER: Final = (PENDING, "Succeeded", "Failed", "Deleted", "Quarantined")
+OF_RECURRING_JOBS: Final = (
+    c.SetRecurring, c.SetDatedRecurring, c.RemoveRecurring, c.TriggerRecurring, c.PauseRecurring, c.AdvanceRecurring,
+)  # fmt: skip
 JobData: TypeAlias = tuple[str, dict[str, str | None]] | None
 """Holds the state and parameters of a job, or None if it does not exist."""
 
@@ -46,6 +51,7 @@ class ReferenceModel(ModelCommands):
         super().__init__(note)
         self.state.lost_max = lost_max
         self._past: dict[str, list[tuple[int, JobData]]] = {}
+        self._compared: dict[str, Job] = {}  # the store's unpacked jobs after the previous entry
 
     # ------------------------------------------------------------------ entries
 
@@ -80,6 +86,8 @@ class ReferenceModel(ModelCommands):
             state, int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0)
         )
         self._judge_notices(outcome)
+        for name, count in (+state.ended).items() if state.ended else ():
+            self.collections.count_ended(name, count, state.wt)
         self._remember(index)
 
     def on_raise(self, index: int, level: int) -> None:
@@ -189,45 +197,84 @@ class ReferenceModel(ModelCommands):
         past = [data for at, data in self._past.get(job_id, []) if at <= index]
         return past[-1] if past else None
 
-    # ------------------------------------------------------------------ the end
+    # ------------------------------------------------------------------ records
+
+    def compare_touched(self, store: JobStore) -> None:
+        """Check the records that the last entry has named, or has changed in the store or in the
+        model. A wrong record is often overwritten or removed before the run ends."""
+        state, recent = self.state, store.jobs.recent
+        touched = state.touched.copy()
+        if recent != self._compared:
+            touched |= {job.id: None for job in recent.values() if self._compared.get(job.id) is not job}
+            self._compared = recent.copy()
+        self._agree("number of jobs", len(store.jobs), len(state.jobs))
+        for job_id in touched:
+            self._compare_job(store, job_id)
+        specs = [state.jobs[job_id].spec for job_id in touched if job_id in state.jobs]
+        if touched:
+            self._compare_queues(store, sorted({spec.queue for spec in specs}))
+        if any(spec.start for spec in specs):
+            self._compare_limits(store)
+        if any(spec.batch_id for spec in specs) or c.ExpireRecords in state.commands:
+            self._compare_batches(store)
+        if not state.commands.isdisjoint(OF_RECURRING_JOBS):
+            self._compare_recurring(store)
+        if any(map(self.collections.knows, state.commands)):
+            self._compare_collections(store)
+        self._compare_holders(store)
 
     def compare(self, store: JobStore) -> None:
         """Check that the store holds what the model holds, and nothing else."""
         self._agree("place in the log", store.applied_index, self.state.index)
-        self._compare_jobs(store)
+        self._agree("jobs", sorted(store.jobs), sorted(self.state.jobs))
+        for job_id in self.state.jobs:
+            self._compare_job(store, job_id)
+        self._compare_queues(store, self.state.queues)
         self._compare_holders(store)
         self._compare_limits(store)
+        self._compare_batches(store)
+        self._compare_recurring(store)
+        self._compare_collections(store)
+
+    def _compare_batches(self, store: JobStore) -> None:
         self._agree("batches", list(store.batches), list(self.state.batches))
         for batch_id, batch in self.state.batches.items():
             kept, states = store.batches[batch_id], batch.states()
             counts = tuple(states.count(state) for state in COUNTED_IN_ORDER)
             self._agree(f"counts of batch {batch_id}", (kept.state, *kept[4:9]), (batch.state(), *counts))
             self._agree(f"end of batch {batch_id}", kept.expires_lt, batch.expires)
+
+    def _compare_recurring(self, store: JobStore) -> None:
         rows: Any = store.query("recurring:list", {"limit": 1000})
         self._agree("recurring jobs", actual_rows(rows), self.recurring.rows())
+
+    def _compare_collections(self, store: JobStore) -> None:
         for what, actual, expected in self.collections.reads(store):
             self._agree(what, actual, expected)
 
-    def _compare_jobs(self, store: JobStore) -> None:
-        self._agree("jobs", sorted(store.jobs), sorted(self.state.jobs))
-        for job_id, job in self.state.jobs.items():
-            kept = store.jobs[job_id]
-            for name in ("state", "failures", "deliveries", "lost", "token", "due_wt"):
-                self._agree(f"{name} of {job_id}", getattr(kept, name), getattr(job, name))
-            self._agree(f"arguments of {job_id}", kept.spec.args, job.spec.args)
-            self._agree(f"parameters of {job_id}", dict(kept.parameters), job.parameters)
-            history = [(record.name, record.log_index) for record in kept.history]
-            self._agree(f"history of {job_id}", history, job.history)
-            self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
-            actual: Any = store.query("job_journal", {"job_id": job_id})
-            lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
-            self._agree(f"lines of {job_id}", lines, job_logs.kept(job))
-            self._agree(
-                f"lines of {job_id} that are gone", actual["dropped"], len(job.log_lines) - len(lines)
-            )
-            progress = actual["progress"] and tuple(actual["progress"].values())[:4]
-            self._agree(f"progress of {job_id}", progress, job.progress)
-        for name, positions in self.state.queues.items():
+    def _compare_job(self, store: JobStore, job_id: str) -> None:
+        job = self.state.jobs.get(job_id)
+        self._agree(f"existence of {job_id}", job_id in store.jobs, job is not None)
+        if job is None:
+            return
+        kept = store.jobs[job_id]
+        for name in ("state", "failures", "deliveries", "lost", "token", "due_wt"):
+            self._agree(f"{name} of {job_id}", getattr(kept, name), getattr(job, name))
+        self._agree(f"arguments of {job_id}", kept.spec.args, job.spec.args)
+        self._agree(f"parameters of {job_id}", dict(kept.parameters), job.parameters)
+        history = [(record.name, record.log_index) for record in kept.history]
+        self._agree(f"history of {job_id}", history, job.history)
+        self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
+        actual: Any = store.query("job_journal", {"job_id": job_id})
+        lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
+        self._agree(f"lines of {job_id}", lines, job_logs.kept(job))
+        self._agree(f"lines of {job_id} that are gone", actual["dropped"], len(job.log_lines) - len(lines))
+        progress = actual["progress"] and tuple(actual["progress"].values())[:4]
+        self._agree(f"progress of {job_id}", progress, job.progress)
+
+    def _compare_queues(self, store: JobStore, names: Iterable[str]) -> None:
+        for name in names:
+            positions = self.state.queues.get(name, [])
             page: Any = store.query("enqueued_jobs", {"queue": name, "count": 1000})
             self._agree(
                 f"queue {name}", [job_id for job_id, _ in page or ()], [position[2] for position in positions]

@@ -202,6 +202,8 @@ class ModelState:
         self.lock_granted: list[tuple[int, str]] = []
         self.closed: dict[int, ModelSession] = {}
         self.touched: dict[str, None] = {}
+        self.ended: Counter[str] = Counter()  # how many jobs have ended, by the keys of `stats`
+        self.commands: set[type[Any]] = set()  # the kinds that were applied
         self.prefetches: dict[int, PrefetchJobs] = {}
 
     def change(self) -> int:

@@ -36,7 +36,7 @@ from quorker_sim.cases.expansion import (
     LONG_JOBS,
     SHORT,
     Profile,
-    expand,
+    expand_plain,
 )
 from quorker_sim.cases.fault_rules import HOUR_MS, YEAR_MS
 from quorker_sim.cases.numbered_ops import op_from_number
@@ -90,32 +90,32 @@ def _clients_of(case: Case) -> int:
 
 
 def short(seed: int) -> Case:
-    return expand(seed, SHORT)
+    return expand_plain(seed, SHORT)
 
 
 def churning(seed: int) -> Case:
     """Return a case with membership changes in every run."""
-    return expand(seed, CHURN)
+    return expand_plain(seed, CHURN)
 
 
 def churning_at_work(seed: int) -> Case:
     """Return a case with membership changes and a job store."""
-    return expand(seed, JOBS_CHURN)
+    return expand_plain(seed, JOBS_CHURN)
 
 
 def busy(seed: int) -> Case:
     """Return a case of members with a job store, and clients that work."""
-    return expand(seed, LONG_JOBS)
+    return expand_plain(seed, LONG_JOBS)
 
 
 def bursting(seed: int) -> Case:
     """Return a short case with a job store, whose operations come in bursts."""
-    return expand(seed, JOBS)
+    return expand_plain(seed, JOBS)
 
 
 def on_files(seed: int) -> Case:
     """Return a case whose disks are files."""
-    return expand(seed, FILES)
+    return expand_plain(seed, FILES)
 
 
 # ---------------------------------------------------------------------- elections and replication
@@ -134,12 +134,12 @@ def _collide(case: Case) -> Case:
 def colliding(seed: int) -> Case:
     """Return a case with several candidates in every term: short elections, a slow network, and
     voters that crash after voting."""
-    return _collide(expand(seed, TRIO))
+    return _collide(expand_plain(seed, TRIO))
 
 
 def colliding_five(seed: int) -> Case:
     """Return a case like `colliding`, with five members and many duplicated messages."""
-    return _changed(_collide(expand(seed, FIVE)), network={"duplicate_ppm": 500_000})
+    return _changed(_collide(expand_plain(seed, FIVE)), network={"duplicate_ppm": 500_000})
 
 
 def colliding_politely(seed: int) -> Case:
@@ -150,7 +150,7 @@ def colliding_politely(seed: int) -> Case:
 def steady(seed: int) -> Case:
     """Return a case of three healthy members, then the steady phase."""
     return _staged(
-        expand(seed, TRIO),
+        expand_plain(seed, TRIO),
         steady=True,
         clocks=(),
         raft={"pre_vote": True, "check_quorum": True},
@@ -162,7 +162,7 @@ def steady(seed: int) -> Case:
 def diverging(seed: int) -> Case:
     """Return a case in which leaders are cut off in turn while all members propose, with one entry
     per append."""
-    draw, case = Stream(seed, "diverging"), expand(seed, FIVE if seed % 2 else TRIO)
+    draw, case = Stream(seed, "diverging"), expand_plain(seed, FIVE if seed % 2 else TRIO)
     ops = [
         op_from_number(at_ns, OpKind.PROPOSE, draw.between(1, case.voters), draw.choice((1, 1, 4)))
         for at_ns in _times(case, 20, 2)
@@ -197,7 +197,7 @@ def installing(seed: int) -> Case:
 def swapping(seed: int) -> Case:
     """Return a case in which isolated leaders exchange voters constantly, among members that apply
     late."""
-    draw, case = Stream(seed, "swapping"), expand(seed, CHURN)
+    draw, case = Stream(seed, "swapping"), expand_plain(seed, CHURN)
     nodes = case.voters + case.spares
     kinds = (OpKind.SWAP, OpKind.SWAP, OpKind.ADD_VOTER, OpKind.REMOVE, OpKind.PROPOSE)
     ops = [
@@ -230,7 +230,7 @@ def breaking(seed: int) -> Case:
 
 def reading(seed: int) -> Case:
     """Return a case in which leaders are cut off repeatedly, while all members serve reads."""
-    draw, case = Stream(seed, "reading"), expand(seed, TRIO)
+    draw, case = Stream(seed, "reading"), expand_plain(seed, TRIO)
     ops = [
         op_from_number(
             at_ns, draw.choice((OpKind.READ, OpKind.READ, OpKind.PROPOSE)), draw.choice((0, 1, 2, 3))
@@ -272,7 +272,7 @@ def forwarded_reads(seed: int) -> Case:
 def asking(seed: int) -> Case:
     """Return a case in which clients of isolated, frozen or slow members read from their memory
     while others write."""
-    draw, case = Stream(seed, "asking"), expand(seed, LONG_JOBS)
+    draw, case = Stream(seed, "asking"), expand_plain(seed, LONG_JOBS)
     kinds = (OpKind.READ_LOCAL, OpKind.READ_LOCAL, OpKind.READ_LINEAR, OpKind.ENQUEUE)
     ops = _draw_ops(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
     ways = (FaultKind.ISOLATE, FaultKind.PAUSE, FaultKind.DEAF)
@@ -342,7 +342,7 @@ def in_batches(seed: int) -> Case:
 def keeping_time(seed: int) -> Case:
     """Return a case in which clients edit, pause, trigger and remove recurring jobs, while leaders
     are cut off."""
-    draw, case = Stream(seed, "keeping time"), expand(seed, replace(TRIO_JOBS, chaos_ms=(2_000, 3_000)))
+    draw, case = Stream(seed, "keeping time"), expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(2_000, 3_000)))
     ops = [
         op_from_number(at_ns, OpKind.RECUR, draw.between(1, 3), draw.below(1 << 16))
         for at_ns in _times(case, 200, 60)
@@ -384,7 +384,7 @@ def wrong_for_good(seed: int) -> Case:
 
 def cut_off(seed: int) -> Case:
     """Return a case in which workers are cut off repeatedly for about the length of a lease."""
-    draw, case = Stream(seed, "cut off"), expand(seed, TRIO_JOBS)
+    draw, case = Stream(seed, "cut off"), expand_plain(seed, TRIO_JOBS)
     stall = FaultKind.LINE_STALL
     ways = (FaultKind.ISOLATE, FaultKind.DEAF, stall, stall, FaultKind.CLIENT_PAUSE)
     plan = [
@@ -435,7 +435,7 @@ def cut_off_from_leaders(seed: int) -> Case:
     briefly."""
     draw, case = (
         Stream(seed, "cut off from leaders"),
-        expand(seed, replace(TRIO_JOBS, chaos_ms=(1_500, 2_000))),
+        expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(1_500, 2_000))),
     )
     plan = [
         Fault(at_ns, FaultKind.ISOLATE, 250 * MS, Target.FOLLOWER, draw.between(1, 3))
@@ -459,7 +459,7 @@ def crowded(seed: int) -> Case:
     draw = Stream(seed, "crowded")
     kinds = (OpKind.ENQUEUE, OpKind.ENQUEUE, OpKind.CHAIN, OpKind.BATCH, OpKind.DELETE)
     case = _staged(
-        expand(seed, TRIO_JOBS),
+        expand_plain(seed, TRIO_JOBS),
         clocks=(),
         raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
         network=NetworkKnobs(),
@@ -513,7 +513,7 @@ def trimming(seed: int) -> Case:
 def visiting(seed: int) -> Case:
     """Return a case in which clients that take no jobs hold locks for longer than idle sessions
     stay open."""
-    draw, case = Stream(seed, "visiting"), expand(seed, TRIO_JOBS)
+    draw, case = Stream(seed, "visiting"), expand_plain(seed, TRIO_JOBS)
     ops = [
         replace(op, hold_ms=draw.between(500, 2_000))
         for op in _draw_ops(draw, _times(case, 100, 300), (OpKind.LOCK,), 4)
@@ -542,7 +542,7 @@ def stalling(seed: int) -> Case:
 def napping(seed: int) -> Case:
     """Return a case in which workers freeze after a request, wake to the answer and are then cut
     off."""
-    draw, case = Stream(seed, "napping"), expand(seed, TRIO_JOBS)
+    draw, case = Stream(seed, "napping"), expand_plain(seed, TRIO_JOBS)
     plan: list[Fault] = []
     ops = _enqueued(draw, _times(case, 200, 150))
     for at_ns in _times(case, 800, 2_400):
@@ -568,7 +568,7 @@ def napping(seed: int) -> Case:
 def retiring(seed: int) -> Case:
     """Return a case of three healthy members with a job store, until the leader is stopped."""
     return _staged(
-        expand(seed, replace(TRIO_JOBS, chaos_ms=(300, 600))),
+        expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(300, 600))),
         steady=True,
         clocks=(),
         raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
@@ -591,7 +591,7 @@ def joining(seed: int) -> Case:
 def damaged(seed: int) -> Case:
     """Return a case in which leaders crash and are damaged repeatedly, so a voter's lost promises
     matter at once."""
-    case = expand(seed, replace(DAMAGE, sizes=(3,)))
+    case = expand_plain(seed, replace(DAMAGE, sizes=(3,)))
     kinds = (FaultKind.LOSE_SUFFIX, FaultKind.CRASH, FaultKind.WIPE, FaultKind.ISOLATE)
     targets = (Target.FOLLOWER, Target.LEADER)
     plan = [
@@ -604,7 +604,7 @@ def damaged(seed: int) -> Case:
 def dying(seed: int) -> Case:
     """Return a case in which members with slow disks crash in turn and restart at once, while all
     propose."""
-    case = expand(seed, FILES_TRIO)
+    case = expand_plain(seed, FILES_TRIO)
     plan = [Fault(at_ns, FaultKind.CRASH, MS, node=1 + at_ns // MS % 3) for at_ns in _times(case, 30, 20)]
     return _staged(
         case,
@@ -623,7 +623,7 @@ def saving(seed: int) -> Case:
 
 def damaging(seed: int) -> Case:
     """Return a case in which each run damages a disk and crashes its member."""
-    draw, case = Stream(seed, "damaging"), expand(seed, FILES_TRIO)
+    draw, case = Stream(seed, "damaging"), expand_plain(seed, FILES_TRIO)
     at_ns = draw.between(case.chaos_ns // 4, case.chaos_ns)
     ways = (FaultKind.FILE_ROT, FaultKind.FILE_ROT, FaultKind.FILE_STALE, FaultKind.FILE_MISDIRECTED)
     blow = Fault(at_ns, draw.choice(ways), MS, node=draw.between(1, 3), amount=draw.below(1 << 31) * 2 + 1)
@@ -633,7 +633,7 @@ def damaging(seed: int) -> Case:
 def wiped(seed: int) -> Case:
     """Return a case in which a disk is wiped, and its member crashes repeatedly while it
     rejoins."""
-    draw, case = Stream(seed, "wiped"), expand(seed, FILES_TRIO)
+    draw, case = Stream(seed, "wiped"), expand_plain(seed, FILES_TRIO)
     node, at_ns = draw.between(1, 3), draw.between(60, 150) * MS
     deaths = [Fault(at_ns + after * MS, FaultKind.CRASH, MS, node=node) for after in range(4, 60, 6)]
     return _staged(case, plan=(Fault(at_ns, FaultKind.WIPE, MS, node=node), *deaths))

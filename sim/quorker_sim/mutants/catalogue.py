@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, steps, tenants, upgrades
+from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, settings, steps, tenants, upgrades
 from quorker_sim.mutants.mutant import Mutant
 
 AREAS: Final = {
@@ -35,6 +35,7 @@ AREAS: Final = {
     "upgrades": upgrades.UPGRADES,
     "steps": steps.DURABLE_JOBS,
     "bursts": bursts.BURSTS,
+    "settings": settings.SETTINGS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
 

@@ -10,14 +10,14 @@ from quorker_core.jobs.rules import leases, step_waits, steps
 from quorker_core.jobs.tables.steps import Steps
 from quorker_core.jobs.tables.tables import Tables
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import STEPS, expand
+from quorker_sim.cases.expansion import STEPS, expand_plain
 from quorker_sim.clients.bodies import BodyRun, Running
 from quorker_sim.mutants.mutant import always, around, bug, instead
 from quorker_sim.oracles.steps import CANCELLED, MATCHED, ONCE, RECEIVED, RECORDED, UNDONE, WOKEN
 
 
 def durable(seed: int) -> Case:
-    return expand(seed, STEPS)
+    return expand_plain(seed, STEPS)
 
 
 def _any_token_writes(held_by: Any, tables: Tables, command: Any) -> Any:

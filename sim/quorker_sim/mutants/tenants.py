@@ -10,7 +10,7 @@ from quorker_core.jobs.tables.limiters import Limiters
 from quorker_core.jobs.tables.tenants import Tenant
 from quorker_core.jobs.tables.turns import Turns
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import TENANTS, expand
+from quorker_sim.cases.expansion import TENANTS, expand_plain
 from quorker_sim.mutants.jobs import MODEL
 from quorker_sim.mutants.mutant import always, around, bug, instead
 
@@ -18,7 +18,7 @@ IDLE: Final = "no slot idles for fairness [F2]"
 
 
 def with_tenants(seed: int) -> Case:
-    return expand(seed, TENANTS)
+    return expand_plain(seed, TENANTS)
 
 
 FAIRNESS: Final = (

@@ -22,13 +22,15 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, LockGrant
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.effects import Persist
-from quorker_core.raft.messages import Entry, NodeId
+from quorker_core.raft.messages import NOBODY, Entry, NodeId
 from quorker_core.wire.records import session_of
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.oracles.absent import AbsentSessions
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
+from quorker_sim.oracles.bounds import ByteLimitedStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
+from quorker_sim.oracles.expiry import expire_all
 from quorker_sim.oracles.late_ends import UPKEEP, LateEnds, Pace
 from quorker_sim.oracles.lease_gaps import NOT_APPLIED, LeaseGaps
 from quorker_sim.oracles.owed_jobs import OwedJobs
@@ -38,6 +40,7 @@ from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, check_store
 from quorker_sim.world.connection import SimQuery
 from quorker_sim.world.host import ignore
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
 
 TIMED_OUT: Final = "timeout"  # the reason when a job is revoked that was not reported in time
 ROUNDING_MS: Final = 2
@@ -85,6 +88,9 @@ class JobOracles:
     `rate_ppm_max` is the error of the fastest member clock. `pace` describes the members' timing,
     without which late lease ends are not checked. A job that loses `lost_max` workers is
     quarantined.
+
+    A member may apply several entries at once, and a query changes when it updates its indexes. So
+    the checks of single entries use `store`, a separate store that replays the log.
     """
 
     def __init__(
@@ -95,6 +101,8 @@ class JobOracles:
         self.judges_time = True  # experiments with other rules of time switch it off
         model = ReferenceModel(raft.note, lost_max)
         self.model: ReferenceModel | None = model  # None there, too
+        self.compares_entries = False
+        self.store = JobStore()
         self._outcomes: dict[int, ApplyResult] = {}
         self._digests: dict[int, bytes] = {}
         self._snapshots: dict[int, bytes] = {}
@@ -127,6 +135,10 @@ class JobOracles:
     def are_running(self) -> bool:
         """Return whether any session holds a job."""
         return self.model is not None and any(each.held for each in self.model.state.sessions.values())
+
+    def check_byte_limit(self) -> None:
+        """Check the store's byte limit, instead of comparing the store with the model."""
+        self.model, self.store, self.compares_entries = None, ByteLimitedStore(), True
 
     # ------------------------------------------------------------------ members
 
@@ -196,6 +208,18 @@ class JobOracles:
         self.absent.on_entry(self._made_ns[entry.index, entry.term], entry.term, spoke, granted)
         self._ended.update(outcome.finished)
         self._gone.update(outcome.evicted)
+        if self.compares_entries:
+            self._replay_to(entry.index)
+            if self.model is not None:
+                self.model.compare_touched(self.store)
+
+    def _replay_to(self, index: int) -> None:
+        """Apply the committed entries up to `index` to `store`."""
+        for entry in self._raft.committed[max(0, self.store.applied_index - FIRST) : max(0, index - FIRST)]:
+            if batch := batch_in(entry):
+                self.store.apply(entry.index, batch)
+            elif level := level_in(entry):
+                self.store.raise_level(entry.index, level)
 
     def _pass_raises(self, index: int) -> None:
         """Tell the model and the schedule checks about level raises between the last checked entry
@@ -333,6 +357,13 @@ class JobOracles:
         self._pass_raises(store.applied_index + 1)
         if self.model is not None:
             self.model.compare(store)
+
+    def expire_all(self, draw: Stream) -> None:
+        """Let every time to live pass in `store` and the model. No entry may follow."""
+        if self.model is not None:
+            self._replay_to(self.model.state.index)
+            expire_all(self.store, self.model, draw)
+            self.check_invariants(NOBODY, self.store)
 
     def unfinished(self, store: JobStore) -> list[str]:
         """Return the jobs that still have to run."""

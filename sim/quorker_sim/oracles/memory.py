@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final
 
-from quorker_core.jobs.store import WINDOW
-from quorker_core.member.divergence import DISPUTES_MAX, REMEMBERED
+from quorker_core.jobs import store
+from quorker_core.member import divergence
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SNAPSHOTS_HELD_BACK
 from quorker_core.raft.messages import Entry
@@ -37,14 +37,14 @@ def weigh(node_id: int, replica: Replica) -> None:
     _exactly(node_id, "places of what is applied", len(applied), 0)
     postponed_max = max(0, raft.commit_index - raft.applied_index)
     _at_most(node_id, "entries that wait to be applied", len(inside._postponed), postponed_max)
-    _at_most(node_id, "digests", len(inside._agreement._own), REMEMBERED)
-    _at_most(node_id, "disputes", len(inside._agreement._claims), DISPUTES_MAX)
+    _at_most(node_id, "digests", len(inside._agreement._own), divergence.REMEMBERED)
+    _at_most(node_id, "disputes", len(inside._agreement._claims), divergence.DISPUTES_MAX)
     if isinstance(raft.acting_as, Leader):
         _weigh_leader(node_id, raft, raft.acting_as)
     else:
         _exactly(node_id, "groups of one that does not lead", len(groups), 0)
     for session in replica.store.sessions.values():
-        _at_most(node_id, f"replies of session {session.id}", len(session.replies), WINDOW)
+        _at_most(node_id, f"replies of session {session.id}", len(session.replies), store.WINDOW)
 
 
 def _weigh_leader(node_id: int, raft: Any, leader: Leader) -> None:

@@ -41,6 +41,7 @@ ORACLES: Final[dict[str, str]] = {
     "acknowledged writes survive": "a recovery returns all acknowledged writes, perhaps with the interrupted one",
     "corruption is never served": "files return only what was written",
     "intact disks are read": "a recovery refuses or reports only damaged disks",
+    "redundant copies are used": "damage costs no data if a second copy exists, and no start if other members can help",
     "damage is left as it is": "unreadable files are not changed",
     "incarnations grow": "each start on a directory has its own number",
     "the mark survives": "a member that may have forgotten promises knows it after every crash, until it votes again",
@@ -108,6 +109,8 @@ ORACLES: Final[dict[str, str]] = {
     "builds apply what they get": "no member gets a log, an entry or a snapshot of a level that it does not support",
     "store invariant": "the store's derived data matches its records",
     "bounded memory [L6]": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
+    "bounded work between snapshots": "a snapshot begins when the log has grown enough, and not earlier without need",
+    "every time to live ends": "without clients, every record with a time to live goes, and then maintenance stops",
     # the run as a whole
     "liveness": "after all faults, everything works again in time",
     "stable leader [A2]": "an isolated, deaf or mute follower that comes back replaces no leader",

@@ -18,10 +18,9 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.commands.steps import StepRecord, step_from_wire
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.records import Job
-from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.messages import Entry
 from quorker_core.replay import UNDO
-from quorker_sim.oracles.checks import FIRST, Oracles, Violation
+from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.late_ends import Pace
 
@@ -65,7 +64,6 @@ class StepOracles(JobOracles):
     def __init__(self, raft: Oracles, rate_ppm_max: int, pace: Pace | None, lost_max: int) -> None:
         super().__init__(raft, rate_ppm_max, pace, lost_max)
         self.model = None
-        self.store = JobStore()
         self._ledgers: defaultdict[str, Ledger] = defaultdict(Ledger)
         self._ids: dict[bytes, str] = {}
         self._mismatches: dict[int, str] = {}  # places, by the token of the run
@@ -154,11 +152,7 @@ class StepOracles(JobOracles):
 
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
         super()._judge(entry, outcome)
-        for each in self._raft.committed[max(0, self.store.applied_index - FIRST) : entry.index - FIRST]:
-            if batch := batch_in(each):
-                self.store.apply(each.index, batch)
-            elif level := level_in(each):
-                self.store.raise_level(each.index, level)
+        self._replay_to(entry.index)
         for job in self.durable_jobs():
             ledger = self._ledgers[job.id]
             ledger.job_id = job.id

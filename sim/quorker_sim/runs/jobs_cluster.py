@@ -36,6 +36,7 @@ from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
 from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.randomness import Stream
 from quorker_sim.world.world import World
 
 POLL_MS = 50
@@ -54,6 +55,9 @@ class JobsCluster(Phases[ReplicaNode]):
         pace = pace_of(self.case, MAINTENANCE_MS)
         lost_max = self.knobs.max_lost_deliveries
         self.jobs = self.oracles_class(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
+        self.jobs.compares_entries = self.knobs.compare_entries
+        if self.knobs.max_bytes:
+            self.jobs.check_byte_limit()
         self.beliefs = Beliefs(self.world)
         self.jobs.on_revoked = self.beliefs.revoke
         self.jobs.on_lease_expired = self._on_lease_expired
@@ -191,7 +195,7 @@ class JobsCluster(Phases[ReplicaNode]):
             self.set_walls()
         for each in self.nodes.values():
             if each.raft is not None:
-                each.replica.store.wanted = each.limits()
+                each.lift_limits()
         for node_id in core:
             if isinstance(node := self.nodes[node_id], UpgradableNode):
                 node.install(node.newest, crash=True)
@@ -238,7 +242,7 @@ class JobsCluster(Phases[ReplicaNode]):
 
     def scan(self) -> None:
         """Check the disks: after a power cut, the disks alone must return every acknowledged job
-        [D1]."""
+        [D1]. Then let every time to live pass, if the case asks for that."""
         commit_index, committed = self.world.oracles.commit_index, self.world.oracles.committed
         term = committed[-1].term if committed else 1
         disks = {
@@ -252,6 +256,8 @@ class JobsCluster(Phases[ReplicaNode]):
             raise Violation("acknowledged is not lost [D1]", f"no disk leads to index {commit_index}")
         for store in stores:
             self.jobs.scan(store)
+        if self.knobs.expire_all:
+            self.jobs.expire_all(Stream(self.case.seed, "expiry"))
 
 
 def what_it_applies(durable: DurableLog, commit_index: int) -> Hashable:

@@ -24,6 +24,7 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host import HostT
 from quorker_sim.world.kernel import US, Call
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.sizes import resized
 from quorker_sim.world.trace import Trace, What
 from quorker_sim.world.world import Traps, World
 
@@ -98,8 +99,9 @@ class Phases(ABC, Generic[HostT]):
 
     def run(self) -> None:
         """Runs all phases and checks the disks. Raises Violation."""
-        self.live()
-        self._check_disks()
+        with resized(self.case.sizes):
+            self.live()
+            self._check_disks()
 
     def live(self) -> None:
         """Runs all phases and leaves the members running. Raises Violation."""

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged
@@ -25,8 +25,9 @@ from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Persist, Rol
 from quorker_core.raft.messages import NOBODY, NodeId, SnapshotMeta
 from quorker_core.raft.roles import Leader
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, Point
+from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.oracles.bounds import LogBounds
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.late_ends import Leadership
@@ -40,7 +41,7 @@ from quorker_sim.world.host import Host, ignore
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.network import KIND_SHIFT
-from quorker_sim.world.randomness import key
+from quorker_sim.world.randomness import Stream, key
 from quorker_sim.world.trace import What
 from quorker_sim.world.world import World
 
@@ -82,6 +83,9 @@ class ReplicaNode(Host):
         self.colocated: list[ColocatedClient] = []  # clients that live in this process
         self._told = self._settled = self._compared_index = 0
         self._saving = False
+        self._requested: SnapshotMeta | None = None  # the last snapshot that a fault asked for
+        self._snapshot_failures = Stream(world.case.seed, "failed snapshots", node_id)
+        self._bounds: LogBounds
         self._reign: Leadership | None = None  # while it leads
         self._log_share = LogShare(world.case.machine.keep_entries)
         self._known_cuts: dict[
@@ -126,6 +130,7 @@ class ReplicaNode(Host):
 
     def _role_changed(self, effect: RoleChanged) -> None:
         self._reign = None
+        self._bounds.has_led |= effect.role is Role.LEADER
         if effect.role is Role.LEADER and self.jobs.late_ends is not None:
             self._reign = self.jobs.late_ends.on_takeover(effect.term, self.world.kernel.now)
         super()._role_changed(effect)
@@ -142,6 +147,8 @@ class ReplicaNode(Host):
         wall_ms = self.clock.wall_ms(self.world.kernel.now)
         self.replica = Replica.start(self._config(), durable.recovered(), store, self.now_ms, wall_ms)
         self.member = Member(self.replica)
+        self._bounds = LogBounds(self.replica.config, self.world.oracles.committed, durable.snapshot.index)
+        self._space_snapshots(durable.state)
         return self.replica.raft
 
     def _store_of(self, content: bytes) -> JobStore:
@@ -153,12 +160,18 @@ class ReplicaNode(Host):
             self.world.note("snapshot read in several chunks")
         return JobStore.restore(chunks, self.limits()) if content else JobStore(self.limits())
 
+    def lift_limits(self) -> None:
+        """Give the running member the limits of the recovery phase."""
+        self.replica.store.wanted = self.limits()
+        self.replica.config = self._config()
+
     def limits(self) -> Limits:
         """Return the store's limits. They are raised after the chaos phase, because a full store
         need not make progress."""
         capacity = JobsKnobs() if self.world.calm else self.knobs
         return Limits(
             max_jobs=capacity.max_jobs,
+            max_state_bytes=capacity.max_bytes or DEFAULT_LIMITS.max_state_bytes,
             max_locks=capacity.max_locks,
             timeout_grace_ms=self.knobs.ttl_ms,
             piece=self.knobs.piece,
@@ -173,6 +186,9 @@ class ReplicaNode(Host):
             self.raft_config(),
             rounds_in_flight_max=self.knobs.rounds,
             snapshot_after_entries=machine.snapshot_every or NEVER,
+            snapshot_after_bytes=machine.snapshot_bytes,
+            batch_bytes_max=machine.batch_bytes,
+            pending_bytes_max=(MachineKnobs() if self.world.calm else machine).pending_bytes,
             keep_entries=machine.keep_entries,
             keep_bytes=machine.keep_bytes or NEVER,
             maintenance_interval_ms=MAINTENANCE_MS,
@@ -285,6 +301,10 @@ class ReplicaNode(Host):
         self._settled += 1
         if self._settled % WEIGH_EVERY == 0:
             weigh(self.id, self.replica)
+        raft = self.replica.raft
+        if raft.applied_index != self._bounds.applied_index:
+            is_busy = self._saving or self.replica.loading is not None or raft.installing is not None
+            self._bounds.on_applied(raft.applied_index, raft.first_index, can_save=not is_busy)
         index = self.replica.store.applied_index
         if index % DIGEST_EVERY == 0 and index != self._compared_index:
             self._compared_index = index
@@ -485,8 +505,22 @@ class ReplicaNode(Host):
     def save_snapshot(self) -> None:
         if self.raft is not None:
             self.replica.request_snapshot()
+            self._requested = self.replica.saving
+
+    def _space_snapshots(self, newest: bytes) -> None:
+        """Delay the next snapshot until the log has grown by the size of the newest one."""
+        if self.world.case.machine.spaced_snapshots:
+            self.replica.space_snapshots(len(newest))
+            self._bounds.spacing = len(newest)
+
+    def _snapshot_fails(self) -> bool:
+        failure_ppm = self.world.case.machine.snapshot_failure_ppm
+        return not self.world.calm and self._snapshot_failures.chance(failure_ppm)
 
     def _save(self, effect: SaveSnapshot) -> None:
+        replica = self.replica
+        is_needed = effect.meta is self._requested or replica.raft.wants_snapshot or not replica.has_space
+        self._bounds.on_snapshot(effect.meta.index, is_needed=is_needed)
         self._saving = True
         self.world.kernel.after(4 * self.disk.latency_ns(), self._saved, (effect, self.incarnation))
 
@@ -501,7 +535,7 @@ class ReplicaNode(Host):
         size = self.world.case.machine.chunk_bytes
         content = b"".join(effect.view.chunks(size))  # only now: the view must not have changed meanwhile
         self.jobs.on_snapshot(self.id, effect.meta.index, content)
-        saved = self.disk.save_snapshot(effect.meta, content)
+        saved = not self._snapshot_fails() and self.disk.save_snapshot(effect.meta, content)
         if self.raft is None or self.reaches(Point.SNAPSHOT_SAVED):
             return
         self.observe()
@@ -510,8 +544,12 @@ class ReplicaNode(Host):
             self.record_event(Kind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
             keep_from, log = self.replica.snapshot_saved(effect.meta), self.replica.raft.log
             self._log_share.on_saved(self.id, effect.meta.index, log.first_index, log.last_index)
+            self._space_snapshots(content)
             self.disk.compact(keep_from)
         else:
+            self.world.note("snapshot failed")
+            self.record_event(Kind.NOTE, f"could not save the snapshot to {effect.meta.index}")
+            self._bounds.spacing = 0
             self.replica.snapshot_failed()
         if incarnation == self.incarnation:
             self.settle()
@@ -531,6 +569,7 @@ class ReplicaNode(Host):
         if self.replica.loading == meta:
             self.world.oracles.on_install(self.id, meta)
             self.world.note_installed()
+            self._bounds.on_loaded(meta.index)
             self.record_event(Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
         self._do(lambda: self._on_loaded(meta, store))
 

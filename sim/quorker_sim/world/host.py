@@ -33,6 +33,7 @@ FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
 AT_ONCE_NS: Final = 5 * MS  # a restart that no other member notices
 NO_TIMER: Final = 1 << 62  # later than any deadline
+ANNOUNCING: Final = 1 << 62  # above any commit index
 AT_SENDING: Final = frozenset({Point.BEFORE_SEND, Point.AFTER_SEND, Point.VOTED})
 
 HostT = TypeVar("HostT", bound="Host")
@@ -69,6 +70,8 @@ class Host(ABC):
         self._timers = 0  # set so far: only the last of them counts
         self._armed = world.traps.armed
         self._thorough = world.case.thorough
+        self._is_lazy = world.case.raft.lazy_commit
+        self._announced_index = 0  # `ANNOUNCING` while an announcement is scheduled
         self._perform: dict[type, Callable[[Any], None]] = {
             e.Send: self._send,
             e.Persist: self._persist,
@@ -146,6 +149,7 @@ class Host(ABC):
             self.world.note("crashed while joint")
         self.raft = self._view = None
         self.incarnation += 1
+        self._announced_index = 0
         self.paused = False
         self._timer_ms = NO_TIMER
         self._timers += 1
@@ -230,6 +234,9 @@ class Host(ABC):
             max_inflight_messages=knobs.max_inflight_messages,
             max_uncommitted_bytes=knobs.max_uncommitted_bytes,
             disable_proposal_forwarding=not knobs.forwarding,
+            max_inflight_bytes=knobs.max_inflight_bytes,
+            max_committed_bytes_per_apply=knobs.max_apply_bytes,
+            lazy_commit=knobs.lazy_commit,
         )
 
     # ------------------------------------------------------------------ inputs
@@ -347,11 +354,22 @@ class Host(ABC):
             again = self.work()  # nothing else is an input to the core
             if self.raft is not raft:
                 return
-            if not again:
+            if not again and not (effects and self._is_lazy and _leader_must_apply(raft)):
                 break
+        self._set_timers(raft)
+
+    def _set_timers(self, raft: Raft) -> None:
+        if self._is_lazy and raft.leader == self.id and raft.commit_index > self._announced_index:
+            self._announced_index = ANNOUNCING
+            self.later(self.world.case.raft.announce_ms * MS, self._announce_commit)
         deadline = self.deadline()
         if deadline is not None and deadline < self._timer_ms:
             self._arm(deadline)
+
+    def _announce_commit(self, raft: Raft) -> None:
+        self._announced_index = raft.commit_index
+        for peer in raft.peers:
+            raft.announce_commit(peer)
 
     def record_applied(self, index: int) -> None:
         if self._story is not None:
@@ -545,6 +563,12 @@ class Host(ABC):
         """Crash the process because it can no longer trust its disk."""
         self.world.note("disk broke")
         self.crash(20 * MS)
+
+
+def _leader_must_apply(raft: Raft) -> bool:
+    """Return whether a lazy drain may have left entries for the next drain. As in the real driver,
+    a leader drains again at once, and a follower may wait for its next input."""
+    return raft.commit_index > raft.applying_index and raft.leader == raft.node_id
 
 
 def leader_of(nodes: Mapping[NodeId, HostT]) -> HostT | None:

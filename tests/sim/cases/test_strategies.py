@@ -81,7 +81,7 @@ def test_planted_bug_shrinks_to_a_readable_case(monkeypatch: pytest.MonkeyPatch)
 
 # ---------------------------------------------------------------------- everything is drawn
 
-GROUPS: Final = {"raft", "network", "disk", "machine"}
+GROUPS: Final = {"raft", "network", "disk", "machine", "sizes"}
 FLAGS: Final = {"dead_in_calm", "thorough", "steady", "spares", "voters", "jobs"}
 OTHERS: Final = {"seed", "chaos_ns", "calm_ns", "events_max", "plan", "traps", "ops", "clocks"}
 T = TypeVar("T")
@@ -114,7 +114,7 @@ def examples() -> list[Case]:
 
 
 def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
-    sections = (case.raft, case.network, case.disk, case.machine, case.jobs, *case.clocks)
+    sections = (case.raft, case.network, case.disk, case.machine, case.sizes, case.jobs, *case.clocks)
     return [section for section in sections if isinstance(section, cls)]
 
 

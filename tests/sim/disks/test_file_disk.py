@@ -428,3 +428,18 @@ def test_disk_can_change_durable_data() -> None:
     fs.overwrite("file", b"X", 1)
     assert fs.pread(fs.open("file"), 3, 0) == b"aXc"
     assert fs.image() == fs.at_rest() == {"file": b"aXc"}
+
+
+@pytest.mark.parametrize("others_help", [False, True])
+def test_giving_up_although_a_second_copy_exists_is_rejected(others_help: bool) -> None:
+    """The oracle hears of damage to one snapshot only, so it expects the other one to be used."""
+    machine = used()
+    disk = machine.disk
+    disk.trust = Trust(others_help=others_help)
+    older, newer = sorted(path for path in disk.fs.at_rest() if path.endswith(".snap"))
+    disk.damaged, disk.damaged_files = "a snapshot", {newer}
+    disk.fs.overwrite(newer, b"rot", 0)
+    assert machine.restart()
+    disk.fs.overwrite(older, b"rot", 0)
+    with pytest.raises(Violation, match="redundant copies are used"):
+        machine.restart()

@@ -1,0 +1,107 @@
+"""Gives a case the settings of real members, and then lowers a random selection of their limits.
+
+A run writes kilobytes where a real member writes megabytes. With real limits, the code that handles
+a full window, chunk or store would never run.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+
+from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
+from quorker_core.raft.config import RaftConfig
+from quorker_sim.cases.case import Case, MachineKnobs, Op, OpKind, RaftKnobs, SizeKnobs
+from quorker_sim.cases.limits import OF_MEMBERSHIP, WITHOUT_MODEL
+from quorker_sim.world.randomness import Stream
+
+KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
+
+SMALL: Final[dict[type[Any], dict[str, tuple[int, int]]]] = {
+    RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},
+    MachineKnobs: {
+        "snapshot_bytes": (1_000, 16_000),
+        "batch_bytes": (20, 1_000),
+        "pending_bytes": (1_000, 8_000),
+    },
+    SizeKnobs: {
+        "unpacked_jobs": (1, 15),
+        "option_sets": (1, 7),
+        "bucket_rows": (2, 7),
+        "chunk_items": (2, 15),
+        "reseal_every": (1, 3),
+        "joined_bytes": (100, 1_000),
+        "segment_items": (1, 7),
+        "segment_chars": (1, 63),
+        "snapshot_rows": (1, 3),
+        "sync_bytes": (500, 2_000),
+        "session_window": (8, 31),
+        "group_commands": (2, 7),
+        "group_bytes": (200, 2_000),
+        "overtaking_commands": (1, 3),
+        "slots_per_step": (1, 7),
+        "digests": (2, 31),
+        "unconfirmed_reads": (1, 3),
+        "ended_sessions": (1, 3),
+        "log_marks": (4, 15),
+    },
+}
+"""Lists the lowest and the highest value that a seed draws for a limit that it lowers."""
+
+
+def with_settings(case: Case, *, may_fill_store: bool) -> Case:
+    """Return the case with the settings that its seed draws, and with the optional checks."""
+    draw = Stream(case.seed, "settings")
+    share_ppm = draw.choice((0, 300_000, 600_000, 900_000))
+    raft = _lowered(_real_raft(case.raft, draw), draw, share_ppm)
+    raft = replace(raft, max_append_bytes=min(raft.max_append_bytes, raft.max_inflight_bytes))
+    case = replace(case, raft=raft)
+    if case.jobs is None:
+        return case
+    machine = replace(
+        case.machine,
+        keep_bytes=case.machine.keep_bytes or KEEP_BYTES,
+        spaced_snapshots=draw.chance(500_000),
+        snapshot_failure_ppm=draw.choice((0, 0, 200_000, 600_000)),
+    )
+    case = replace(
+        case,
+        machine=_lowered(machine, draw, share_ppm // 2),
+        sizes=_lowered(case.sizes, draw, share_ppm),
+        jobs=replace(case.jobs, compare_entries=True, expire_all=True),
+    )
+    if may_fill_store and draw.chance(60_000):
+        return with_small_store(case, draw.log_uniform(8_000, 30_000))
+    return case
+
+
+def with_small_store(case: Case, max_bytes: int) -> Case:
+    """Return the case with a store of `max_bytes`. Operations that only the reference model can
+    check become enqueues."""
+    assert case.jobs is not None
+    possible = {*WITHOUT_MODEL, *OF_MEMBERSHIP}
+    ops = tuple(op if op.kind in possible else Op(op.at_ns, OpKind.ENQUEUE, op.node) for op in case.ops)
+    return replace(case, ops=ops, jobs=replace(case.jobs, max_bytes=max_bytes))
+
+
+def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:
+    """Return the settings with the values of real members, except those that the seed lowered."""
+    real, usual = RaftConfig(node_id=1), RaftKnobs()
+    is_lowered = knobs.max_uncommitted_bytes < usual.max_uncommitted_bytes
+    return replace(
+        knobs,
+        lazy_commit=draw.chance(800_000),
+        announce_ms=draw.choice((0, 0, 5, 25)),
+        max_inflight_messages=min(knobs.max_inflight_messages, real.max_inflight_messages),
+        max_uncommitted_bytes=(knobs if is_lowered else real).max_uncommitted_bytes,
+        max_inflight_bytes=INFLIGHT_BYTES,
+        max_apply_bytes=APPLY_BYTES,
+    )
+
+
+def _lowered(knobs: KnobsT, draw: Stream, share_ppm: int) -> KnobsT:
+    ranges = SMALL[type(knobs)]
+    small: dict[str, Any] = {
+        name: draw.log_uniform(*ranges[name]) for name in ranges if draw.chance(share_ppm)
+    }
+    return replace(knobs, **small)

@@ -1,0 +1,87 @@
+"""Defines planted bugs that need real settings, small sizes, or the checks of entries and bounds.
+
+All of them are searched for in the unchanged runs of a campaign.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from quorker_core.disk import storage_open
+from quorker_core.jobs.ordered import Numbered
+from quorker_core.jobs.rules import capacity
+from quorker_core.jobs.tables.collections import Collections
+from quorker_core.jobs.tables.jobs import StartDeadlines
+from quorker_core.member.replica import Replica
+from quorker_core.member.snapshot_plan import SnapshotPlan
+from quorker_core.raft.core import Raft
+from quorker_core.raft.messages import Heartbeat
+from quorker_core.raft.progress import InflightWindow
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.expansion import FILES, JOBS, SHORT, expand
+from quorker_sim.mutants.jobs import DIFFERENT, MODEL
+from quorker_sim.mutants.mutant import always, around, bug, instead, keeping
+from quorker_sim.oracles.bounds import MEMORY, WORK
+from quorker_sim.oracles.expiry import EXPIRES
+
+
+def ordinary(seed: int) -> Case:
+    return expand(seed, SHORT)
+
+
+def ordinary_jobs(seed: int) -> Case:
+    return expand(seed, JOBS)
+
+
+def ordinary_files(seed: int) -> Case:
+    return expand(seed, FILES)
+
+
+def _announce_by_heartbeat(raft: Any, peer: int) -> None:
+    if raft.leader == raft.node_id and peer in raft.progress:
+        raft.send(Heartbeat(raft.node_id, peer, raft.term, raft.commit_index, 0, raft.progress[peer].session))
+
+
+def _split_one_late(split: Any, rows: Any, at: int, grows_at_end: bool) -> None:
+    split(rows, at, grows_at_end)
+    rows._starts[at + 1] += 1
+
+
+def _only_newest_snapshot(choose: Any, fs: Any, cluster_id: bytes, log: Any) -> Any:
+    shape = log.shape.copy()
+    shape.snapshots = shape.snapshots[-1:]
+    return choose(fs, cluster_id, replace(log, shape=shape))
+
+
+SETTINGS: Final = (
+    bug("commit-is-announced-beyond-the-match", "A lazy leader announces entries that the follower may lack.",
+        instead(Raft, "announce_commit", _announce_by_heartbeat),
+        oracles=("fatal", "commit within log", "state-machine safety"), case=ordinary),
+    bug("acknowledged-bytes-stay-in-flight", "An acknowledgement frees its append, but not the bytes.",
+        keeping(InflightWindow, "free_to", "bytes"), oracles=("liveness", "event budget"), case=ordinary),
+    bug("applying-stays-paused", "A member that reached its limit of unapplied bytes never applies again.",
+        keeping(Raft, "applied", "applying_paused"), oracles=("liveness", "event budget"), case=ordinary),
+    bug("store-ignores-its-bytes", "A store has room as long as it has few jobs.",
+        instead(capacity, "has_capacity", lambda tables, jobs: len(tables.jobs) + jobs <= tables.limits.max_jobs),
+        oracles=(MEMORY,), case=ordinary_jobs),
+    bug("snapshots-are-not-spaced", "A large store saves snapshots as often as a small one.",
+        instead(Replica, "space_snapshots", always(None)), oracles=(WORK,), case=ordinary_jobs),
+    bug("failed-snapshot-never-ends", "After a failed snapshot, a member believes that it is still saving.",
+        keeping(Replica, "snapshot_failed", "saving"), oracles=(WORK,), case=ordinary_jobs),
+    bug("log-bytes-cause-no-snapshot", "Only the number of entries makes a snapshot due.",
+        keeping(SnapshotPlan, "on_applied", "_bytes"), oracles=(WORK,), case=ordinary_jobs),
+    bug("log-waits-for-a-snapshot", "The log in memory is not trimmed between two snapshots.",
+        instead(Raft, "trim", always(None)), oracles=(MEMORY,), case=ordinary_jobs),
+    bug("split-hides-an-item", "After a chunk is split, the first item of the new chunk cannot be found.",
+        around(Numbered, "_split", _split_one_late),
+        oracles=("exception", "entries make sense", "store invariant", *DIFFERENT, *MODEL), case=ordinary_jobs),
+    bug("start-deadlines-are-late", "A job may start one millisecond after its deadline.",
+        around(StartDeadlines, "put", lambda put, deadlines, job_id, at: put(deadlines, job_id, at and at + 1)),
+        oracles=MODEL, case=ordinary_jobs),
+    bug("collections-wake-no-leader", "Expired collections go only when another record expires.",
+        instead(Collections, "next_expiry", always(None)), oracles=(EXPIRES,), case=ordinary_jobs),
+    bug("older-snapshot-is-not-tried", "A member whose newest snapshot is damaged discards all its data.",
+        around(storage_open, "_choose_snapshot", _only_newest_snapshot),
+        oracles=("redundant copies are used",), case=ordinary_files),
+)  # fmt: skip

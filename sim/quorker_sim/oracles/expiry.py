@@ -1,0 +1,62 @@
+"""Lets every time to live pass after a run, and checks that each record goes when its time is over.
+
+Most records live for days, and simulating days of heartbeats would take hours. So this phase has no
+members. It acts as the leader of one store: it moves the time forward, asks the store for the
+maintenance that is due, and applies that to the store and to the reference model. No client renews
+anything, so sessions, leases and locks expire, too.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
+from quorker_core.jobs.store import JobStore
+from quorker_sim.model.eviction import all_held
+from quorker_sim.model.reference_model import ReferenceModel
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.randomness import Stream
+
+EXPIRES: Final = "every time to live ends"
+ENTRIES_MAX: Final = 5_000
+LATE_MS: Final = (0, 0, 1_000, 3_600_000)  # on time tests the bounds, and late tests the pieces
+
+
+def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
+    """Run maintenance until nothing is due any more. Recurring jobs do not fire meanwhile."""
+    for _ in range(ENTRIES_MAX):
+        due = zip(store.next_due(has_space=False), (store.lt, store.wt), strict=True)
+        waits = [max(0, at - now) for at, now in due if at is not None]
+        if not waits:
+            model.compare(store)
+            _check_nothing_expires(model)
+            return
+        _maintain(store, model, min(waits) + draw.choice(LATE_MS))
+    raise Violation(EXPIRES, f"maintenance is still due after {ENTRIES_MAX} entries without clients")
+
+
+def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
+    index, lt, wt = store.applied_index + 1, store.lt + after_ms, store.wt + after_ms
+    commands = store.due(lt, wt, has_space=False)
+    entry = encode_entry(lt, wt, [encode_group(0, 0, [(0, command) for command in commands])])
+    outcome = store.apply(index, entry)
+    if outcome.faults:
+        raise Violation("entries make sense", f"index {index}: {outcome.faults}")
+    model.on_entry(index, decode_entry(entry), outcome, model.state.term)
+    model.compare_touched(store)
+
+
+def _check_nothing_expires(model: ReferenceModel) -> None:
+    state, held = model.state, all_held(model.state)
+    left = [
+        *(f"job {job.id}" for job in state.jobs.values() if job.expires and job.id not in held),
+        *(f"the timer of {job.id}" for job in state.jobs.values() if job.due_wt or job.start_by),
+        *(f"batch {batch.id}" for batch in state.batches.values() if batch.expires),
+        *(f"session {session_id}" for session_id in state.sessions),
+        *(f"lease {token}" for token in state.fetched),
+        *(f"lock {name}" for name, lock in state.locks.items() if lock.expires),
+        *(f"unique key {key}" for key, (_, expires) in state.unique.items() if expires),
+        *(f"{key} in {kind}" for kind, key in model.collections.expiries),
+    ]
+    if left:
+        raise Violation(EXPIRES, f"no maintenance will ever be due for {', '.join(left[:5])}")

@@ -1,0 +1,39 @@
+"""After a run, every time to live passes."""
+
+import pytest
+
+from quorker_core.jobs import maintenance
+from quorker_core.jobs.tables.jobs import Jobs
+from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.oracles import expiry
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.trace import Trace
+
+
+def finished_run():
+    cluster = JobsCluster(Case(voters=1, chaos_ns=200 * MS, jobs=JobsKnobs(expire_all=True)), Trace())
+    cluster.run()
+    return cluster
+
+
+def test_no_job_or_session_outlives_the_last_time_to_live():
+    cluster = finished_run()
+    before, after = cluster.nodes[1].replica.store, cluster.jobs.store
+    assert min(len(before.jobs), len(before.sessions)) > 0
+    assert len(after.jobs) == len(after.sessions) == 0
+    assert after.lt > 31 * 24 * 3_600_000
+
+
+def test_record_that_never_becomes_due_is_rejected(monkeypatch):
+    monkeypatch.setattr(maintenance, "next_retention", lambda tables: None)
+    with pytest.raises(Violation, match=r"every time to live ends.*will ever be due for job"):
+        finished_run()
+
+
+def test_maintenance_that_never_ends_is_rejected(monkeypatch):
+    monkeypatch.setattr(Jobs, "next_expiry", lambda jobs: 3_600_000)
+    monkeypatch.setattr(expiry, "ENTRIES_MAX", 30)
+    with pytest.raises(Violation, match="still due after 30 entries"):
+        finished_run()

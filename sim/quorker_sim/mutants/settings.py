@@ -1,6 +1,6 @@
 """Defines planted bugs that need real settings, small sizes, or the checks of entries and bounds.
 
-All of them are searched for in the unchanged runs of a campaign.
+All but two of them are searched for in the unchanged runs of a campaign.
 """
 
 from __future__ import annotations
@@ -18,12 +18,15 @@ from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Heartbeat
 from quorker_core.raft.progress import InflightWindow
-from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import FILES, JOBS, SHORT, expand
+from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
+from quorker_sim.cases.expansion import JOBS, SHORT, expand
+from quorker_sim.cases.expansion_settings import with_small_store
+from quorker_sim.mutants.cases import FILES_TRIO
 from quorker_sim.mutants.jobs import DIFFERENT, MODEL
 from quorker_sim.mutants.mutant import always, around, bug, instead, keeping
 from quorker_sim.oracles.bounds import MEMORY, WORK
 from quorker_sim.oracles.expiry import EXPIRES
+from quorker_sim.world.kernel import MS
 
 
 def ordinary(seed: int) -> Case:
@@ -34,8 +37,14 @@ def ordinary_jobs(seed: int) -> Case:
     return expand(seed, JOBS)
 
 
-def ordinary_files(seed: int) -> Case:
-    return expand(seed, FILES)
+def small_store(seed: int) -> Case:
+    return with_small_store(expand(seed, JOBS), 8_000)
+
+
+def spoiled_snapshot(seed: int) -> Case:
+    case = expand(seed, FILES_TRIO)
+    spoil = Fault(case.chaos_ns - MS, FaultKind.SPOIL_SNAPSHOT, MS, amount=seed)
+    return replace(case, plan=(spoil,), dead_in_calm=0, machine=MachineKnobs(snapshot_every=4))
 
 
 def _announce_by_heartbeat(raft: Any, peer: int) -> None:
@@ -48,6 +57,12 @@ def _split_one_late(split: Any, rows: Any, at: int, grows_at_end: bool) -> None:
     rows._starts[at + 1] += 1
 
 
+def _due_by_entries(is_due: Any, plan: Any) -> bool:
+    replica = plan._replica
+    is_long = replica.raft.applied_index - plan.index >= replica.config.snapshot_after_entries
+    return bool((is_long or replica.raft.wants_snapshot) and is_due(plan))
+
+
 def _only_newest_snapshot(choose: Any, fs: Any, cluster_id: bytes, log: Any) -> Any:
     shape = log.shape.copy()
     shape.snapshots = shape.snapshots[-1:]
@@ -57,22 +72,22 @@ def _only_newest_snapshot(choose: Any, fs: Any, cluster_id: bytes, log: Any) -> 
 SETTINGS: Final = (
     bug("commit-is-announced-beyond-the-match", "A lazy leader announces entries that the follower may lack.",
         instead(Raft, "announce_commit", _announce_by_heartbeat),
-        oracles=("fatal", "commit within log", "state-machine safety"), case=ordinary),
+        oracles=("undamaged disks lose nothing", "state-machine safety"), budget=30, case=ordinary),
     bug("acknowledged-bytes-stay-in-flight", "An acknowledgement frees its append, but not the bytes.",
-        keeping(InflightWindow, "free_to", "bytes"), oracles=("liveness", "event budget"), case=ordinary),
+        keeping(InflightWindow, "free_to", "bytes"), oracles=("liveness", "event budget"), budget=70, case=ordinary),
     bug("applying-stays-paused", "A member that reached its limit of unapplied bytes never applies again.",
         keeping(Raft, "applied", "applying_paused"), oracles=("liveness", "event budget"), case=ordinary),
     bug("store-ignores-its-bytes", "A store has room as long as it has few jobs.",
         instead(capacity, "has_capacity", lambda tables, jobs: len(tables.jobs) + jobs <= tables.limits.max_jobs),
-        oracles=(MEMORY,), case=ordinary_jobs),
+        oracles=(MEMORY,), budget=10, case=small_store),
     bug("snapshots-are-not-spaced", "A large store saves snapshots as often as a small one.",
         instead(Replica, "space_snapshots", always(None)), oracles=(WORK,), case=ordinary_jobs),
     bug("failed-snapshot-never-ends", "After a failed snapshot, a member believes that it is still saving.",
-        keeping(Replica, "snapshot_failed", "saving"), oracles=(WORK,), case=ordinary_jobs),
+        keeping(Replica, "snapshot_failed", "saving"), oracles=(WORK,), budget=30, case=ordinary_jobs),
     bug("log-bytes-cause-no-snapshot", "Only the number of entries makes a snapshot due.",
-        keeping(SnapshotPlan, "on_applied", "_bytes"), oracles=(WORK,), case=ordinary_jobs),
+        around(SnapshotPlan, "is_due", _due_by_entries), oracles=(WORK,), budget=60, case=ordinary_jobs),
     bug("log-waits-for-a-snapshot", "The log in memory is not trimmed between two snapshots.",
-        instead(Raft, "trim", always(None)), oracles=(MEMORY,), case=ordinary_jobs),
+        instead(Raft, "trim", always(None)), oracles=(MEMORY,), budget=80, case=ordinary_jobs),
     bug("split-hides-an-item", "After a chunk is split, the first item of the new chunk cannot be found.",
         around(Numbered, "_split", _split_one_late),
         oracles=("exception", "entries make sense", "store invariant", *DIFFERENT, *MODEL), case=ordinary_jobs),
@@ -83,5 +98,5 @@ SETTINGS: Final = (
         instead(Collections, "next_expiry", always(None)), oracles=(EXPIRES,), case=ordinary_jobs),
     bug("older-snapshot-is-not-tried", "A member whose newest snapshot is damaged discards all its data.",
         around(storage_open, "_choose_snapshot", _only_newest_snapshot),
-        oracles=("redundant copies are used",), case=ordinary_files),
+        oracles=("redundant copies are used",), case=spoiled_snapshot),
 )  # fmt: skip

@@ -71,7 +71,7 @@ def with_settings(case: Case, *, may_fill_store: bool) -> Case:
         jobs=replace(case.jobs, compare_entries=True, expire_all=True),
     )
     if may_fill_store and draw.chance(60_000):
-        return with_small_store(case, draw.log_uniform(8_000, 30_000))
+        return with_small_store(case, draw.between(6_000, 16_000))
     return case
 
 

@@ -85,7 +85,7 @@ SETTINGS: Final = (
     bug("failed-snapshot-never-ends", "After a failed snapshot, a member believes that it is still saving.",
         keeping(Replica, "snapshot_failed", "saving"), oracles=(WORK,), budget=30, case=ordinary_jobs),
     bug("log-bytes-cause-no-snapshot", "Only the number of entries makes a snapshot due.",
-        around(SnapshotPlan, "is_due", _due_by_entries), oracles=(WORK,), budget=60, case=ordinary_jobs),
+        around(SnapshotPlan, "is_due", _due_by_entries), oracles=(WORK,), budget=30, case=ordinary_jobs),
     bug("log-waits-for-a-snapshot", "The log in memory is not trimmed between two snapshots.",
         instead(Raft, "trim", always(None)), oracles=(MEMORY,), budget=80, case=ordinary_jobs),
     bug("split-hides-an-item", "After a chunk is split, the first item of the new chunk cannot be found.",

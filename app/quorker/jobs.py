@@ -25,7 +25,6 @@ from quorker.client.operations import (
     run_operation_sync,
     run_sync,
 )
-from quorker.client.recall import submit_recalling
 from quorker.client.step_records import StepInfo, new_signal, read_steps, step_info
 from quorker.context import GATE_PREFIX, current_job
 from quorker.durable.scope import DefaultTimeout, current_body
@@ -318,7 +317,7 @@ def _journal(job_id: str, after: int = 0) -> Operation[dict[str, Any]]:
 def change_job(command: Change) -> Operation[bool]:
     """Return whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
     try:
-        return bool((yield from submit_recalling(Submit(command))))
+        return bool((yield Submit(command)))
     except Rejected as refused:
         if refused.reason == "wrong_state":
             return False

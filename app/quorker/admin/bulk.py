@@ -31,11 +31,10 @@ from quorker.admin.search_language import Moment, search_of
 from quorker.admin.text import count_text
 from quorker.client.gateway import Submit, SubmitEach
 from quorker.client.operations import PAGE_ROWS, Operation
-from quorker.client.recall import recall
 from quorker.errors import JobNotFound
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import DeleteJob, DeleteJobs
+from quorker_core.jobs.commands.catalogue import NOT_RECALLED, DeleteJob, DeleteJobs
 from quorker_core.jobs.tables.lifecycle import ENQUEUED, WAITING
 from quorker_transport.connection import Connection
 
@@ -332,9 +331,9 @@ def change_matches(
         has_more = bool(pending or after)
         try:
             changed += (yield from change_page(page)) if page else 0
-        except Rejected:
-            raise
-        except QuorkerError:
+        except QuorkerError as error:
+            if isinstance(error, Rejected) and error.reason != NOT_RECALLED:  # Nothing has changed.
+                raise
             yield from _record(
                 actor, verb, changed + len(page), search.text, f"outcome unknown for {len(page)}"
             )
@@ -352,11 +351,11 @@ def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
     for states in sorted(set(expected.values())):
         ids = tuple([job_id for job_id in expected if expected[job_id] == states])
         try:
-            count = yield Submit(DeleteJobs(ids, states))
-            if count < len(ids) and (yield from recall(ids)):
-                count += yield Submit(DeleteJobs(ids, states))
-            deleted += count
-        except Rejected:  # the cluster is below level 5
+            deleted += yield Submit(DeleteJobs(ids, states))
+        except Rejected as refused:
+            if refused.reason == NOT_RECALLED:
+                raise
+            # The cluster is below level 5.
             deleted += sum(map(bool, (yield SubmitEach(tuple([DeleteJob(each, states) for each in ids])))))
     return deleted
 

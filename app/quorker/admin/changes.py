@@ -20,7 +20,6 @@ from quorker.admin.rows import BatchRow
 from quorker.admin.text import count_text, shortened
 from quorker.client.gateway import Submit
 from quorker.client.operations import Operation
-from quorker.client.recall import submit_recalling
 from quorker.errors import JobNotFound
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
@@ -214,7 +213,7 @@ def submit_audited(actor: str, command: Command, what: str, path: str = "") -> O
     """Submit a command, write `what` to the audit trail, and return the command's result."""
 
     def submit() -> Operation[Any]:
-        return (yield from submit_recalling(Submit(command)))
+        return (yield Submit(command))
 
     return audited(submit(), actor, what, path)
 

@@ -15,7 +15,6 @@ from quorker.admin.parsing import suggestion
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Operation
-from quorker.client.recall import submit_recalling
 from quorker.client.unique_jobs import submit_unique
 from quorker.errors import Busy, NotApplied, Unknown
 from quorker.limits import Debounce, Ordered, literal_key
@@ -162,7 +161,7 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
     if any(job.unique_key for job in jobs):
         ids, existed = yield from submit_unique(tuple(jobs), None)
     else:
-        ids, existed = (yield from submit_recalling(Submit(EnqueueJobs(tuple(jobs))))), [False] * len(jobs)
+        ids, existed = (yield Submit(EnqueueJobs(tuple(jobs)))), [False] * len(jobs)
     if new := {
         job_id: job.task for job_id, job, is_old in zip(ids, jobs, existed, strict=True) if not is_old
     }:

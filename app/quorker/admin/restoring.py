@@ -10,7 +10,6 @@ from collections.abc import Iterable
 
 from quorker.client.gateway import Submit, SubmitEach
 from quorker.client.operations import Operation
-from quorker.client.recall import recall, submit_recalling
 from quorker.errors import JobNotFound
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import RestoreJob
@@ -20,7 +19,7 @@ def restore_job(job_id: str) -> Operation[list[str]]:
     """Restore a deleted job and its continuations. Returns their ids, or [] if the job is not
     deleted. Raises `JobNotFound` or `Rejected`."""
     try:
-        _, continuations = yield from submit_recalling(Submit(RestoreJob(job_id)))
+        _, continuations = yield Submit(RestoreJob(job_id))
     except Rejected as refused:
         if refused.reason == "wrong_state":
             return []
@@ -37,7 +36,6 @@ def restore_jobs(job_ids: Iterable[str]) -> Operation[list[str]]:
     a round restores any job.
     """
     pending, restored = set(job_ids), list[str]()
-    yield from recall(sorted(pending))
     while pending:
         ids = sorted(pending)
         replies = yield SubmitEach(tuple(map(RestoreJob, ids)))

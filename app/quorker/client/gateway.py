@@ -21,7 +21,13 @@ from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import in_trio_run, trio
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.catalogue import Command, EnqueueBatch, EnqueueJobs, EnqueueUnique
+from quorker_core.jobs.commands.catalogue import (
+    NOT_RECALLED,
+    Command,
+    EnqueueBatch,
+    EnqueueJobs,
+    EnqueueUnique,
+)
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
@@ -47,7 +53,7 @@ class Submit:
 @record
 class SubmitEach:
     """Requests that independent commands are applied concurrently. The result lists the value of
-    each command, or None where the store refused it."""
+    each command, or None where the store refused it. A failure of the history is raised."""
 
     commands: tuple[Command, ...]
 
@@ -165,10 +171,9 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
     async def submit(position: int, command: Command) -> None:
         try:
             values[position] = await connection.submit(command)
-        except Rejected:
-            pass
         except QuorkerError as error:
-            errors.append(error)
+            if not isinstance(error, Rejected) or error.reason == NOT_RECALLED:
+                errors.append(error)
 
     async with trio.open_nursery() as nursery:
         for position, command in enumerate(commands):

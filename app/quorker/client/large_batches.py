@@ -28,7 +28,6 @@ from typing import Final
 from quorker.client.bulk_enqueue import fits_one_command, jobs_of_part, split
 from quorker.client.gateway import Submit
 from quorker.client.operations import Operation, submit_jobs, why_not_made
-from quorker.client.recall import submit_recalling
 from quorker.context import GATE_PREFIX
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected, Unknown
@@ -59,7 +58,7 @@ EnqueuedIds = tuple[str, list[str], list[str]]
 def submit_batch(command: EnqueueBatch) -> Operation[EnqueuedIds]:
     """Create a batch with one command."""
     try:
-        batch_id, jobs, callbacks = yield from submit_recalling(Submit(command))
+        batch_id, jobs, callbacks = yield Submit(command)
     except Rejected as refused:
         raise why_not_made(refused) from None
     return batch_id, list(jobs), list(callbacks)

@@ -83,13 +83,14 @@ def store(url: str, kind: str, owner: str, data: bytes) -> FileOperation[bytes]:
     return (yield from in_thread(folders.write, url, path, data)).encode()
 
 
-def load(packed: bytes | None) -> FileOperation[bytes]:
+def load(packed: bytes | None, reader: str = "") -> FileOperation[bytes]:
     """Return stored arguments or a stored result in a form that can be decoded. Raises
-    `BadPayload` if the file of a large value cannot be read."""
+    `BadPayload` if the file of a large value cannot be read. `reader` is the id of a durable job
+    that will need the file again."""
     if reference_in(packed) is None:
         return packed or b""
     try:
-        return (yield from in_thread(folders.load, packed))
+        return (yield from in_thread(folders.load, packed, reader))
     except OSError as error:
         raise BadPayload(str(error)) from error
 

@@ -15,7 +15,6 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
 from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import Held, why_lost
-from quorker.client.recall import submit_recalling
 from quorker.client.unique_jobs import submit_unique
 from quorker.durable.scope import current_body, run_now
 from quorker.errors import JobNotFound
@@ -149,7 +148,7 @@ def submit_jobs(
         if any(job.unique_key for job in jobs):
             ids, answers = yield from submit_unique(jobs, timeout)
         else:
-            ids = list((yield from submit_recalling(Submit(EnqueueJobs(jobs), timeout))))
+            ids = list((yield Submit(EnqueueJobs(jobs), timeout)))
     except Rejected as refused:
         raise why_not_made(refused) from None
     if existed is not None:

@@ -8,7 +8,6 @@ from functools import cache
 from typing import Any
 
 from quorker.client.gateway import Submit
-from quorker.client.recall import submit_recalling
 from quorker.context import current_job
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique, NewJob
@@ -26,7 +25,7 @@ def submit_unique(
     """
     existed: list[bool | None]
     try:
-        ids, existed = yield from submit_recalling(Submit(EnqueueUnique(jobs), timeout))
+        ids, existed = yield Submit(EnqueueUnique(jobs), timeout)
     except Rejected as refused:
         if refused.reason != "bad_command":
             raise

@@ -162,7 +162,8 @@ class Body:
         if end.state != SUCCEEDED:
             details = {"reason": end.reason, "data": dict(end.data)}
             return recorded(error_of(job_id, end.state, details) if end.state else no_such_job(job_id))
-        packed = await self._run.read(load(end.result))
+        reader = self._run.grant.job_id if self._run.gateway else ""  # A check of the code writes nothing.
+        packed = await self._run.read(load(end.result, reader))
         try:
             return read(end.task, decode_result(packed))
         except BadPayload as error:

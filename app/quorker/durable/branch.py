@@ -7,7 +7,6 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import NoReturn
 
-from quorker.client.recall import named_jobs
 from quorker.durable.run import BodyRun, Suspended, running_asyncio_task
 from quorker.runtime.late_imports import in_trio_run, trio
 from quorker_core.errors import InvalidInput
@@ -40,7 +39,6 @@ class Branch:
             self.require_live()
             self.run.require_room(place)
             with self.uninterrupted(place):
-                await self.run.recall(new.jobs if command is None else named_jobs(command))
                 record = await self.run.write(new._replace(place=place), command)
         await self.run.let_others_run()
         return self.ended(record)

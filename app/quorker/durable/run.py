@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
 from quorker.client.gateway import Gateway, Submit, wait_for
 from quorker.client.operations import Operation, run_operation, run_operation_sync
-from quorker.client.recall import recall
 from quorker.client.step_records import read_steps, stored_record
 from quorker.durable.scope import current_body
 from quorker.runtime.late_imports import trio
@@ -98,7 +97,6 @@ class BodyRun:
         self.to_undo: list[StepCall] = []
         self.interrupted = ""  # the place of a call that was cancelled
         self._bytes = 0
-        self._children = set[str]()  # The store keeps them in memory.
         self._keyed_steps: list[Future[None]] = []
 
     async def load(self) -> None:
@@ -114,8 +112,6 @@ class BodyRun:
     def start_from(self, records: Iterable[StepRecord]) -> None:
         self.records = {record.place: record for record in records}
         self._bytes = sum(record.size for record in self.records.values())
-        if self.grant.deliveries == 1:  # Before a requeue, the children may have moved to disk.
-            self._children.update(*(record.children for record in self.records.values()))
         self.matcher = Matcher(self.records)
 
     def step_id(self, place: str) -> str:
@@ -137,10 +133,6 @@ class BodyRun:
         finally:
             current_body.reset(body)
 
-    async def recall(self, job_ids: Iterable[str]) -> None:
-        """Bring finished jobs back from disk, or the store would record that they do not exist."""
-        await self.read(recall(job_id for job_id in job_ids if job_id not in self._children))
-
     async def write(self, record: StepRecord, command: Command | None = None) -> StepRecord:
         """Store a record, and return it as the store has decided it. Any error ends the run: the
         body must not see it, because a replay would not."""
@@ -160,7 +152,6 @@ class BodyRun:
         before = self.records.get(record.place)
         self._bytes += stored.size - (before.size if before else 0)
         self.records[record.place] = stored
-        self._children.update(stored.children)
         return stored
 
     def _on_refused(self, place: str, error: QuorkerError) -> NoReturn:

@@ -15,6 +15,7 @@ from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 
 LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
+READ_BY: Final = ".read-by-"  # between the name of a file and the id of a job that needs it
 _urls: list[str] = []  # of all Apps in this process
 
 
@@ -46,16 +47,17 @@ def write(url: str, path: str, data: bytes) -> Reference:
     return Reference(path, len(data), _checksum(data))
 
 
-def load(packed: bytes) -> bytes:
+def load(packed: bytes, reader: str = "") -> bytes:
     """Return stored arguments or a stored result in a form that can be decoded. Raises `OSError`
-    if the file of a large value is missing or damaged."""
+    if the file of a large value is missing or damaged. The file is kept while the job with the id
+    `reader` exists."""
     reference = reference_in(packed)
     if reference is None:
         return packed
     problem = "this process has no App(large_values=...)"
     for url in _urls:  # File names are random, so only the right folder has this one.
         try:
-            return LargeValue.of(packed, _read(url, reference))
+            return LargeValue.of(packed, _read(url, reference, reader))
         except FileNotFoundError:
             problem = "the file is missing; do all processes share the folder of App(large_values=...)?"
     raise FileNotFoundError(f"the large value {reference} cannot be read: {problem}")
@@ -79,13 +81,15 @@ def remove(url: str, paths: list[str]) -> None:
                 files.rmdir(f"{root}/{path}".rpartition("/")[0])
 
 
-def _read(url: str, reference: Reference) -> bytes:
+def _read(url: str, reference: Reference, reader: str) -> bytes:
     files, root = _open(url)
     data: bytes = files.cat_file(
         f"{root}/{reference.path}", start=0, end=min(reference.size, LARGE_BYTES_MAX)
     )
     if _checksum(data) != reference.sha256:
         raise OSError(f"the large value {reference} is damaged: restore the file, or enqueue the job again")
+    if reader and not files.exists(f"{root}/{reference.path}{READ_BY}{reader}"):
+        write(url, reference.path + READ_BY + reader, b"")
     return data
 
 

@@ -4,13 +4,17 @@ A sweep lists the cluster's directory and asks the job store which files are in 
 matter how a file lost its job, or whether it ever had one. An unused file first gets a marker with
 the log time in its name. A later sweep removes the file if it is still unused after the grace
 period. That protects the files of commands that are on their way, and of jobs in recent backups.
+
+A member with more disk space keeps a longer history, so all members are asked before a removal. The
+step records of durable jobs cannot be searched. Such a job therefore leaves a marker with its id
+next to each result that it reads, and the file stays while that job exists.
 """
 
 from __future__ import annotations
 
 import logging
 import re
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 import trio
@@ -24,14 +28,25 @@ from quorker.values import folders
 from quorker.values.failure import describe
 from quorker.values.references import PATH, PREFIX, LargeValue, reference_in
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
-from quorker_core.history.queries import STATUS_QUERY
+from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
 
 logger = logging.getLogger("quorker.worker")
 
 SWEEP_MS: Final = 3_600_000
 CHECK_SECONDS: Final = 60.0
 WRITE_PAUSES: Final = (0.0, 1.0, 5.0, 25.0)  # seconds before each attempt to write a result
-_FILE: Final = re.compile(rf"({PATH})(?:\.unused-(\d+))?")
+_FILE: Final = re.compile(rf"({PATH})(?:\.unused-(\d+)|{re.escape(folders.READ_BY)}([\w-]+))?")
+
+
+class _Markers(NamedTuple):
+    """Lists when a file was found unused, and which durable jobs have read it."""
+
+    unused_lts: list[int]
+    readers: list[str]
+
+    def is_due(self, lt: int) -> bool:
+        """Return whether the file has been unused since this log time."""
+        return bool(self.unused_lts) and max(self.unused_lts) <= lt
 
 
 async def store_result(gateway: Gateway, url: str, job_id: str, packed: bytes) -> Succeed | Fail:
@@ -74,62 +89,83 @@ def sweep_if_due(url: str, grace_ms: int) -> Operation[None]:
 def sweep(url: str, grace_ms: int) -> Operation[None]:
     """Mark the unused files of this cluster, and remove those that were marked `grace_ms` ago."""
     directory = yield from cluster_directory()
-    owners: dict[str, dict[str, list[int]]] = {}  # the times of the markers, by owner and file
-    for found in filter(
-        None, map(_FILE.fullmatch, (yield from in_thread(folders.paths_below, url, directory)))
-    ):
-        marks = owners.setdefault(found[1].split("/")[1], {}).setdefault(found[1], [])
-        marks += [int(found[2])] if found[2] else []
-    for owner, files in owners.items():
-        yield from _require_whole_history()
-        used = yield from _paths_in_use(owner)
-        yield from _require_whole_history()  # The connection may have moved to another member.
+    for owner, files in _by_owner((yield from in_thread(folders.paths_below, url, directory))).items():
         now_lt = (yield QueryRequest("clock", {}, "linearizable"))["lt"]
-        if (yield from cluster_directory()) != directory:
-            return  # The cluster was replaced during the sweep, so its answers are about other jobs.
-        yield from in_thread(_mark_or_remove, url, files, used, now_lt, grace_ms)
+        others = yield from _other_members()
+        used = yield from _paths_in_use(owner, files, None)
+        due = {path for path, markers in files.items() if markers.is_due(now_lt - grace_ms)} - used
+        for member in others if due else ():
+            used |= yield from _paths_in_use(owner, files, member)
+        if (yield from _other_members()) != others or (yield from cluster_directory()) != directory:
+            return  # The answers may be from another member, or from a cluster with other jobs.
+        now_lt = (yield QueryRequest("clock", {}))["lt"]
+        yield from in_thread(_mark_or_remove, url, files, used, due, now_lt)
 
 
-def _mark_or_remove(
-    url: str, files: dict[str, list[int]], used: set[str], now_lt: int, grace_ms: int
-) -> None:
-    for path, marks in files.items():
-        markers = [f"{path}.unused-{lt}" for lt in marks]
+def _by_owner(paths: list[str]) -> dict[str, dict[str, _Markers]]:
+    """Return the files with their markers, by the task or job to which they belong."""
+    owners: dict[str, dict[str, _Markers]] = {}
+    for found in filter(None, map(_FILE.fullmatch, paths)):
+        path, unused_lt, reader = found.groups()
+        markers = owners.setdefault(path.split("/")[1], {}).setdefault(path, _Markers([], []))
+        if unused_lt:
+            markers.unused_lts.append(int(unused_lt))
+        if reader:
+            markers.readers.append(reader)
+    return owners
+
+
+def _mark_or_remove(url: str, files: dict[str, _Markers], used: set[str], due: set[str], now_lt: int) -> None:
+    for path, markers in files.items():
+        unused = [f"{path}.unused-{lt}" for lt in markers.unused_lts]
         if path in used:
-            folders.remove(url, markers)
-        elif not marks:
+            folders.remove(url, unused)
+        elif not unused:
             folders.write(url, f"{path}.unused-{now_lt}", b"")
-        elif now_lt - max(marks) >= grace_ms:
-            folders.remove(url, [path, *markers])
+        elif path in due:
+            folders.remove(url, [path, *(path + folders.READ_BY + each for each in markers.readers), *unused])
 
 
-def _require_whole_history() -> Operation[None]:
-    """Raise `NotApplied` if the member lacks finished jobs that other members may still have."""
+def _other_members() -> Operation[list[int]]:
+    """Return the other members that have a history. Raises `NotApplied` if this one has gaps."""
     try:
         status = yield QueryRequest(STATUS_QUERY, {})
     except InvalidInput:  # A store in memory has no history.
-        return
+        return []
     if status["gaps"]:
         raise NotApplied(f"the history of member {status['member']} has gaps: see `quorker status`")
+    return [each for each in status["members"] if status["last"] and each != status["member"]]
 
 
-def _paths_in_use(owner: str) -> Operation[set[str]]:
+def _ask(member: int | None, name: str, args: dict[str, Any]) -> QueryRequest:
+    """Return a request for another member's answer, or with None for that of our own member."""
+    if member is None:
+        return QueryRequest(name, args, "linearizable")
+    return QueryRequest(AT_MEMBER_QUERY, {"member": member, "name": name, "args": args})
+
+
+def _paths_in_use(owner: str, files: dict[str, _Markers], member: int | None) -> Operation[set[str]]:
     kind, _, name = unquote(owner).partition("=")
     if kind == "result":
-        job = yield QueryRequest("job_details", {"job_id": name}, "linearizable")
+        job = yield _ask(member, "job_details", {"job_id": name})
         values = [] if job is None else [job["result"]]
     else:
-        values = yield from _large_arguments(name)
-    return {reference.path for reference in map(reference_in, values) if reference is not None}
+        values = yield from _large_arguments(name, member)
+    used = {reference.path for reference in map(reference_in, values) if reference is not None}
+    for path, markers in files.items():
+        for reader in markers.readers:
+            if path not in used and (yield _ask(member, "job", {"job_id": reader})):
+                used.add(path)
+    return used
 
 
-def _large_arguments(task: str) -> Operation[list[bytes]]:
+def _large_arguments(task: str, member: int | None) -> Operation[list[bytes]]:
     """Return the references in the jobs of a task. A search by task walks the jobs in the order of
     their creation, so it misses no job that changes its state between two pages."""
     search: dict[str, Any] = {"task": task, "args_hold": [PREFIX], "count": PAGE_ROWS}
     values: list[bytes] = []
     while True:
-        page = yield QueryRequest("search_jobs", search, "linearizable")
+        page = yield _ask(member, "search_jobs", search)
         values += [row["args"] for row in page["rows"]]
         if page["next"] is None:
             return values

@@ -18,6 +18,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import zip_longest
 from typing import Final
 
 from quorker_core.disk import wal
@@ -167,23 +168,28 @@ class RecoveredLog:
     dirty: bool = False
 
     def replay(self, batch: WalBatch, path: str) -> None:
-        for record in batch.records:
-            self._replay_record(self._as_applied(record, batch), path, batch.start.offset)
+        for record, following in zip_longest(batch.records, batch.records[1:]):
+            self._replay_record(self._as_applied(record, following, batch), path, batch.start.offset)
         if self.shape.last_index != batch.last_index:
             why = f"batch {batch.number} leads to entry {self.shape.last_index}, but names {batch.last_index}"
             raise CorruptionError(path, batch.start.offset, why)
         self.hard_state = batch.hard_state
 
-    def _as_applied(self, record: Record, batch: WalBatch) -> Record:
+    def _as_applied(self, record: Record, following: Record | None, batch: WalBatch) -> Record:
         """Return the record, with `installed` cleared if its snapshot left the log in place.
 
         The writer decided that by the term of the snapshot's last entry. If that entry's segment
-        has been deleted since, the end of the batch tells what the writer did.
+        has been deleted since, the rest of the batch tells what the writer did: a replaced log
+        continues, or ends, right at the snapshot. If another snapshot follows, that one decides.
         """
-        if isinstance(record, Entry | Truncate) or record is not batch.records[-1]:
+        if isinstance(record, Entry | Truncate):
             return record
         index, shape = record.meta.index, self.shape
-        kept_log = index < shape.first_index and index < shape.last_index == batch.last_index
+        if isinstance(following, Entry):
+            was_replaced = following.index == index + 1
+        else:
+            was_replaced = following is None and batch.last_index == index
+        kept_log = index < min(shape.first_index, shape.last_index) and not was_replaced
         return replace(record, installed=False) if kept_log else record
 
     def _replay_record(self, record: Record, path: str, offset: int) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorker_core.history.database import Database, HistoryDamaged, HistoryUnavailable, Hit, Scan, size_of
 from quorker_core.history.ranges import Ranges, contains, union, without
+from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.tables.history import RetentionRule
 
@@ -30,8 +31,26 @@ class Copy(NamedTuple):
     @classmethod
     def from_wire(cls, value: Any) -> Copy:
         rows, covered = value
-        records = [each._replace(labels=tuple(each.labels)) for each in map(Record._make, rows)]
-        return cls(records, union((start, stop) for start, stop in covered))
+        return cls(_records_of(rows), union((start, stop) for start, stop in covered))
+
+
+class Found(NamedTuple):
+    """Holds the newest records of some jobs. Unless `is_complete`, older ones did not fit."""
+
+    records: Sequence[Record]
+    is_complete: bool
+
+    @classmethod
+    def from_wire(cls, value: Any) -> Found:
+        rows, is_complete = value
+        return cls(_records_of(rows), is_complete)
+
+    def as_copy(self) -> Copy:
+        return Copy(self.records, _ranges_of(record.number for record in self.records))
+
+
+def _records_of(rows: Any) -> list[Record]:
+    return [each._replace(labels=tuple(each.labels)) for each in map(Record._make, rows)]
 
 
 class Archive:
@@ -64,13 +83,17 @@ class Archive:
         queued = [(records[0].number, records[-1].number + 1) for records, _ in self._unwritten.copy()]
         return without(((forgotten + 1, last + 1),), union([*queued, *self.covered]))
 
-    def perform(self, work: Callable[[Archive], T]) -> T:
-        """Write the queued records, and then call `work`. Raises `HistoryUnavailable`. A damaged
-        database is replaced, which turns all of it into a gap."""
+    def perform(self, work: Callable[[Archive], T], as_of: int = INT64_MAX) -> T:
+        """Write the queued records up to number `as_of`, and then call `work`. So a read still
+        finds a job that has returned to memory since the caller looked there.
+
+        Raises `HistoryUnavailable`. A damaged database is replaced, which turns all of it into a
+        gap.
+        """
         try:
             if not self._is_open:
                 self.covered, self._is_open = self.database.covered(), True
-            self._write_queued()
+            self._write_queued(as_of)
             return work(self)
         except HistoryUnavailable as error:
             self.trouble = str(error)
@@ -80,9 +103,9 @@ class Archive:
                     self.database.reset()
             raise
 
-    def _write_queued(self) -> None:
+    def _write_queued(self, as_of: int) -> None:
         """Write the queued records. If that fails, they become a gap, and reads still work."""
-        batches = [records for records, _ in self._unwritten.copy()]
+        batches = [records for records, _ in self._unwritten.copy() if records[0].number <= as_of]
         numbers = union((records[0].number, records[-1].number + 1) for records in batches)
         try:
             self.store(Copy([record for records in batches for record in records], numbers))
@@ -123,8 +146,11 @@ class Archive:
             self._write((), damaged, without(self.covered, _ranges_of(damaged)))
         return records
 
-    def find(self, job_ids: Sequence[str]) -> list[Hit]:
-        return self.database.scan(Scan("number", REMOVED_MAX, job_ids=job_ids))
+    def find(self, job_ids: Sequence[str]) -> Found:
+        """Return as many records of these jobs as fit into one message, in order of number."""
+        found = self.database.scan(Scan("number", COPY_RECORDS + 1, descending=True, job_ids=job_ids))
+        hits = up_to_bytes(found[:COPY_RECORDS], COPY_BYTES)
+        return Found(self.read(hits), len(hits) == len(found))
 
     def copy(self, wanted: Ranges) -> Copy:
         """Return the first part of what this member has of these ranges."""

@@ -1,11 +1,11 @@
-"""Names the queries that a member answers from its history alone."""
+"""Names the queries about the history, which a member answers instead of its job store."""
 
 from __future__ import annotations
 
 from typing import Final
 
 STATUS_QUERY: Final = "history_status"
-RECORD_QUERY: Final = "history_record"
 COPY_QUERY: Final = "history_copy"
-OWN_QUERY: Final = "history_own_job"  # a job's record, for a member that has a gap
+FIND_QUERY: Final = "history_find"  # the records of some jobs, for a member that has a gap
+AT_MEMBER_QUERY: Final = "history_at_member"  # another member's answer to a query of the store
 GAPS_MAX: Final = 1000  # in one message

@@ -49,7 +49,7 @@ def plan(tables: Tables, name: str, given: Fields) -> Read | None:
 
 def newest_record(archive: Archive, job_id: str, lt: int) -> Record | None:
     """Return the record of a job, unless it has expired by log time `lt`."""
-    return next((each for each in archive.read(archive.find([job_id])[-1:]) if each.expires_lt > lt), None)
+    return next((each for each in archive.find([job_id]).records[-1:] if each.expires_lt > lt), None)
 
 
 def _empty_like(tables: Tables) -> Tables:

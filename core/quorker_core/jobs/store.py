@@ -19,13 +19,14 @@ from quorker_core.jobs import maintenance
 from quorker_core.jobs.commands.batch import (
     BadEntry,
     CommandBatch,
+    decode_command,
     decode_entry,
     decode_group,
     decode_numbered,
 )
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import Wire
-from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
+from quorker_core.jobs.commands.catalogue import Command, RecallJobs, Wire
+from quorker_core.jobs.commands.outcome import ApplyResult, Deferred, Reply, rejected
 from quorker_core.jobs.levels import RULES
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.rules.capacity import begin_ages, drop_unused_queues, note_age
@@ -34,6 +35,7 @@ from quorker_core.jobs.rules.dispatch import open_due, settle
 from quorker_core.jobs.rules.enqueue import resolve
 from quorker_core.jobs.rules.history import MOVE_EVERY, move_surplus
 from quorker_core.jobs.rules.prefetch import serve_prefetches
+from quorker_core.jobs.rules.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, jobs_on_disk
 from quorker_core.jobs.rules.sessions import end_session, resume
 from quorker_core.jobs.rules.transitions import count_ended
 from quorker_core.jobs.snapshot import SnapshotView, load, take
@@ -83,6 +85,7 @@ def link(tables: Tables, data: bytes) -> bytes:
 
 
 WINDOW: Final = 4096  # from the oldest unacknowledged one; their replies are kept
+DEFERRED: Final = rejected("deferred")  # stands for no reply, and is neither stored nor sent
 
 
 class JobStore(Tables):
@@ -97,6 +100,7 @@ class JobStore(Tables):
         super().__init__(RULES[level].add_limits(DEFAULT_LIMITS), epoch)
         self.wanted = limits
         self.obey(level)
+        self._missing = frozenset[str]()  # the jobs that were not found for the resumed command
         self._next_due: tuple[object, tuple[int | None, int | None]] = None, (None, None)
 
     def obey(self, level: int) -> None:
@@ -214,7 +218,8 @@ class JobStore(Tables):
                 resume(self, session)
         replies = self.outcome.replies
         for seq, wire in numbered:
-            replies.append((session_id, seq, self._answer(session_id, seq, wire)))
+            if (reply := self._answer(session_id, seq, wire)) is not DEFERRED:
+                replies.append((session_id, seq, reply))
 
     def _answer(self, session_id: int, seq: int, wire: Any) -> Reply:
         session = self.sessions.get(session_id)
@@ -229,7 +234,8 @@ class JobStore(Tables):
             end_session(self, session, "broke the rules: a sequence is beyond its window", lost=True)
             return rejected("session_expired", f"sequence {seq} is beyond the window of {WINDOW}")
         self.session = session
-        reply = session.replies[seq] = self._perform(seq, wire)
+        if (reply := self._perform(seq, wire)) is not DEFERRED:
+            session.replies[seq] = reply
         return reply
 
     def _perform(self, seq: int, wire: Any) -> Reply:
@@ -241,10 +247,42 @@ class JobStore(Tables):
             return rejected("entry_full", "too much was granted in one log entry: try again")
         self.sequence = seq
         try:
-            return self.rules.handlers[command.OP](self, command)
+            if self.history.last and type(command) in CHECKED_FIRST and self._defer(command, wire):
+                return DEFERRED
+            reply = self.rules.handlers[command.OP](self, command)
+            if reply[0] and type(command) in CHECKED_IF_REFUSED and self._defer(command, wire):
+                return DEFERRED
+            if type(command) is RecallJobs and self.session is None:
+                self._resume(command, reply)
         except Exception as error:  # noqa: BLE001  any bug at all
             self._report_bug(type(command).__name__, error)
             return rejected("internal_error", type(error).__name__)
+        return reply
+
+    def _defer(self, command: Command, wire: Any) -> bool:
+        """Defer a session's command if it needs jobs from the history, and return whether it
+        does. `rules/recall.py` explains what happens next."""
+        if self.session is None or not self.history.may_have_jobs:
+            return False
+        job_ids = jobs_on_disk(self, command)
+        if self._missing.issuperset(job_ids):
+            return False
+        self.outcome.deferred.append(Deferred(self.session.id, self.sequence, wire, job_ids))
+        return True
+
+    def _resume(self, recall: RecallJobs, reply: Reply) -> None:
+        """Apply the deferred command of a recall, or refuse it if the recall was refused. Nothing
+        happens if the command has been answered meanwhile, or if its client has given up."""
+        session, seq = self.sessions.get(recall.session), recall.sequence
+        if session is None or seq in session.replies or not 0 <= seq - session.acked_below < WINDOW:
+            return
+        if not reply[0]:
+            self.session, self._missing = session, frozenset(recall.missing)
+            reply = self._perform(seq, decode_command(recall.command)) if recall.command else DEFERRED
+            self.session, self._missing = None, frozenset()
+        if reply is not DEFERRED:
+            session.replies[seq] = reply
+            self.outcome.replies.append((session.id, seq, reply))
 
     def _report_bug(self, what: str, error: Exception) -> None:
         """Record an exception as a fault, so that a bug does not stop all members at the same entry

@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.outcome import ApplyResult, Notice, Reply
+from quorker_core.jobs.commands.outcome import ApplyResult, Deferred, Notice, Reply
 from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.rules.sessions import missed_by
 from quorker_core.member.absences import Absences
@@ -104,6 +104,7 @@ class Member(Generic[ClientT]):
         self.disk_speed = DiskSpeed()
         self.overloaded_ms: int | None = None  # when it last refused commands because too many waited
         self.on_records: Callable[[Sequence[Record]], None] | None = None  # queues them for the history
+        self.on_deferred: Callable[[Deferred], None] | None = None  # gets those of this member's clients
         self._by_session: dict[int, ClientT] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
         self._offer_at_ms = 0  # when to offer the leadership again, on a full disk
@@ -294,6 +295,9 @@ class Member(Generic[ClientT]):
     def _on_applied(self, effect: Applied) -> None:
         if effect.outcome.records and self.on_records:
             self.on_records(effect.outcome.records)
+        for deferred in effect.outcome.deferred:
+            if self.on_deferred and deferred.session in self._by_session:
+                self.on_deferred(deferred)
         self.upgrade.on_applied()
         self.clocks.on_replies(effect.outcome.replies)
         self._deliver_outcome(effect.outcome)

@@ -10,7 +10,7 @@ from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.database import Hit
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.rules import history
+from quorker_core.jobs.rules import recall
 
 _store, _copy = Archive.store, Archive.copy
 
@@ -47,6 +47,7 @@ PLANTED: Final[dict[str, Any]] = {
     "tombstone is ignored": patch.object(Archive, "store", _ignore_tombstones),
     "copy claims what its source lacks": patch.object(Archive, "copy", _claim_everything),
     "damaged record is no gap": patch.object(Archive, "read", _skip_damage),
-    "outdated record is recalled": patch.object(history, "_may_be_replaced", _forget_recalls),
+    "outdated record is recalled": patch.object(recall, "_may_be_replaced", _forget_recalls),
+    "requeue ignores the history": patch("quorker_core.jobs.store.CHECKED_FIRST", ()),
 }
 """Maps the name of each bug to a context manager that plants it."""

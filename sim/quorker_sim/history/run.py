@@ -5,7 +5,7 @@ The oracle knows every record that the log has produced, and checks these proper
 * A record that has neither expired nor been replaced is on each member's disk or in its gaps.
 * A member whose only faults are crashes has no gaps.
 * After the faults end, all members copy what they lack, and then have exactly the live records.
-* The store refuses to recall a record for the second time.
+* A command that names a job on disk takes effect once, and no record is recalled twice.
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from typing import Any, Final
 from quorker_core.history.archive import Archive
 from quorker_core.history.database import HistoryUnavailable, Scan
 from quorker_core.history.ranges import Ranges, contains
+from quorker_core.history.recalls import Recall, failed_recall
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.commands.outcome import Deferred
 from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
@@ -71,6 +73,11 @@ class HistoryMember:
     def read_all(self) -> list[Record]:
         return self.perform(lambda archive: archive.read(archive.database.scan(_EVERYTHING))) or []
 
+    def recall(self, deferred: Deferred) -> c.RecallJobs:
+        recall = Recall(self.store, deferred)
+        found = self.perform(partial(Archive.find, job_ids=recall.job_ids))
+        return recall.command([found]) if found else failed_recall(deferred, self.archive.trouble)
+
     def copy_from(self, other: HistoryMember) -> None:
         if copy := other.perform(partial(Archive.copy, wanted=self.gaps)):
             self.perform(partial(Archive.store, copy=copy))
@@ -87,6 +94,8 @@ class HistoryRun:
         self._log: list[bytes] = []
         self._records: dict[int, Record] = {}
         self._replaced: list[int] = []
+        self._delayed: list[c.RecallJobs] = []
+        self._session = self._commit(c.OpenSession(name="client", ttl_ms=3_600_000))
 
     def run(self) -> None:
         """Raise `HistoryViolation` if a guarantee is broken."""
@@ -94,7 +103,14 @@ class HistoryRun:
         self._commit(c.SetRetention("queue", "brief", keep_ms=20_000))
         for _ in range(STEPS):
             self._random.choice(
-                [self._finish_jobs, self._recall, self._routine, self._routine, self._fault]
+                [
+                    self._finish_jobs,
+                    self._requeue,
+                    self._deliver_late,
+                    self._routine,
+                    self._routine,
+                    self._fault,
+                ]
             )()
             for member in self._members:
                 member.follow(self._log)
@@ -102,28 +118,39 @@ class HistoryRun:
         for member in self._members:
             self._heal(member)
 
-    def _commit(self, command: c.Command) -> Any:
+    def _commit(self, command: c.Command, session: int = 0) -> Any:
         now = 1000 * len(self._log)
-        self._log.append(encode_entry(now, now, [encode_group(0, 0, [(0, c.encode(command))])]))
+        self._log.append(
+            encode_entry(now, now, [encode_group(session, 0, [(len(self._log), c.encode(command))])])
+        )
         outcome = self._store.apply(len(self._log), self._log[-1])
         self._require(not outcome.faults, f"the store failed: {outcome.faults}")
         self._records.update((each.number, each) for each in outcome.records if each.job_id)
-        return outcome.replies[0][2][1]
+        for number in (each.replaces for each in outcome.records if each.replaces):
+            self._require(number not in self._replaced, f"record {number} was recalled twice")
+            self._replaced.append(number)
+        return outcome.replies[0][2][1] if outcome.replies else None
 
     def _finish_jobs(self) -> None:
         job = c.NewJob("task", queue=self._random.choice(["default", "brief"]))
         self._commit(c.DeleteJobs(self._commit(c.EnqueueJobs((job,) * self._random.randint(20, 60)))))
 
-    def _recall(self) -> None:
-        numbers = self._random.choice([self._replaced, sorted(self._live())])
-        if not numbers:
+    def _requeue(self) -> None:
+        """Requeue a job on disk. Every member prepares a recall, and all but one are delayed."""
+        if not (numbers := sorted(at for at in self._live() if self._records[at].queue == "default")):
             return
-        record = self._records[self._random.choice(numbers)]
-        if self._commit(c.RecallJob(record.number, record.number, record.data)) is True:
-            self._require(record.number not in self._replaced, f"record {record.number} was recalled twice")
-            self._replaced.append(record.number)
-            self._commit(c.RequeueJob(record.job_id))
-            self._commit(c.DeleteJob(record.job_id))
+        job_id = self._records[self._random.choice(numbers)].job_id
+        self._commit(c.RequeueJob(job_id), self._session)
+        self._require(bool(self._store.outcome.deferred), f"job {job_id} was not looked for on disk")
+        recalls = [member.recall(self._store.outcome.deferred[0]) for member in self._members]
+        self._delayed += recalls[1:]
+        self._require(self._commit(recalls[0]) is True, f"job {job_id} was not requeued")
+        self._commit(c.DeleteJob(job_id))
+
+    def _deliver_late(self) -> None:
+        if self._delayed:
+            self._commit(self._random.choice(self._delayed))
+            self._require(len(self._store.outcome.replies) == 1, "a command was resumed twice")
 
     def _routine(self) -> None:
         member, other = self._random.sample(self._members, 2)

@@ -103,6 +103,7 @@ class JobOracles:
         self.model: ReferenceModel | None = model  # None there, too
         self.compares_entries = False
         self.store = JobStore()
+        self.store.history.assume_empty()
         self._outcomes: dict[int, ApplyResult] = {}
         self._digests: dict[int, bytes] = {}
         self._snapshots: dict[int, bytes] = {}

@@ -274,6 +274,7 @@ def recovered(durable: DurableLog, commit_index: int, term: int) -> JobStore | N
     if durable.snapshot.index > commit_index or not durable.holds(commit_index, term):
         return None
     store = JobStore.restore([durable.state]) if durable.state else JobStore()
+    store.history.assume_empty()
     reached = durable.snapshot.index
     for entry in durable.entries:
         if reached < entry.index <= commit_index:

@@ -158,7 +158,9 @@ class ReplicaNode(Host):
         chunks = [content[start : start + size] for start in range(0, len(content), size)]
         if len(chunks) > 1:
             self.world.note("snapshot read in several chunks")
-        return JobStore.restore(chunks, self.limits()) if content else JobStore(self.limits())
+        store = JobStore.restore(chunks, self.limits()) if content else JobStore(self.limits())
+        store.history.assume_empty()
+        return store
 
     def lift_limits(self) -> None:
         """Give the running member the limits of the recovery phase."""

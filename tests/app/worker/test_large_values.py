@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from quorker import App, Retry
+from quorker import App, Retry, current_job
 from quorker.admin.editing import edit_job
 from quorker.admin.reads import find_job
 from quorker.client.gateway import QueryRequest, Submit
@@ -118,6 +118,27 @@ def test_files_stay_for_a_requeue_and_go_a_grace_period_after_their_job(app, tas
     assert all(path.exists() for path in stored)
     jobs.advance(3601)
     run_sync(app, "", large_values.sweep_if_due(app.large_values, HOUR_MS))
+    assert files(folder) == []
+
+
+def test_a_result_stays_while_a_durable_job_has_recorded_it(app, task, folder):
+    @app.task(durable=True, retention=60)
+    def flow():
+        size = len(task.enqueue(LARGE).result())
+        current_job.sleep(600)
+        return size
+
+    with app.testing() as jobs:
+        job = flow.enqueue()
+        jobs.drain()
+        (child,) = folder.glob("*/result=*")
+        app.job(child.name.removeprefix("result=")).requeue()  # which replaces its result
+        jobs.drain()
+        sweep(app)
+        jobs.run(601)
+        assert (job.state(), job.result()) == ("Succeeded", 2 * len(LARGE))
+        jobs.advance(3 * 3600)
+        sweep(app)
     assert files(folder) == []
 
 

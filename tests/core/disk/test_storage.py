@@ -391,6 +391,31 @@ def test_installed_snapshot_replaces_a_conflicting_log(
     assert held_by(restarted(fs, opener)) == witness.acknowledged.held()
 
 
+@pytest.mark.parametrize("term", [1, 2], ids=["log kept", "log replaced"])
+@pytest.mark.parametrize("then", ["nothing", "append", "overwrite", "snapshot"])
+def test_installed_snapshot_is_recovered_without_the_segment_of_its_entry(fs, witness, opener, term, then):
+    for _ in range(3):
+        witness.append(1, bytes(1100))  # Each entry takes a segment.
+    witness.append(1, b"five", b"six")
+    meta, newer = SnapshotMeta(3, term, MEMBERS), SnapshotMeta(5, term, MEMBERS)
+    following = {
+        "nothing": Persist(2),
+        "append": Persist(2, entries=(Entry(2, 7 if term == 1 else 4, b"new"),)),
+        "overwrite": Persist(2, entries=(Entry(2, 5 if term == 1 else 4, b"new"),)),
+        "snapshot": Persist(2, snapshot=newer),
+    }[then]
+    witness.save(SnapshotMeta(2, 1, MEMBERS), [b"own"])
+    witness.receive(meta, [b"state"])
+    witness.receive(newer, [b"newer"])
+    witness.write(Persist(1, snapshot=meta), following)
+    if then != "snapshot":
+        witness.append(2, b"last")
+        witness.save(SnapshotMeta(4, term, MEMBERS), [b"own"])
+    witness.storage.compact(4)
+    assert witness.storage.first_index >= 4
+    assert held_by(restarted(fs, opener)) == witness.acknowledged.held()
+
+
 def test_snapshot_never_received_cannot_be_installed(witness: Witness, calls: Calls) -> None:
     with pytest.raises(StorageError, match="never received"):
         witness.storage.write([Persist(1, snapshot=SnapshotMeta(90, 4, MEMBERS))])

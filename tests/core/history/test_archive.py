@@ -45,10 +45,6 @@ class Stored(LoneStore):
                 break
         return sorted(rows, key=lambda row: row["id"])
 
-    def recall_command(self, job_id):
-        record = self.archive.perform(lambda archive: reads.newest_record(archive, job_id, self.lt))
-        return c.RecallJob(record.number, self.store.history.last, record.data)
-
     @property
     def gaps(self):
         return self.archive.gaps(0, self.store.history.last)
@@ -100,18 +96,6 @@ def test_queries_do_not_show_where_a_job_is(database):
         {"args_hold": [b"arg07"]},
     ):
         assert moved.search(**args) == kept.search(**args) != []
-
-
-def test_recalled_job_is_in_one_place(database):
-    lone = Stored(database, careful=True)
-    job_id, counts = lone.ids[0], lone.query("state_counts")
-    details, command = lone.query("job_details", job_id=job_id), lone.recall_command(job_id)
-    for data in (b"", b"\x01", command.data[:-1]):
-        assert lone.reply(c.RecallJob(1, 1, data))[1] == "bad_command"
-    assert [lone.do(command), lone.do(command)] == [True, False]
-    assert lone.store.query("job_details", {"job_id": job_id}) == details
-    assert lone.query("state_counts") == counts
-    assert lone.do(c.RequeueJob(job_id))
 
 
 def test_limits_remove_the_oldest_jobs_and_leave_no_gap(database):

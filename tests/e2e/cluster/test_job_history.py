@@ -2,33 +2,45 @@
 
 import json
 from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from quorker import NO_RETRY, App, JobFailed
+from quorker.admin.bulk import change_matches, deleted_search
+from quorker.admin.changes import DELETE, RESTORE
 from quorker.cli import main
 from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, Submit, perform
+from quorker.client.large_values import store
+from quorker.client.operations import run_operation
+from quorker.values.references import reference_in
+from quorker.worker.large_values import sweep
 from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.history.queries import RECORD_QUERY
+from quorker_core.history.archive import Archive, Copy
+from quorker_core.history.database import HistoryUnavailable
+from quorker_core.history.queries import FIND_QUERY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.clock import wall_ms
 from quorker_transport.hangfire_api.storage import StorageConnection
-from quorker_transport.member.job_history import HistoryService
+from tests.e2e.upgrades.conftest import WHEEL, WHEEL_OF_0_2
 from tests.support.local_cluster import cluster_configs, local_cluster
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
 
-async def fill(cluster):
+async def fill(cluster, args=b""):
     """Return the ids of jobs that are only in the history: not in memory, and not in the log."""
     node = await cluster.elect(1)
     await wait_until(lambda: node.replica.store.has_history, "the cluster has raised its level")
     await node.submit(c.ConfigureHistory(memory_jobs=0))
-    ids = await node.submit(c.EnqueueJobs((c.NewJob("task", tags=("tag",)),) * 300))
+    ids = await node.submit(c.EnqueueJobs((c.NewJob("task", args, tags=("tag",)),) * 300))
     await node.submit(c.DeleteJobs(ids))
     await cluster.wait_equal()
     for each in cluster.nodes:
@@ -72,14 +84,16 @@ async def test_replacing_all_members_loses_no_history(tmp_path):
         assert cluster.running == [4, 5, 6]
         for node in cluster.nodes:
             assert await found(node, ids) == ids
+            assert await node.submit(c.RequeueJob(ids[node.node_id]))
 
 
-async def test_member_with_the_only_copy_is_not_removed(tmp_path, monkeypatch):
-    monkeypatch.setattr(HistoryService, "repair", staticmethod(trio.sleep_forever))
+async def test_member_that_cannot_copy_uses_the_only_copy_and_protects_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(Copy, "from_wire", int)  # It raises TypeError.
     async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
-        await fill(cluster)
+        ids = await fill(cluster)
         new = await add_member(cluster, 2, tmp_path)
-        await wait_until(lambda: new.is_connected(1), "they are connected")
+        await wait_until(lambda: "copying from" in new.job_history.archive.trouble, "the copy has failed")
+        assert await new.submit(c.RequeueJob(ids[0]))
         with pytest.raises(Rejected, match="no other running member has copied"):
             await new.change_member(MemberChange(Action.REMOVE, 1))
 
@@ -164,14 +178,69 @@ async def test_requeued_durable_job_finds_its_child_on_disk(tmp_path):
         await app.job(children[0]).aresult()
         await request(Submit(c.ConfigureHistory(memory_jobs=0)))
         await request(Submit(c.EnqueueJobs((c.NewJob("task", queue="other"),) * 300)))
-        assert await request(QueryRequest(RECORD_QUERY, {"job_id": children[0]}, "linearizable"))
+        assert (await request(QueryRequest(FIND_QUERY, {"job_ids": children}, "linearizable")))[0]
         assert await job.arequeue()
         assert await job.aresult() == 7
 
 
-async def test_storage_api_changes_a_job_on_disk(tmp_path):
+OLD_CLIENT = """
+import sys
+from quorker.app import App
+app = App("default")
+@app.task(name="after")
+async def after(): ...
+with app.connect(sys.argv[1]):
+    first, second = map(app.job, sys.argv[2:])
+    print(first.requeue(), first.state(), second.then(after.call(), on="deleted").state())
+"""
+
+
+async def test_old_clients_and_the_storage_api_change_jobs_on_disk(tmp_path):
+    pythons = [python_with(WHEEL), python_with(WHEEL_OF_0_2)]
     async with local_cluster(tmp_path) as cluster:
-        job_id = (await fill(cluster))[0]
-        storage = StorageConnection(cluster[1])
-        await storage.set_job_parameter(job_id, "name", "value")
-        assert await storage.get_job_parameter(job_id, "name") == "value"
+        ids, storage = await fill(cluster), StorageConnection(cluster[2])
+        await storage.set_job_parameter(ids[0], "name", "value")
+        assert await storage.get_job_parameter(ids[0], "name") == "value"
+        for python in pythons:
+            command = [python, "-c", OLD_CLIENT, cluster[3].address, ids.pop(), ids.pop()]
+            done = await trio.run_process(command, capture_stdout=True)
+            assert done.stdout == b"True Enqueued Enqueued\n"
+
+
+async def run_on(node, operation):
+    return await run_operation(operation, SimpleNamespace(request=partial(perform, node)))
+
+
+async def test_failing_history_is_not_mistaken_for_missing_jobs(tmp_path, monkeypatch):
+    def fail(*_, **__):
+        raise HistoryUnavailable("broken")
+
+    async with local_cluster(tmp_path, 1) as cluster:
+        await fill(cluster)
+        monkeypatch.setattr(Archive, "find", fail)
+        for verb in (DELETE, RESTORE):
+            with pytest.raises(Rejected, match=r"not_recalled.*broken"):
+                await run_on(
+                    cluster[1], change_matches("me", verb, deleted_search("default", "", 3600, wall_ms()))
+                )
+
+
+async def test_large_value_stays_while_any_member_has_its_job(tmp_path):
+    folder = tmp_path / "values"
+
+    async def is_kept():
+        for _ in range(2):
+            await run_on(cluster[1], sweep(str(folder), 0))
+        return (folder / reference_in(args).path).exists()
+
+    async def run_out_of_space(node):
+        await node.job_history._perform(lambda archive: archive.trim(0, 0, {}))
+
+    async with local_cluster(tmp_path) as cluster:
+        args = await run_on(await cluster.elect(1), store(str(folder), "arguments", "task", b"value"))
+        await fill(cluster, args)
+        await run_out_of_space(cluster[1])
+        await run_out_of_space(cluster[2])
+        assert await is_kept()
+        await run_out_of_space(cluster[3])
+        assert not await is_kept()

@@ -30,7 +30,7 @@ BY_LEADERS: Final[dict[type[Any], str]] = {
 }
 """Not sent by clients, and why."""
 
-OF_THE_HISTORY: Final = {c.RecallJob, c.ConfigureHistory, c.SetRetention}
+OF_THE_HISTORY: Final = {c.RecallJobs, c.ConfigureHistory, c.SetRetention}
 """`quorker_sim.history` sends these commands, and has its own oracle."""
 
 OF_DURABLE_JOBS: Final = {c.WriteStep, c.EndRun, c.SignalJob, c.CancelJob}

@@ -32,7 +32,6 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_transport.connection import Connection, Consistency
 from quorker_transport.hangfire_api.monitoring import MonitoringApi
-from quorker_transport.hangfire_api.recall import recall_jobs_of
 from quorker_transport.hangfire_api.records import (
     DistributedLockTimeout,
     Invocation,
@@ -96,7 +95,6 @@ class StorageConnection:
     async def set_job_parameter(self, job_id: str, name: str, value: str | None) -> None:
         """Set or replace a parameter of a job. An unknown job is ignored."""
         command = SetJobParameter(job_id, name, value)
-        await recall_jobs_of(self.connection, [command])
         await self._submit(command)
 
     async def get_job_parameter(self, job_id: str, name: str) -> str | None:

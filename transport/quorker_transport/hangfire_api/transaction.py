@@ -46,7 +46,6 @@ from quorker_core.jobs.commands.catalogue import (
     TrimList,
 )
 from quorker_transport.connection import Connection
-from quorker_transport.hangfire_api.recall import recall_jobs_of
 from quorker_transport.hangfire_api.records import Invocation, State, TransactionClosed, checked, pairs
 
 
@@ -304,7 +303,6 @@ class WriteTransaction:
 
     async def _apply(self) -> list[Any]:
         batch = checked(Transaction(tuple(self._preconditions), tuple(self._ops)))
-        await recall_jobs_of(self._connection, [*self._preconditions, *self._ops])
         values = list(await self._connection.submit(batch))
         for fetched in self._fetched:
             fetched.settled()

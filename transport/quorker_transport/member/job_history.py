@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from pathlib import Path
@@ -18,9 +18,9 @@ import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history import reads
-from quorker_core.history.archive import Archive, Copy
+from quorker_core.history.archive import Archive, Copy, Found
 from quorker_core.history.database import HistoryUnavailable
-from quorker_core.history.queries import COPY_QUERY, GAPS_MAX, OWN_QUERY, RECORD_QUERY, STATUS_QUERY
+from quorker_core.history.queries import AT_MEMBER_QUERY, COPY_QUERY, FIND_QUERY, GAPS_MAX, STATUS_QUERY
 from quorker_core.history.ranges import Ranges, union, without
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries import catalogue
@@ -37,6 +37,7 @@ T = TypeVar("T")
 WRITE_SECONDS: Final = 0.25
 REPAIR_SECONDS: Final = 5.0  # between two attempts to fill the same gaps
 STALL_SECONDS: Final = 10.0
+_JOB_IDS: Final = bounds.many("job_ids", bounds.MEMBER, 0, bounds.VALUES_PER_COMMAND_MAX)
 _RANGES: Final = bounds.many("ranges", bounds.many("range", bounds.TOKEN, 2, 2), 0, GAPS_MAX)
 
 
@@ -73,11 +74,13 @@ class HistoryService:
             yield HISTORY_GAP.found(f"{summary} ({trouble})" if trouble else summary, node)
 
     async def _perform(self, work: Callable[[Archive], T]) -> T:
-        """Call `work` in a thread. Raises `NotApplied` if the history fails or stalls."""
+        """Call `work` in a thread, on the history as it is at this moment: calls take turns in
+        their order. Raises `NotApplied` if the history fails or stalls."""
+        as_of = self._replica.store.history.last
         try:
             with trio.fail_after(STALL_SECONDS):
                 async with self._turn:
-                    return await in_thread(self._perform_alone, work, may_abandon=True)
+                    return await in_thread(self._perform_alone, work, as_of, may_abandon=True)
         except Exception as error:  # damage can cause any error, and must not stop the member
             if not isinstance(error, HistoryUnavailable | trio.TooSlowError) and not self._has_logged_bug:
                 self._has_logged_bug = True
@@ -89,13 +92,13 @@ class HistoryService:
         finally:
             self._has_looked = True
 
-    def _perform_alone(self, work: Callable[[Archive], T]) -> T:
+    def _perform_alone(self, work: Callable[[Archive], T], as_of: int) -> T:
         if not self._in_use.acquire(timeout=STALL_SECONDS):
             raise HistoryUnavailable
         try:
             if self._is_closed:
                 raise HistoryUnavailable("the member has stopped")
-            return self.archive.perform(work)
+            return self.archive.perform(work, as_of)
         finally:
             self._in_use.release()
 
@@ -112,15 +115,19 @@ class HistoryService:
         if name == STATUS_QUERY:
             return await self._status()
         if name == COPY_QUERY:
-            return await self._perform(partial(Archive.copy, wanted=_ranges_in(args)))
-        if name in (RECORD_QUERY, OWN_QUERY):
-            catalogue.check("job", args)
-            return await (self._record if name == RECORD_QUERY else self._own_job)(args["job_id"])
+            wanted = union((start, stop) for start, stop in _argument(args, "ranges", _RANGES))
+            return await self._perform(partial(Archive.copy, wanted=wanted))
+        if name == AT_MEMBER_QUERY:
+            return await self._ask_member(args)
+        if name == FIND_QUERY:
+            return await self._perform(partial(Archive.find, job_ids=_argument(args, "job_ids", _JOB_IDS)))
+        if self._source is not None and reads.plan(self._replica.store, name, args):
+            await self._copy_early(
+                self._source, [args["job_id"]] if "job_id" in args else args.get("job_ids")
+            )
         read = reads.plan(self._replica.store, name, args)
         if read is None:
             return from_memory()
-        for job_id in [args["job_id"]] if "job_id" in args else args.get("job_ids", ()):
-            await self._copy_early(job_id)
         try:
             return await self._perform(read)
         except NotApplied:
@@ -133,6 +140,7 @@ class HistoryService:
         groups = await self._perform(lambda archive: archive.database.groups()) if state.last else []
         return {
             "member": self._config.node_id,
+            "members": sorted(self._replica.raft.configuration.members()),
             "jobs": sum(group.jobs for group in groups if group.state),
             "bytes": sum(group.size for group in groups),
             "max_bytes": state.max_bytes,
@@ -146,24 +154,30 @@ class HistoryService:
             ],
         }
 
-    async def _record(self, job_id: str) -> tuple[Any, ...] | None:
-        """Return the fields of the `RecallJob` for a job, () if it is in memory, or else None."""
-        store, as_of = self._replica.store, self._replica.store.history.last
-        if as_of and job_id not in store.jobs:
-            await self._copy_early(job_id)
-            for record in (await self._own_job(job_id)).records:
-                return record.number, max(as_of, record.number), record.data
-        return () if job_id in store.jobs else None
+    async def _ask_member(self, given: Any) -> Any:
+        """Pass a query on to another member, whose disk may have room for older jobs."""
+        member, name = _argument(given, "member", bounds.TOKEN), _argument(given, "name", bounds.NAME)
+        catalogue.check(name, args := given.get("args", {}))
+        if (address := self._peers().get(member)) is None:
+            raise NotApplied(
+                f"member {self._config.node_id} cannot reach member {member}: see `quorker status`"
+            )
+        async with self._connect(address) as client:
+            return (await client.query(name, args, consistency="linearizable")).value
 
-    async def _own_job(self, job_id: str) -> Copy:
-        record = await self._perform(partial(reads.newest_record, job_id=job_id, lt=self._replica.store.lt))
-        return Copy([record], ((record.number, record.number + 1),)) if record else Copy((), ())
-
-    async def _copy_early(self, job_id: str) -> None:
-        """While gaps are being filled, copy the job that a caller asks for ahead of the others."""
-        if self._source is not None and job_id not in self._replica.store.jobs:
+    async def _copy_early(self, source: Client, job_ids: Sequence[str] | None) -> None:
+        """While gaps are being filled, copy the jobs that a caller asks for ahead of the others."""
+        if job_ids:
             with suppress(QuorkerError), trio.move_on_after(1):
-                await self._copy(self._source, OWN_QUERY, {"job_id": job_id})
+                await self._perform(partial(Archive.store, copy=(await _find_at(source, job_ids)).as_copy()))
+
+    async def find(self, job_ids: Sequence[str]) -> list[Found]:
+        """Return this member's records of these jobs, and those of the others if it has gaps."""
+        results = [await self._perform(partial(Archive.find, job_ids=job_ids))]
+        for address in self._peers().values() if self.gaps else ():
+            async with self._connect(address) as client:
+                results.append(await _find_at(client, job_ids))
+        return results
 
     # ------------------------------------------------------------------ in the background
 
@@ -218,9 +232,9 @@ class HistoryService:
             return
         try:
             async with self._connect(address) as self._source:
-                while await self._copy(self._source, COPY_QUERY, {"ranges": self.gaps[:GAPS_MAX]}):
+                while await self._copy_part(self._source):
                     self.archive.trouble = ""
-        except QuorkerError as error:
+        except Exception as error:  # noqa: BLE001  # no failure of the history may stop the member
             self.archive.trouble = f"copying from {address} failed: {error}"
         finally:
             self._source = None
@@ -254,15 +268,21 @@ class HistoryService:
                 "`quorker status` shows no history_gap, or lose them with --force",
             )
 
-    async def _copy(self, source: Client, name: str, args: dict[str, Any]) -> bool:
-        """Store another member's answer, and return whether it had anything."""
-        copy = Copy.from_wire((await source.query(name, args)).value)
+    async def _copy_part(self, source: Client) -> bool:
+        """Copy a part of the gaps from another member, and return whether it had anything."""
+        copy = Copy.from_wire((await source.query(COPY_QUERY, {"ranges": self.gaps[:GAPS_MAX]})).value)
         await self._perform(partial(Archive.store, copy=copy))
         return bool(copy.covered)
 
 
-def _ranges_in(args: Any) -> Ranges:
+async def _find_at(source: Client, job_ids: Sequence[str]) -> Found:
+    return Found.from_wire((await source.query(FIND_QUERY, {"job_ids": job_ids})).value)
+
+
+def _argument(args: Any, name: str, check: bounds.Check[T]) -> T:
     try:
-        return union((start, stop) for start, stop in _RANGES(args["ranges"]))
-    except (bounds.BadCommand, LookupError, TypeError):
-        raise InvalidInput(f"ranges: must be at most {GAPS_MAX} pairs of record numbers") from None
+        return check(args[name])
+    except bounds.BadCommand as error:
+        raise InvalidInput(error.reason) from None
+    except (LookupError, TypeError):
+        raise InvalidInput(f"{name}: this argument is missing") from None

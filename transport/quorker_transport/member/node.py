@@ -48,6 +48,7 @@ from quorker_transport.member.driver import Client, Driver
 from quorker_transport.member.health import member_findings
 from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.membership import Membership
+from quorker_transport.member.recalls import RecallService
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import explained, out_of_reach
@@ -91,6 +92,8 @@ class Node:
         )
         self.job_history = HistoryService(config, replica, self._peer_addresses, lambda: self.disk.free_bytes)
         self.member.on_records = self.job_history.archive.add
+        self.recalls = RecallService(replica, self.job_history, self.wake)
+        self.member.on_deferred = self.recalls.add
         self._workers = workers.Workers()
         self._answered = False
         self._kept: list[tuple[Client, bytes]] = []

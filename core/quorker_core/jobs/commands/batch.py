@@ -10,7 +10,7 @@ wire form, so that a bad one does not affect the others.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
@@ -18,6 +18,7 @@ from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX
 
 _codec: Any = msgpack
+_NOT_MSGPACK: Final = (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException)
 
 
 class BadEntry(ValueError):
@@ -54,7 +55,7 @@ def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
     """Unpack two integers and an array. A `match` would take ten times as long as the unpacking."""
     try:
         found: Any = _codec.unpackb(data, strict_map_key=False)
-    except (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException) as error:
+    except _NOT_MSGPACK as error:
         raise BadEntry(f"not msgpack: {type(error).__name__}") from None
     if type(found) is not list or len(found) != 3:  # pyright: ignore[reportUnknownArgumentType]  # any list
         raise BadEntry(f"not {what}")
@@ -83,6 +84,14 @@ def decode_group(data: bytes) -> CommandGroup:
         raise BadEntry("session or sequence out of bounds")
     group: CommandGroup = new_tuple(CommandGroup, (session, acked_below, commands))
     return group
+
+
+def decode_command(data: bytes) -> Any:
+    """Return the unchecked wire form of one packed command, or None if it is not msgpack."""
+    try:
+        return _codec.unpackb(data, strict_map_key=False)
+    except _NOT_MSGPACK:
+        return None
 
 
 def decode_numbered(commands: list[Any]) -> list[Any]:

@@ -2,25 +2,38 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 
 RetentionScope: TypeAlias = Literal["queue", "task"]
 
+NOT_RECALLED: Final = "not_recalled"
+"""A command is refused for this reason if a job that it needs cannot return from the history."""
+RECORDS_MAX: Final = 250  # in one `RecallJobs`
+RECORD_BYTES_MAX: Final = 2 * bounds.WIDE_VALUE_MAX
+_RECORD: Final = bounds.binary("record", RECORD_BYTES_MAX)
 
-@declare(120, level=5)
-class RecallJob(Command):
-    """Move a job from the history back into memory, and return whether it moved.
 
-    `number` and `data` are those of its record. `as_of` is the number of the newest record at the
-    time of the read, so that a record which has been replaced since is refused as `outdated`.
+@declare(120, level=5, urgency=Urgency.CLEANUP)
+class RecallJobs(Command):
+    """Move jobs from the history back into memory, and resume a session's deferred command. Members
+    send this outside of any session.
+
+    `command` is the packed wire form of the deferred command. `numbers` and `records` describe the
+    jobs that were found, and `missing` lists the others. `as_of` is the number of the newest record
+    at the time of the read. With `failure`, the deferred command is refused with that text.
     """
 
-    number: Annotated[int, bounds.whole("number", 1, bounds.INT64_MAX)]
-    as_of: Annotated[int, bounds.whole("as_of", 1, bounds.INT64_MAX)]
-    data: Annotated[bytes, bounds.binary("data", 2 * bounds.WIDE_VALUE_MAX)]
+    session: Annotated[int, bounds.TOKEN]
+    sequence: Annotated[int, bounds.whole("sequence", 0, bounds.SEQUENCE_MAX)]
+    command: Annotated[bytes, bounds.binary("command", 3 << 20)] = b""
+    as_of: Annotated[int, bounds.TOKEN] = 0
+    numbers: Annotated[tuple[int, ...], bounds.many("numbers", bounds.TOKEN, 0, RECORDS_MAX)] = ()
+    records: Annotated[tuple[bytes, ...], bounds.many("records", _RECORD, 0, RECORDS_MAX)] = ()
+    missing: Annotated[tuple[str, ...], bounds.many("missing", bounds.NAME, 0, 50_000)] = ()
+    failure: Annotated[str, bounds.REASON] = ""
 
 
 @declare(121, level=5, urgency=Urgency.CLEANUP)

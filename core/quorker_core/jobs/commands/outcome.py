@@ -57,14 +57,26 @@ class DigestClaim(NamedTuple):
     digest: bytes
 
 
+class Deferred(NamedTuple):
+    """Holds a command, in wire form, that was not applied because `job_ids` may be in the
+    history."""
+
+    session: int
+    sequence: int
+    command: Value
+    job_ids: tuple[str, ...]
+
+
 class _Unrecorded:
     """Holds the fields of `ApplyResult` that flight recordings leave out."""
 
     __slots__ = (
+        "deferred",
         "evicted",
         "records",
         "taken_in_turn",
     )
+    deferred: list[Deferred]
     evicted: list[str]
     records: list[Record]  # for the history
     taken_in_turn: list[str]  # the jobs that dispatch chose among tenants, for the simulator
@@ -99,6 +111,7 @@ class ApplyResult(_Unrecorded):
         self.faults = [] if faults is None else faults
         self.claims = [] if claims is None else claims
         self.evicted = []  # type: ignore[misc]  # mypy misses the slots of the base
+        self.deferred = []  # type: ignore[misc]  # likewise
         self.records = []  # type: ignore[misc]  # likewise
         self.taken_in_turn = []  # type: ignore[misc]  # likewise
 

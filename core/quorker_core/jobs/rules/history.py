@@ -1,4 +1,4 @@
-"""Moves finished jobs from memory to the history, and back when somebody wants to change one.
+"""Moves finished jobs from memory to the history. `recall` brings them back.
 
 Applying an entry never touches the disk. It only adds records to its outcome, which each member
 then stores. `quorker_core.history` describes the rest.
@@ -13,15 +13,15 @@ from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
-from quorker_core.jobs.commands.history import ConfigureHistory, RecallJob, SetRetention
-from quorker_core.jobs.commands.outcome import NO, OK, YES, Reply, rejected
+from quorker_core.jobs.commands.history import ConfigureHistory, SetRetention
+from quorker_core.jobs.commands.outcome import OK, Reply, rejected
 from quorker_core.jobs.history_record import Record, batch_label, tag_label
 from quorker_core.jobs.rules.handlers import handles
 from quorker_core.jobs.tables.history import NO_RULE, RetentionRule
 from quorker_core.jobs.tables.job_formats import options_from_row, unpack_job
-from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, SUCCEEDED
+from quorker_core.jobs.tables.lifecycle import DELETED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job, number_of
-from quorker_core.jobs.tables.table import Row, Table, require
+from quorker_core.jobs.tables.table import Row, Table
 from quorker_core.jobs.tables.tables import Tables
 
 _codec: Any = msgpack
@@ -30,9 +30,7 @@ MOVE_EVERY: Final = 256  # running numbers; a job takes about four
 MOVED_BYTES_MAX: Final = 16 << 20  # in one entry
 CROWDED_BYTES: Final = 64 << 20
 CROWDED_JOBS: Final = 100  # finished jobs that stay in memory while jobs take `CROWDED_BYTES`
-DURABLE_BYTES_MAX: Final = 1 << 20  # a job with its steps; half of what `RecallJob` can carry
-RECALLS_KEPT: Final = 1000
-RECALLED_MS: Final = 10_000
+DURABLE_BYTES_MAX: Final = 1 << 20  # a job with its steps; half of what `RecallJobs` can carry
 RULES_MAX: Final = 1000
 
 
@@ -131,50 +129,6 @@ def load_record(tables: Tables, data: bytes) -> Job:
         readers = {kind: read for table in _owners(tables) for kind, read in table.readers().items()}
         for kind, *fields in rows:
             readers[kind](*fields)
-    return job
-
-
-@handles(RecallJob)
-def recall_job(tables: Tables, command: RecallJob) -> Reply:
-    history, limits = tables.history, tables.limits
-    try:
-        job = _checked_job(tables, command)
-    except (ValueError, TypeError, LookupError, AttributeError, OverflowError):
-        return rejected("bad_command", "data: is not a record of this history")
-    if job.id in tables.jobs:
-        return NO
-    recalled = history.recalled
-    if _may_be_replaced(recalled, command) or job.expires_lt <= tables.lt:
-        return rejected("outdated", f"job {job.id} has changed or expired since it was read")
-    if 100 * tables.state_bytes >= limits.max_state_bytes * limits.reserve_percent:
-        return rejected(
-            "store_full", f"the store holds {tables.state_bytes} of {limits.max_state_bytes} bytes"
-        )
-    load_record(tables, command.data)
-    history.resting_lt = tables.lt + RECALLED_MS
-    history.last += 1
-    recalled[command.number] = history.last
-    if len(recalled) > RECALLS_KEPT:
-        del recalled[next(iter(recalled))]
-    tables.outcome.records.append(Record(history.last, job.expires_lt, replaces=command.number))
-    return YES
-
-
-def _may_be_replaced(recalled: dict[int, int], command: RecallJob) -> bool:
-    """Return whether the record has a tombstone, or was read too long ago to rule that out."""
-    is_too_old = len(recalled) == RECALLS_KEPT and command.as_of < next(iter(recalled.values()))
-    return is_too_old or command.number in recalled
-
-
-def _checked_job(tables: Tables, command: RecallJob) -> Job:
-    """Load the record into empty tables, so that bad data fails before it changes the store."""
-    require(command.number <= command.as_of <= tables.history.last, "an unknown record")
-    trial = Tables(tables.limits, tables.epoch)
-    job = load_record(trial, command.data)
-    trial.jobs.pack()
-    require(job.state in ENDED and not job.token and not job.due_wt, "an unfinished job")
-    require(0 < number_of(job.id) < tables.first_future_token, "an unknown id")
-    require(0 < job.created <= job.order <= tables.order, "an unknown position")
     return job
 
 

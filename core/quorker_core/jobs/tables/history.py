@@ -34,6 +34,16 @@ class HistoryState(Table):
         self.states: set[str] = set()  # in which jobs have moved
         self.rules: dict[tuple[str, str], RetentionRule] = {}  # by scope and name
         self.recalled: dict[int, int] = {}  # the latest tombstones, by the record that they replace
+        self._is_kept = True
+
+    @property
+    def may_have_jobs(self) -> bool:
+        return self._is_kept and self.last > 0 and self.max_bytes > 0
+
+    def assume_empty(self) -> None:
+        """Never defer a command. This is for simulated clusters whose members discard the records.
+        Snapshots do not include it, so call it on every store that applies their log."""
+        self._is_kept = False
 
     def keep_ms(self, task: str, queue: str) -> int:
         """Return the retention that an operator has set for the task or else the queue, or 0."""

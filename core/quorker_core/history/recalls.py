@@ -1,0 +1,69 @@
+"""Builds a member's answer to a deferred command. `jobs/rules/recall.py` explains the protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorker_core.history.archive import Found
+from quorker_core.jobs.commands.history import RECORD_BYTES_MAX, RECORDS_MAX, RecallJobs
+from quorker_core.jobs.commands.outcome import Deferred
+from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.tables.tables import Tables
+from quorker_core.wire.records import pack
+
+RECALL_BYTES_MAX: Final = 3 << 20  # It must fit into one frame between members.
+
+
+class Recall:
+    """Notes which jobs of a deferred command are still not in memory. Look for `job_ids` in the
+    history as it is at this moment, and pass the results to `command`."""
+
+    def __init__(self, tables: Tables, deferred: Deferred) -> None:
+        self.job_ids = [job_id for job_id in deferred.job_ids if job_id not in tables.jobs]
+        self._deferred = deferred
+        self._as_of, self._lt = tables.history.last, tables.lt
+        self._replaced = frozenset(tables.history.recalled)  # A member with a gap may still have them.
+
+    def command(self, results: Sequence[Found]) -> RecallJobs:
+        """Return the command to submit. If not all records fit, the store defers again. If even the
+        deferred command does not fit, it is applied when its client repeats it."""
+        deferred, current = self._deferred, self._current(results)
+        is_complete = all(found.is_complete for found in results)
+        if not current and not is_complete:
+            return failed_recall(deferred, "the history is removing expired jobs: try again")
+        missing = tuple(job_id for job_id in self.job_ids if is_complete and job_id not in current)
+        records, room = list[Record](), RECALL_BYTES_MAX - len(pack((missing, deferred.command)))
+        for record in [*current.values()][:RECORDS_MAX]:
+            if len(record.data) > RECORD_BYTES_MAX:
+                return failed_recall(
+                    deferred,
+                    f"job {record.job_id} takes {len(record.data)} bytes, but at most {RECORD_BYTES_MAX} can "
+                    "return from the history: enqueue a new job instead",
+                )
+            if not records or len(record.data) <= room:
+                records.append(record)
+                room -= len(record.data)
+        return RecallJobs(
+            session=deferred.session,
+            sequence=deferred.sequence,
+            command=pack(deferred.command) if room >= 0 else b"",
+            as_of=self._as_of,
+            numbers=tuple(record.number for record in records),
+            records=tuple(record.data for record in records),
+            missing=missing,
+        )
+
+    def _current(self, results: Sequence[Found]) -> dict[str, Record]:
+        """Return the newest record of each job, unless it has expired or was replaced."""
+        records = sorted(record for found in results for record in found.records)
+        return {
+            job_id: record
+            for job_id, record in {record.job_id: record for record in records}.items()
+            if record.expires_lt > self._lt and record.number not in self._replaced
+        }
+
+
+def failed_recall(deferred: Deferred, why: str) -> RecallJobs:
+    """Return the command that makes the store refuse a deferred command."""
+    return RecallJobs(deferred.session, deferred.sequence, failure=why[:1000])

@@ -1,0 +1,200 @@
+"""A command does the same to a job on disk as to one in memory, and does it once."""
+
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from quorker_core.history import archive as archives
+from quorker_core.history import reads, recalls
+from quorker_core.history.archive import Archive
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.rules.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
+from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.tables.records import job_id_of
+from quorker_sim.history.fake import FakeDatabase
+from tests.support.lone_store import LoneStore
+
+JOB = c.NewJob("task", b"arguments", "unserved")
+
+
+class Member(LoneStore):
+    """A store with three deleted jobs, which moves each job to disk as soon as it finishes."""
+
+    def __init__(self, memory_jobs=0, *, careful=False, **options):
+        self.archive = Archive(FakeDatabase())
+        super().__init__(careful=careful, **options)
+        self.session = self.open(ttl_ms=3_600_000)
+        self.do(c.ConfigureHistory(memory_jobs))
+        self.ids = self.enqueue(JOB, JOB, JOB)
+        self.do(c.DeleteJobs(self.ids))
+
+    def apply(self, data):
+        if records := super().apply(data).records:
+            self.archive.add(records)
+        return self.outcome
+
+    def query(self, name, **args):
+        read = reads.plan(self.store, name, args)
+        return self.archive.perform(read) if read else self.store.query(name, args)
+
+    def recall(self):
+        recall = recalls.Recall(self.store, *self.outcome.deferred)
+        return recall.command([self.archive.perform(partial(Archive.find, job_ids=recall.job_ids))])
+
+    def defer(self, command):
+        assert self.entry((self.session, command)) == []
+        return self.recall()
+
+    def call(self, command):
+        replies = self.entry((self.session, command))
+        for _ in range(5):
+            if not self.outcome.deferred:
+                return replies[0]
+            replies = self.entry((0, self.recall()))
+        raise AssertionError("the recall makes no progress")
+
+    def move_all(self):
+        self.advance(RECALLED_MS)
+        for _ in range(3):
+            self.enqueue(JOB)
+
+
+@pytest.fixture(autouse=True)
+def move_after_each_entry(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.store.MOVE_EVERY", 1)
+
+
+def commands_for(job_id):
+    follower = (JOB._replace(parent_id=job_id, on="deleted"),)
+    return [
+        *[kind(job_id) for kind in (c.DeleteJob, c.CancelJob, c.RequeueJob, c.RescheduleJob, c.RestoreJob)],
+        *[kind(follower) for kind in (c.EnqueueJobs, c.EnqueueUnique, c.EnqueueFollowUps)],
+        *[kind(job_id, "Odd", "", ()) for kind in (c.SetJobState, c.AddJobState)],
+        c.EnqueueBatch(name="batch", jobs=follower),
+        c.DeleteJobs((job_id,)),
+        c.EditJob(job_id, b""),
+        c.SignalJob(job_id, "name"),
+        c.CreateJob(job_id, "other", b"", "default", (), 1000),
+        c.SetJobParameter(job_id, "name", "value"),
+        c.ExpireJob(job_id, 5000),
+        c.PersistJob(job_id),
+        c.AddToQueue("default", job_id),
+        c.Transaction((c.JobMissing(job_id),), (c.IncrementCounter("key", 1),)),
+    ]
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_commands_do_not_show_where_a_job_is(exists):
+    job_id = Member().ids[0] if exists else job_id_of(1)
+    for command in commands_for(job_id):
+        moved, kept = Member(), Member(1000)
+        kept.apply(b"")  # in place of the entry that defers
+        assert moved.call(command) == kept.call(command), command
+        assert moved.query("job_details", job_id=job_id) == kept.query("job_details", job_id=job_id)
+        assert moved.query("state_counts") == kept.query("state_counts")
+
+
+def test_every_command_that_names_jobs_looks_in_the_history_or_needs_a_lease():
+    fields = {each: {*each.__match_args__} for each in c.COMMANDS.values()}
+    naming = {
+        each for each, own in fields.items() if own & {"job_id", "job_ids", "jobs"} and "token" not in own
+    }
+    assert naming <= CHECKED_FIRST | CHECKED_IF_REFUSED == {*map(type, commands_for("id")), c.WriteStep}
+
+
+def test_job_in_memory_takes_one_entry():
+    member = Member()
+    assert member.do(c.DeleteJob(*member.enqueue(JOB)), member.session)
+
+
+def test_command_takes_effect_once_and_not_after_its_client_gave_up():
+    member = Member(careful=True)
+    command = c.EnqueueJobs((JOB._replace(parent_id=member.ids[0], on="deleted"),))
+    first, abandoned = member.defer(command), member.defer(command)
+    reply, _, _ = member.entry((0, first), (0, first))
+    assert member.group(member.session, 0, [(first.sequence, command)]) == [reply]
+    member.group(member.session, abandoned.sequence + 1, [])
+    member.do(abandoned)
+    assert member.query("state_count", state="Enqueued") == 1
+
+
+def test_outdated_record_is_read_again():
+    member = Member()
+    job_id = member.ids[0]
+    outdated = member.defer(c.RequeueJob(job_id))
+    member.call(c.SetJobParameter(job_id, "name", "value"))
+    member.move_all()
+    assert member.entry((0, outdated)) == [(0, None)]
+    assert member.do(member.recall()) is True
+    assert member.job(job_id).parameters == (("name", "value"),)
+
+
+def test_read_finds_a_job_that_returns_to_memory_meanwhile():
+    member = Member()
+    read, as_of = reads.plan(member.store, "job", {"job_id": member.ids[0]}), member.store.history.last
+    member.call(c.RequeueJob(member.ids[0]))
+    assert member.archive.perform(read, as_of)["state"] == "Deleted"
+
+
+def test_jobs_that_do_not_fit_into_one_recall_take_several(monkeypatch):
+    monkeypatch.setattr(archives, "COPY_BYTES", 1)
+    member = Member()
+    calls = tuple(c.SetJobParameter(each, "name", "value") for each in (*member.ids, job_id_of(1)))
+    assert member.call(c.Transaction((), calls)) == (0, (True, True, True, False))
+
+
+def test_command_that_does_not_fit_into_its_recall_is_repeated(monkeypatch):
+    monkeypatch.setattr(recalls, "RECALL_BYTES_MAX", 1)
+    member = Member()
+    recall = member.defer(command := c.RequeueJob(member.ids[0]))
+    assert member.entry((0, recall)) == [(0, None)]
+    assert member.group(member.session, 0, [(recall.sequence, command)]) == [(0, True)]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"records": (b"",)}, {"records": (b"\x01",)}, {"numbers": ()}, {"numbers": (9,)}, {"failure": "disk"}],
+)
+def test_failed_recall_refuses_the_command(change):
+    member = Member()
+    recall = replace(member.defer(c.RequeueJob(member.ids[0])), **change)
+    assert [reply[1] for reply in member.entry((0, recall))] == ["not_recalled"] * 2
+    assert not member.store.jobs
+
+
+def test_full_store_and_oversized_job_refuse_the_command(monkeypatch):
+    member = Member(limits=Limits(max_state_bytes=100_000))
+    member.enqueue(JOB._replace(args=bytes(200_000)))
+    assert "of 100000 bytes" in member.call(c.RequeueJob(member.ids[0]))[2]
+    monkeypatch.setattr(recalls, "RECORD_BYTES_MAX", 10)
+    assert "at most 10 " in member.call(c.RequeueJob(member.ids[0]))[2]
+
+
+def test_continuation_is_restored_although_it_and_its_parent_are_on_disk():
+    member = Member()
+    parent, child = member.enqueue(c.NewJob("task"), JOB._replace(parent_id="#0"))
+    member.do(c.DeleteJob(child))
+    member.worker("default")
+    member.do(c.CompleteJob(parent, member.job(parent).token))
+    assert not member.store.jobs
+    assert member.call(c.RestoreJob(child)) == (0, ("Enqueued", ()))
+
+
+def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
+    member = Member(careful=True)
+    member.do(c.Subscribe(("default",), 1, durable=(("flow", 1),)), member.session)
+    flow, child = member.enqueue(c.NewJob("flow"), JOB)
+    for awaited in (member.ids[0], child):
+        member.call(c.WriteStep(flow, member.job(flow).token, c.StepRecord(awaited, "job", jobs=(awaited,))))
+    member.do(c.SignalJob(flow, "name", b"unread"))
+    before = [member.query(name, job_id=flow) for name in ("job_steps", "job_signals")]
+    member.do(c.DeleteJobs((flow, child)))
+    member.move_all()
+    assert not member.store.steps
+    assert child not in member.store.jobs
+    assert [member.query(name, job_id=flow) for name in ("job_steps", "job_signals")] == before
+    member.call(c.RestoreJob(flow))
+    member.call(c.EndRun(flow, member.job(flow).token, "park", (child,)))
+    assert [b"Deleted" in each.value for each in member.store.steps[flow].records.values()] == [True, True]
+    assert member.query("job_signals", job_id=flow) == before[1]

@@ -43,6 +43,9 @@ class OrderedRows(Generic[RowT]):
         for bucket in self._buckets:
             yield from bucket
 
+    def to_tuple(self) -> tuple[RowT, ...]:
+        return tuple(chain.from_iterable(self._buckets))
+
     def copy(self) -> OrderedRows[RowT]:
         other: OrderedRows[RowT] = OrderedRows()
         other._buckets = [bucket[:] for bucket in self._buckets]
@@ -67,9 +70,10 @@ class OrderedRows(Generic[RowT]):
 
     def remove(self, row: RowT) -> None:
         """Delete a row. The caller must ensure that the row is present."""
-        at = bisect_left(self._last, row)
+        is_head = row == self.head  # Queues and timers mostly remove their first row.
+        at = 0 if is_head else bisect_left(self._last, row)
         bucket = self._buckets[at]
-        offset = bisect_left(bucket, row)
+        offset = 0 if is_head else bisect_left(bucket, row)
         assert bucket[offset] == row, "an ordered row must be present to be removed"
         del bucket[offset]
         self.size -= 1

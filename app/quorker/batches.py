@@ -9,9 +9,10 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar, cast
+from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
 from quorker.admin.records import instant
+from quorker.client.app_audit import audited_by_app
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
@@ -31,7 +32,6 @@ from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
 from quorker.options import After
-from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import Duration, JobState, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
@@ -39,11 +39,6 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED
-
-if TYPE_CHECKING:
-    from quorker.admin import audit
-else:
-    audit = LateModule("quorker.admin.audit")
 
 logger = logging.getLogger("quorker.batches")
 
@@ -182,7 +177,7 @@ class BatchHandle:
         return await run_async(self._host, self._cancellation())
 
     def _cancellation(self) -> Operation[int]:
-        return audit.by_app(cancel_batch(self.id), f"Cancel: batch {self.id}", f"/batches/{self.id}")
+        return audited_by_app(cancel_batch(self.id), f"Cancel: batch {self.id}", f"/batches/{self.id}")
 
     def _handles(self, job_ids: Sequence[str]) -> list[JobHandle[Any]]:
         return [JobHandle(job_id, self._host) for job_id in job_ids]

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Pro
 
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
 from quorker.admin.restoring import restore_job
+from quorker.client.app_audit import audited_by_app
 from quorker.client.bulk_enqueue import require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
 from quorker.client.large_values import load
@@ -33,7 +34,6 @@ from quorker.options import After
 from quorker.retry import Retry
 from quorker.runtime.app_origin import require_same_cluster
 from quorker.runtime.hints import no_attribute
-from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import (
     Duration,
     JobState,
@@ -59,11 +59,6 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
-
-if TYPE_CHECKING:
-    from quorker.admin import audit
-else:
-    audit = LateModule("quorker.admin.audit")
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -282,7 +277,7 @@ class JobHandle(Generic[R_co]):
         return self._audited("Reschedule", change_job(command))
 
     def _audited(self, verb: str, change: Operation[T]) -> Operation[T]:
-        return audit.by_app(change, f"{verb}: job {self.id}", f"/jobs/{self.id}")
+        return audited_by_app(change, f"{verb}: job {self.id}", f"/jobs/{self.id}")
 
     def _following(self, call: Callback[Any], on: After) -> Operation[list[str]]:
         return make_jobs(

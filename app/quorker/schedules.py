@@ -8,8 +8,9 @@ from __future__ import annotations
 import builtins
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, Unpack
+from typing import Any, Final, TypeAlias, Unpack
 
+from quorker.client.app_audit import audited_by_app
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import (
     PAGE_ROWS,
@@ -31,7 +32,6 @@ from quorker.recurring import (
     read_timing,
     recurring_job,
 )
-from quorker.runtime.late_imports import LateModule
 from quorker.tasks import AppHost
 from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
@@ -45,11 +45,6 @@ from quorker_core.jobs.commands.recurring import (
 )
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency
-
-if TYPE_CHECKING:
-    from quorker.admin import audit
-else:
-    audit = LateModule("quorker.admin.audit")
 
 Row: TypeAlias = dict[str, Any]
 Change: TypeAlias = PauseRecurring | TriggerRecurring
@@ -225,7 +220,7 @@ def _removal(recurring_id: str) -> Operation[bool]:
 
 
 def _audited(verb: str, recurring_id: str, change: Operation[Any]) -> Operation[Any]:
-    return audit.by_app(change, f"{verb}: recurring job {recurring_id}")
+    return audited_by_app(change, f"{verb}: recurring job {recurring_id}")
 
 
 def _submit(command: RemoveRecurring) -> Operation[Any]:

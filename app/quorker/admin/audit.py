@@ -24,8 +24,6 @@ from quorker.admin.records import Page, instant, unknown_page
 from quorker.admin.text import shortened
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
-from quorker.durable.scope import current_body
-from quorker.values.checks import author_or_default
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, ExpireList, InsertToList, Transaction, TrimList
 from quorker_core.jobs.rules.audit import AUDIT_ENTRIES_MAX, AUDIT_KEPT_MS, AUDIT_KEY, ROUTINE_AUDIT_KEY
@@ -95,15 +93,6 @@ def audited(
         raise
     if is_change(result):
         yield from write(actor, what, path, routine=routine)
-    return result
-
-
-def by_app(change: Operation[T], what: str, path: str = "") -> Operation[T]:
-    """Run a change that the code of an app requests, and record it as routine if its result is
-    true. An error reaches the caller at once, and leaves no entry."""
-    result = yield from change
-    if result and current_body.get() is None:  # A durable job has a step record of the change.
-        yield from write(author_or_default(None), what, path, routine=True)
     return result
 
 

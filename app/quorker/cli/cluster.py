@@ -29,6 +29,7 @@ from quorker.cli.output import Columns, Fields, ProgressNotes, print_one, print_
 from quorker.cli.resources import (
     PREVIEW_ROWS,
     Resource,
+    add_list_command,
     add_pause_commands,
     is_confirmed,
     print_page,
@@ -64,15 +65,14 @@ add_pause_commands(
     "Stop taking jobs from queues. Running jobs finish, others wait for `resume`.",
     "Take jobs from paused queues again.",
 )
-
-
-@queue_program.command(name="ls")
-async def list_queues(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List queues with their jobs, workers and pauses.
-
-    Jobs in a queue with 0 WORKERS wait until a worker takes jobs from it.
-    """
-    await print_page(client, reads.queues, QUEUES.columns, page)
+add_list_command(
+    queue_program,
+    "ls",
+    reads.queues,
+    QUEUES.columns,
+    "List queues with their jobs, workers and pauses.\n\n"
+    "Jobs in a queue with 0 WORKERS wait until a worker takes jobs from it.",
+)
 
 
 @queue_program.command
@@ -176,22 +176,24 @@ LOCK_COLUMNS: Final[Columns[LockRow]] = {
     "WAITING": lambda row: row.waiting,
 }
 lock_program = client_program("lock", "List the locks that are held.")
-
-
-@lock_program.command(name="ls")
-async def list_locks(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List held locks with their holders, fencing tokens and waiting processes."""
-    await print_page(client, reads.locks, LOCK_COLUMNS, page)
+add_list_command(
+    lock_program,
+    "ls",
+    reads.locks,
+    LOCK_COLUMNS,
+    "List held locks with their holders, fencing tokens and waiting processes.",
+)
 
 
 TASK_COLUMNS: Final[Columns[TaskRow]] = {"TASK": lambda row: row.task, "JOBS": lambda row: row.jobs}
 task_program = client_program("task", "Show how many jobs tasks have, and how long they wait and run.")
-
-
-@task_program.command(name="ls")
-async def list_tasks(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List the tasks of all stored jobs, and how many jobs each has."""
-    await print_page(client, reads.tasks, TASK_COLUMNS, page)
+add_list_command(
+    task_program,
+    "ls",
+    reads.tasks,
+    TASK_COLUMNS,
+    "List the tasks of all stored jobs, and how many jobs each has.",
+)
 
 
 @task_program.command(name="show")

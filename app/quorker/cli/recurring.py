@@ -28,16 +28,16 @@ from quorker.admin.text import (
     zoned_text,
 )
 from quorker.application import load_app
-from quorker.cli.options import AppOption, ChangeOptions, ClientOptions, PageOptions, client_program
+from quorker.cli.options import AppOption, ChangeOptions, ClientOptions, client_program
 from quorker.cli.output import Columns, Fields, print_fields, print_note, print_rows
 from quorker.cli.resources import (
     Names,
     Resource,
+    add_list_command,
     add_pause_commands,
     change_each,
     choose,
     is_confirmed,
-    print_page,
     read,
     show_each,
 )
@@ -94,12 +94,13 @@ add_pause_commands(
     "Stop firing recurring jobs. Slots that pass before `resume` are skipped.",
     "Fire paused recurring jobs again, from their next slot on.",
 )
-
-
-@cron_program.command(name="ls")
-async def list_all(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List recurring jobs: schedule, next slot in its zone, state and call."""
-    await print_page(client, reads.recurring_jobs, RECURRING.columns, page)
+add_list_command(
+    cron_program,
+    "ls",
+    reads.recurring_jobs,
+    RECURRING.columns,
+    "List recurring jobs: schedule, next slot in its zone, state and call.",
+)
 
 
 @cron_program.command

@@ -92,6 +92,17 @@ async def print_page(
         print_note(f"there may be more: continue with --after {found.after}")
 
 
+def add_list_command(program: Program, name: str, read_page: Read[T], columns: Columns[T], text: str) -> None:
+    """Add a command that prints a page of a list. `text` is its help."""
+
+    async def list_rows(
+        *, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()
+    ) -> None:
+        await print_page(client, read_page, columns, page)
+
+    program.command(list_rows, name=name, help=text)
+
+
 async def show_each(
     client: ClientOptions,
     resource: Resource[Any],

@@ -10,9 +10,9 @@ from quorker.admin.reads import run
 from quorker.admin.rows import LimitRow
 from quorker.admin.rules import HeldKeyRow, RuleRow, TenantRow
 from quorker.admin.text import age_text, duration_text
-from quorker.cli.options import ClientOptions, PageOptions, client_program
+from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Columns, print_note, print_one, print_result
-from quorker.cli.resources import print_page, read, read_back
+from quorker.cli.resources import add_list_command, read, read_back
 from quorker.cli.values import option
 
 TenantName: TypeAlias = Annotated[str, option("Name of the tenant, or '*' for the defaults of all tenants.")]
@@ -58,15 +58,14 @@ TENANT_COLUMNS: Final[Columns[TenantRow]] = {
     "WAITING MAX": lambda row: _or_dash(row.waiting_max),
 }
 tenant_program = client_program("tenant", "List tenants, and set their weights, concurrency and quotas.")
-
-
-@tenant_program.command(name="ls")
-async def list_tenants(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List the tenants that have unfinished jobs or a rule.
-
-    WAITING counts the jobs that have never started. OLDEST is the longest wait of a ready job.
-    """
-    await print_page(client, rules.tenants, TENANT_COLUMNS, page)
+add_list_command(
+    tenant_program,
+    "ls",
+    rules.tenants,
+    TENANT_COLUMNS,
+    "List the tenants that have unfinished jobs or a rule.\n\n"
+    "WAITING counts the jobs that have never started. OLDEST is the longest wait of a ready job.",
+)
 
 
 @tenant_program.command(name="show")
@@ -126,27 +125,28 @@ HELD_COLUMNS: Final[Columns[HeldKeyRow]] = {
     "WAITING": lambda row: row.waiting,
 }
 limit_program = client_program("limit", "List, change and pause concurrency and rate limits.")
-
-
-@limit_program.command(name="ls")
-async def list_limits(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List limit keys with their running and waiting jobs.
-
-    NEXT START is when the rate allows another job. Jobs may still wait for a running one.
-    """
-    await print_page(client, reads.limits, LIMIT_COLUMNS, page)
-
-
-@limit_program.command(name="rules")
-async def list_rules(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List the rules that override the limits in the code."""
-    await print_page(client, rules.limit_rules, RULE_COLUMNS, page)
-
-
-@limit_program.command(name="held")
-async def list_held(*, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()) -> None:
-    """List the ordered keys that wait until a failed job is requeued or deleted."""
-    await print_page(client, rules.held_keys, HELD_COLUMNS, page)
+add_list_command(
+    limit_program,
+    "ls",
+    reads.limits,
+    LIMIT_COLUMNS,
+    "List limit keys with their running and waiting jobs.\n\n"
+    "NEXT START is when the rate allows another job. Jobs may still wait for a running one.",
+)
+add_list_command(
+    limit_program,
+    "rules",
+    rules.limit_rules,
+    RULE_COLUMNS,
+    "List the rules that override the limits in the code.",
+)
+add_list_command(
+    limit_program,
+    "held",
+    rules.held_keys,
+    HELD_COLUMNS,
+    "List the ordered keys that wait until a failed job is requeued or deleted.",
+)
 
 
 @limit_program.command(name="set")

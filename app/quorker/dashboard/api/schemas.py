@@ -55,6 +55,12 @@ def _page(**rows: Schema) -> Schema:
     return _object(**rows, next={**TEXT, "description": "`after` of the next page, empty at the end."})
 
 
+def _page_of(rows: str, /, **properties: Schema) -> Schema:
+    """Return the schema of a page whose field `rows` lists objects with these properties."""
+    return _page(**{rows: _list(_object(**properties))})
+
+
+WHOLE_OR_NULL: Final = _or_null(WHOLE)
 TIME: Final[Schema] = _or_null({**TEXT, "format": "date-time"})
 NUMBERS: Final[Schema] = {"type": "object", "additionalProperties": WHOLE}
 UNCHECKED: Final[Schema] = {**FLAG, "description": "Enqueue even if no worker has the task yet."}
@@ -87,16 +93,12 @@ NEW_JOB: Final = _request(["task"], **JOB_CALL["properties"], unchecked=UNCHECKE
 NEW_JOBS: Final = _request(
     ["jobs"], jobs={**_list(JOB_CALL), "minItems": 1, "maxItems": JOBS_PER_COMMAND_MAX}, unchecked=UNCHECKED
 )
-MATCHING: Final[Schema] = {
-    "type": "object",
-    "required": ["q"],
-    "additionalProperties": False,
-    "properties": {
-        "q": {**TEXT, "description": "As in the search box: `state:failed task:send_*`."},
-        "at_most": {**WHOLE, "description": "Change nothing if more jobs match. Needed in the first call."},
-        "after": {**TEXT, "description": "`next` of the call before."},
-    },
-}
+MATCHING: Final = _request(
+    ["q"],
+    q={**TEXT, "description": "As in the search box: `state:failed task:send_*`."},
+    at_most={**WHOLE, "description": "Change nothing if more jobs match. Needed in the first call."},
+    after={**TEXT, "description": "`next` of the call before."},
+)
 STORE_LIMITS: Final = {each.name: WHOLE for each in fields(StoreLimitsRow) if each.name != "reply"}
 NEW_STORE_LIMITS: Final = _request((), **STORE_LIMITS)
 JOB: Final = _object(
@@ -161,36 +163,30 @@ SCHEMAS: Final[Schema] = {
         next={**TEXT, "description": "`after` of the next call, empty at the end."},
     ),
     "MemberChanged": _object(id=WHOLE, changed=FLAG),
-    "Queues": _page(
-        queues=_list(
-            _object(
-                name=TEXT,
-                waiting=WHOLE,
-                running=WHOLE,
-                workers=WHOLE,
-                length=WHOLE,
-                fetched=WHOLE,
-                paused=FLAG,
-                servers=WHOLE,
-                slots=WHOLE,
-            )
-        )
+    "Queues": _page_of(
+        "queues",
+        name=TEXT,
+        waiting=WHOLE,
+        running=WHOLE,
+        workers=WHOLE,
+        length=WHOLE,
+        fetched=WHOLE,
+        paused=FLAG,
+        servers=WHOLE,
+        slots=WHOLE,
     ),
-    "Recurring": _page(
-        recurring=_list(
-            _object(
-                id=TEXT,
-                task=TEXT,
-                when=TEXT,
-                cron=TEXT,
-                zone=TEXT,
-                next_wt=_or_null(WHOLE),
-                paused=FLAG,
-                start_wt=_or_null(WHOLE),
-                end_wt=_or_null(WHOLE),
-                ended=FLAG,
-            )
-        )
+    "Recurring": _page_of(
+        "recurring",
+        id=TEXT,
+        task=TEXT,
+        when=TEXT,
+        cron=TEXT,
+        zone=TEXT,
+        next_wt=WHOLE_OR_NULL,
+        paused=FLAG,
+        start_wt=WHOLE_OR_NULL,
+        end_wt=WHOLE_OR_NULL,
+        ended=FLAG,
     ),
     "Batch": _object(
         id=TEXT,
@@ -199,35 +195,29 @@ SCHEMAS: Final[Schema] = {
         **dict.fromkeys(("total", "pending", "succeeded", "failed", "deleted", "quarantined"), WHOLE),
         callbacks=_list(_object(id=TEXT, on=TEXT, state=_or_null(TEXT))),
     ),
-    "Workers": _page(
-        workers=_list(
-            _object(
-                name=TEXT,
-                queues=_list(TEXT),
-                slots=WHOLE,
-                busy=_or_null(WHOLE),
-                member=_or_null(WHOLE),
-                version=_or_null(TEXT),
-                memory_mib=_or_null(WHOLE),
-            )
-        )
+    "Workers": _page_of(
+        "workers",
+        name=TEXT,
+        queues=_list(TEXT),
+        slots=WHOLE,
+        busy=WHOLE_OR_NULL,
+        member=WHOLE_OR_NULL,
+        version=_or_null(TEXT),
+        memory_mib=WHOLE_OR_NULL,
     ),
-    "Limits": _page(limits=_list(_object(key=TEXT, running=WHOLE, waiting=WHOLE, next_start_in_ms=WHOLE))),
+    "Limits": _page_of("limits", key=TEXT, running=WHOLE, waiting=WHOLE, next_start_in_ms=WHOLE),
     "LimitSettings": _request(
         (), concurrency=WHOLE, rate={**TEXT, "description": "10/s, 1/30s."}, burst=WHOLE, paused=FLAG
     ),
-    "LimitRules": _page(
-        rules=_list(
-            _object(
-                name=TEXT,
-                concurrency=_or_null(WHOLE),
-                rate=_or_null(TEXT),
-                burst=_or_null(WHOLE),
-                paused=FLAG,
-            )
-        )
+    "LimitRules": _page_of(
+        "rules",
+        name=TEXT,
+        concurrency=WHOLE_OR_NULL,
+        rate=_or_null(TEXT),
+        burst=WHOLE_OR_NULL,
+        paused=FLAG,
     ),
-    "HeldKeys": _page(keys=_list(_object(key=TEXT, job_id=TEXT, waiting=WHOLE))),
+    "HeldKeys": _page_of("keys", key=TEXT, job_id=TEXT, waiting=WHOLE),
     "TenantSettings": _request((), weight=WHOLE, concurrency=WHOLE, waiting_max=WHOLE),
     "Tenant": _object(
         name=TEXT,
@@ -235,16 +225,14 @@ SCHEMAS: Final[Schema] = {
         running=WHOLE,
         waiting_since_at=TIME,
         weight=WHOLE,
-        concurrency=_or_null(WHOLE),
-        waiting_max=_or_null(WHOLE),
+        concurrency=WHOLE_OR_NULL,
+        waiting_max=WHOLE_OR_NULL,
         has_rule=FLAG,
     ),
     "Tenants": _page(tenants=_list(reference("Tenant"))),
-    "Locks": _page(
-        locks=_list(_object(resource=TEXT, worker=TEXT, token=WHOLE, granted_wt=WHOLE, waiting=WHOLE))
-    ),
-    "Batches": _page(batches=_list(_object(id=TEXT, name=TEXT, state=TEXT, total=WHOLE, pending=WHOLE))),
-    "Tasks": _page(tasks=_list(_object(task=TEXT, jobs=WHOLE))),
+    "Locks": _page_of("locks", resource=TEXT, worker=TEXT, token=WHOLE, granted_wt=WHOLE, waiting=WHOLE),
+    "Batches": _page_of("batches", id=TEXT, name=TEXT, state=TEXT, total=WHOLE, pending=WHOLE),
+    "Tasks": _page_of("tasks", task=TEXT, jobs=WHOLE),
     "Task": _object(
         task=TEXT,
         total=WHOLE,
@@ -253,7 +241,7 @@ SCHEMAS: Final[Schema] = {
         latency_ms=_or_null(NUMBERS),
         duration_ms=_or_null(NUMBERS),
     ),
-    "Audit": _page(entries=_list(_object(at_wt=WHOLE, user=TEXT, what=TEXT))),
+    "Audit": _page_of("entries", at_wt=WHOLE, user=TEXT, what=TEXT),
     "NewStoreLimits": NEW_STORE_LIMITS,
     "Store": _object(jobs=WHOLE, state_bytes=WHOLE, limits=_object(**STORE_LIMITS)),
     "Health": _object(
@@ -265,7 +253,7 @@ SCHEMAS: Final[Schema] = {
         ),
     ),
     "Cluster": _object(
-        leader=_or_null(WHOLE),
+        leader=WHOLE_OR_NULL,
         term=WHOLE,
         survives=TEXT,
         members=_list(_object(id=WHOLE, address=TEXT, role=TEXT, connected=FLAG)),

@@ -1,7 +1,7 @@
 """Implements a small HTTP server for probes and scrapes, on the event loop whose health it shows.
 
-It answers GET and HEAD with functions that return at once, one request for each connection. It asks
-for no secret, so it bounds the number, size and duration of requests.
+It answers GET and HEAD with one request for each connection. It asks for no secret, so it
+bounds the number, size and duration of requests.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Page:
     content_type: str = TEXT
 
 
-Pages: TypeAlias = Mapping[str, Callable[[], Page]]
+Pages: TypeAlias = Mapping[str, Callable[[], Page | Awaitable[Page]]]
 """Maps each URL path to the function that answers it."""
 
 
@@ -91,7 +91,7 @@ async def _serve_request(stream: trio.SocketStream, pages: Pages) -> None:
     try:
         request = await _receive(stream, http)
         if request is not None:
-            await _send(stream, http, _page_for(request, pages), has_body=request.method != b"HEAD")
+            await _send(stream, http, await _page_for(request, pages), has_body=request.method != b"HEAD")
     except h11.RemoteProtocolError as error:
         await _refuse(stream, http, error)
     except trio.BrokenResourceError:
@@ -113,14 +113,15 @@ async def _receive(stream: trio.SocketStream, http: h11.Connection) -> h11.Reque
             return request
 
 
-def _page_for(request: h11.Request, pages: Pages) -> Page:
+async def _page_for(request: h11.Request, pages: Pages) -> Page:
     path = request.target.partition(b"?")[0].decode("ascii")
     if path not in pages:
         return Page(f"there is no such page: use {', '.join(pages)}\n", 404)
     if request.method not in (b"GET", b"HEAD"):
         return Page("this page can only be read: use GET\n", 405)
     try:
-        return pages[path]()
+        page = pages[path]()
+        return page if isinstance(page, Page) else await page
     except Exception:
         log.exception("the page %s failed", path)
         return Page("this page failed: the log of the process says why\n", 500)

@@ -3,12 +3,14 @@ cluster.
 
 Only the leader shows jobs. Three copies would make every sum wrong, and a follower that is cut off
 would show old jobs forever. Its counters stay when another member leads.
+
+The member goes on working during a long scrape, so its samples are not all from the same instant.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator, Sequence
 
 from quorker.telemetry import metrics as m
 from quorker.telemetry.messaging import sent_samples
@@ -16,10 +18,10 @@ from quorker.telemetry.metrics import Sample
 from quorker_core.counts import LABELS_MAX, OTHER
 from quorker_core.jobs.queries.monitoring import waiting_since_wt
 from quorker_core.jobs.tables.lifecycle import STATES
-from quorker_core.jobs.tables.records import Queue
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.findings import KINDS
+from quorker_core.member.job_counts import JobCounts
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import VERSION, Node
@@ -35,14 +37,14 @@ REFUSALS = {
 """Maps the names under which the listener counts refusals to the values of the label."""
 
 
-def member_samples(node: Node) -> Iterator[Sample]:
+def member_samples(node: Node) -> Iterator[Sample | None]:
     yield from _raft(node)
     yield from _machine(node)
     yield from _findings(node)
-    yield from _counted(node)
+    yield from counted_samples(node.replica.job_counts)
     yield from sent_samples(node.own.sent)
     if node.is_leader:
-        yield from _queues(node.replica.store)
+        yield from queue_samples(node.replica.store)
         yield from _store(node.replica.store)
 
 
@@ -81,35 +83,41 @@ def _findings(node: Node) -> Iterator[Sample]:
         yield Sample(m.ALARM, counts[code], (alarm,))
 
 
-def _counted(node: Node) -> Iterator[Sample]:
-    counts = node.replica.job_counts
+def counted_samples(counts: JobCounts) -> Iterator[Sample | None]:
+    """Yield the counters of jobs. There is one for each combination of queue, task and outcome."""
     for queue, jobs in counts.enqueued.items():
         yield Sample(m.ENQUEUED, jobs, (queue,))
-    for ended, jobs in counts.ended.items():
-        yield Sample(m.ENDED, jobs, ended)
-    for failed, attempts in counts.failed.items():
-        yield Sample(m.ATTEMPTS_FAILED, attempts, failed)
+    for metric, counter in ((m.ENDED, counts.ended), (m.ATTEMPTS_FAILED, counts.failed)):
+        for labels in [*counter]:
+            yield Sample(metric, counter[labels], labels)
+            yield None
     for queue, seconds in counts.waits.items():
         yield Sample(m.WAIT, seconds, (queue,))
 
 
-def _queues(tables: Tables) -> Iterator[Sample]:
+def queue_samples(tables: Tables) -> Iterator[Sample | None]:
     """Yield the metrics of the queues. Queues beyond `LABELS_MAX` share one label."""
-    names = sorted(tables.queues)
-    groups = [(name, [tables.queues[name]]) for name in names[:LABELS_MAX]]
-    if len(names) > LABELS_MAX:
-        groups.append((OTHER, [tables.queues[name] for name in names[LABELS_MAX:]]))
-    now = wall_ms()
-    for name, queues in groups:
-        since = min(filter(None, (waiting_since_wt(tables, queue) for queue in queues)), default=now)
-        yield Sample(m.OLDEST_WAITING, max(0, now - since) / 1000, (name,))
-        yield Sample(m.WAITING, _sum(queues, lambda queue: queue.length), (name,))
-        yield Sample(m.RUNNING, _sum(queues, lambda queue: len(queue.fetched)), (name,))
-        yield Sample(m.PAUSED, any(queue.paused for queue in queues), (name,))
+    names = [name for (name,) in tables.queues.names]
+    for name in names[:LABELS_MAX]:
+        yield from _queue_group(tables, name, [name])
+    if others := names[LABELS_MAX:]:
+        yield from _queue_group(tables, OTHER, others)
 
 
-def _sum(queues: Iterable[Queue], of: Callable[[Queue], int]) -> int:
-    return sum(map(of, queues))
+def _queue_group(tables: Tables, label: str, names: Sequence[str]) -> Iterator[Sample | None]:
+    now_wt = since_wt = wall_ms()
+    waiting, running, is_paused = 0, 0, False
+    for name in names:
+        yield None
+        if (queue := tables.queues.get(name)) is not None:  # the store drops unused queues
+            since_wt = min(since_wt, waiting_since_wt(tables, queue) or now_wt)
+            waiting += queue.length
+            running += len(queue.fetched)
+            is_paused |= queue.paused
+    yield Sample(m.OLDEST_WAITING, (now_wt - since_wt) / 1000, (label,))
+    yield Sample(m.WAITING, waiting, (label,))
+    yield Sample(m.RUNNING, running, (label,))
+    yield Sample(m.PAUSED, is_paused, (label,))
 
 
 def _store(tables: Tables) -> Iterator[Sample]:

@@ -36,8 +36,9 @@ def sent_samples(counts: SendCounts) -> Iterator[Sample]:
         yield Sample(SENT, jobs, (*_SEND, queue))
 
 
-def consumed_samples(counts: WorkerCounts) -> Iterator[Sample]:
+def consumed_samples(counts: WorkerCounts) -> Iterator[Sample | None]:
     for error, by_queue in {"": counts.seconds, **counts.failed_seconds}.items():
         for queue, seconds in by_queue.items():
             yield Sample(CONSUMED, sum(seconds.counts), (*_PROCESS, queue, error))
             yield Sample(PROCESS, seconds, (*_PROCESS, queue, error))
+        yield None

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorker.telemetry.pacing import Work
 from quorker_core.counts import Histogram
 
 Kind: TypeAlias = Literal["gauge", "counter", "histogram"]
@@ -33,9 +34,9 @@ class Sample(NamedTuple):
     labels: tuple[str, ...] = ()
 
 
-Source: TypeAlias = Callable[[], Iterable[Sample]]
+Source: TypeAlias = Callable[[], Iterable[Sample | None]]
 """A source is a function that returns current metric samples. It runs on the event loop at each
-scrape."""
+scrape. A long source yields None wherever other tasks may run and change what it reads."""
 
 
 class Registry:
@@ -44,12 +45,15 @@ class Registry:
     def __init__(self) -> None:
         self.sources: dict[str, Source] = {}
 
-    def collect(self) -> dict[Metric, list[Sample]]:
+    def collect(self) -> Work[dict[Metric, list[Sample]]]:
         """Return all samples, by metric."""
         found: dict[Metric, list[Sample]] = {}
-        for source in self.sources.values():
+        for source in [*self.sources.values()]:
             for sample in source():
-                found.setdefault(sample.metric, []).append(sample)
+                if sample is None:
+                    yield
+                else:
+                    found.setdefault(sample.metric, []).append(sample)
         return found
 
 

@@ -13,9 +13,10 @@ from typing import Final
 import trio
 
 from quorker.telemetry.health import why_client_not_ready, why_member_not_ready
-from quorker.telemetry.http_server import Page, serve_http
+from quorker.telemetry.http_server import Page, Pages, serve_http
 from quorker.telemetry.member_metrics import member_samples
 from quorker.telemetry.metrics import LOOP_DELAY, Registry, Sample
+from quorker.telemetry.pacing import run_in_turns
 from quorker.telemetry.prometheus import CONTENT_TYPE, exposition
 from quorker.telemetry.worker_metrics import client_samples, worker_samples
 from quorker.worker.worker import Worker
@@ -40,6 +41,7 @@ class Monitor:
         self.registry = Registry()
         self.registry.sources["loop"] = self._loop_samples
         self._loop_delay = Histogram(FAST)
+        self._scraping = trio.Lock()  # the turns of concurrent scrapes would add up
         self._errors: Callable[[], list[Finding]] = list
         self._why_not_ready: Callable[[], str] = lambda: "it is starting"
 
@@ -47,7 +49,7 @@ class Monitor:
     async def serve(self) -> AsyncGenerator[Monitor]:
         """Serve /livez, /readyz and /metrics on this event loop while the block runs. Raises
         `InvalidInput` or `ConfigurationError` if the address cannot be used."""
-        pages = {"/livez": self._livez, "/readyz": self._readyz, "/metrics": self._metrics}
+        pages: Pages = {"/livez": self._livez, "/readyz": self._readyz, "/metrics": self._metrics}
         async with serve_http(self.address, pages, self._measure_loop) as bound:
             log.info("health and metrics at http://%s", bound)
             try:
@@ -117,8 +119,9 @@ class Monitor:
             return Page(f"not ready: {why}\n", 503)
         return Page("".join(f"degraded: {finding}\n" for finding in self._errors()) or "ok\n")
 
-    def _metrics(self) -> Page:
-        return Page(exposition(self.registry), content_type=CONTENT_TYPE)
+    async def _metrics(self) -> Page:
+        async with self._scraping:
+            return Page(await run_in_turns(exposition(self.registry)), content_type=CONTENT_TYPE)
 
     def _loop_samples(self) -> Iterator[Sample]:
         yield Sample(LOOP_DELAY, self._loop_delay)

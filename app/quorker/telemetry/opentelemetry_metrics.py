@@ -11,6 +11,7 @@ import logging
 import re
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from time import monotonic
@@ -22,6 +23,7 @@ from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observa
 from quorker.connection_context import OpenConnection
 from quorker.telemetry import messaging, metrics
 from quorker.telemetry.metrics import Metric, Registry, Sample
+from quorker.telemetry.pacing import Work, run_in_turns
 from quorker_core.counts import Histogram
 from quorker_core.errors import ConfigurationError
 
@@ -64,6 +66,7 @@ class _Reader:
         self._token = token
         self._found: dict[Metric, list[Sample]] = {}
         self._until = 0.0
+        self._is_collecting = False
         self._fresh = threading.Event()
 
     def observe(self, metric: Metric, of: Read, _: CallbackOptions) -> Iterable[Observation]:
@@ -74,23 +77,31 @@ class _Reader:
 
     def _refresh(self) -> None:
         if trio.lowlevel.in_trio_run() and trio.lowlevel.current_trio_token() is self._token:
-            self._collect()
+            for _ in self._collect():  # the caller blocks the loop, so no other task can run
+                pass
             return
         self._fresh.clear()
         try:
-            self._token.run_sync_soon(self._collect)
+            self._token.run_sync_soon(self._start_collecting)
         except trio.RunFinishedError:
             self._found = {}
         else:
             self._fresh.wait(WAIT_SECONDS)
 
-    def _collect(self) -> None:
+    def _start_collecting(self) -> None:
+        if not self._is_collecting:
+            self._is_collecting = True
+            with suppress(RuntimeError):  # the loop is ending
+                trio.lowlevel.spawn_system_task(run_in_turns, self._collect())
+
+    def _collect(self) -> Work[None]:
         """Read the registry on the event loop that changes the counts. Errors are only logged,
         because an exception would end that loop."""
         try:
-            self._found = self._registry.collect()
+            self._found = yield from self._registry.collect()
         except Exception:
             log.exception("the metrics cannot be read")
+        self._is_collecting = False
         self._fresh.set()
 
 

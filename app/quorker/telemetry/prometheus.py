@@ -17,25 +17,33 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from quorker.telemetry.metrics import Metric, Registry, Sample
+from quorker.telemetry.pacing import Work
 from quorker_core.counts import Histogram
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+SAMPLES_AT_A_TIME: Final = 25
 
 
-def exposition(registry: Registry) -> str:
-    """Return all metrics in the text format of Prometheus."""
-    collectors = CollectorRegistry(auto_describe=False)
-    collectors.register(_Collector(registry))
-    return generate_latest(collectors).decode()
+def exposition(registry: Registry) -> Work[str]:
+    """Return all metrics in the text format of Prometheus. A counter by queue and task can have
+    over 100,000 samples, so each metric is written in parts."""
+    parts: list[str] = []
+    for metric, samples in (yield from registry.collect()).items():
+        for start in range(0, len(samples), SAMPLES_AT_A_TIME):
+            collectors = CollectorRegistry(auto_describe=False)
+            collectors.register(_Collector(_family(metric, samples[start : start + SAMPLES_AT_A_TIME])))
+            text = generate_latest(collectors).decode()
+            parts.append(text.split("\n", 2)[2] if start else text)  # HELP and TYPE may appear only once
+            yield
+    return "".join(parts)
 
 
 class _Collector(Collector):
-    def __init__(self, registry: Registry) -> None:
-        self._registry = registry
+    def __init__(self, family: Family) -> None:
+        self._family = family
 
     def collect(self) -> Iterator[Family]:
-        for metric, samples in self._registry.collect().items():
-            yield _family(metric, samples)
+        yield self._family
 
 
 def _family(metric: Metric, samples: list[Sample]) -> Family:

@@ -22,7 +22,7 @@ def client_samples(client: Client) -> Iterator[Sample]:
     yield from sent_samples(client.driver.sent)
 
 
-def worker_samples(worker: Worker, slots: int) -> Iterator[Sample]:
+def worker_samples(worker: Worker, slots: int) -> Iterator[Sample | None]:
     yield Sample(m.SLOTS, slots)
     yield Sample(m.BUSY_SLOTS, len(worker.running))
     for reason in PROCESS_ENDS:

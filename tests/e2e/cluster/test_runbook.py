@@ -57,7 +57,7 @@ class Operator:
         return json.loads((await self.run("status -o json", (0, 4))).out)["findings"]
 
     def metric(self, code):
-        samples = [sample for node in self.cluster.nodes for sample in member_samples(node)]
+        samples = [sample for node in self.cluster.nodes for sample in member_samples(node) if sample]
         return sum(each.value for each in samples if each.metric is FINDINGS and each.labels[0] == code)
 
     async def sees(self, code):

@@ -14,6 +14,7 @@ import yaml
 
 from quorker.cli.node import NodeOptions
 from quorker.cli.worker import WorkerOptions
+from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -128,3 +129,20 @@ def test_members_and_workers_have_time_to_stop():
         assert f"terminationGracePeriodSeconds: {grace:g}\n" in text
     for unit in UNITS:
         assert f"TimeoutStopSec={grace:g}\n" in unit.read_text()
+
+
+def test_memory_limit_of_members_follows_the_rule_that_covers_the_measurements():
+    def needed_mib(store_mib):
+        return 2 * store_mib + 512
+
+    guide = (ROOT / "docs/operations.md").read_text().replace(",", "")
+    assert "twice the store's memory limit plus 512 MiB" in guide
+    rows = re.findall(r"\| (\d+) MiB[ a-z]*\| (\d+) MiB \| (\d+) MiB \|", guide)
+    peaks = {int(store): max(map(int, measured)) for store, *measured in rows}
+    default_mib = DEFAULT_LIMITS.max_state_bytes >> 20
+    assert default_mib in peaks
+    assert all(peak <= needed_mib(store) for store, peak in peaks.items())
+    manifest = (DEPLOY / "kubernetes/base/members.yaml").read_text()
+    (gib,) = re.findall(r"limits: {memory: (\d+)Gi}", manifest)
+    assert int(gib) * 1024 >= needed_mib(default_mib)
+    assert f"the Kubernetes manifests allow {gib} GiB" in guide

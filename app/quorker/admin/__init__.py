@@ -16,6 +16,8 @@ operation with `await run(connection, operation)`.
   actor, and write to the trail in `audit`.
 * `rules` reads and changes the settings of tenants and limit keys.
 * `steps` reads the steps of durable jobs, signals these jobs and requeues them from a step.
+* `history` reads and changes the limits of the finished jobs on disk.
+* `backups` copies the store, and ends the pause of a restored cluster.
 * `restoring` undoes deletions, also for job handles.
 * `declared_tasks` knows the parameters and options of tasks in processes without their code.
 * `text` formats the values that more than one front end displays.

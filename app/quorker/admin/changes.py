@@ -223,7 +223,7 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
 
     Raises `InvalidInput` and changes nothing if any value is out of range.
     """
-    _check_store_limits(limits)
+    check_limits(limits, lambda name: (0, bounds.DURATION_MAX) if name == LEAST_RETENTION else range_of(name))
     names = [each.name for each in fields(Limits)]
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
@@ -235,10 +235,11 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
         yield from submit_audited(actor, command, f"Set store limits: {LEAST_RETENTION}={least_ms}")
 
 
-def _check_store_limits(limits: Mapping[str, int]) -> None:
+def check_limits(limits: Mapping[str, int], allowed: Callable[[str], tuple[int, int]]) -> None:
+    """Raise `InvalidInput` if there is no limit, or one is outside the range for its name."""
     if not limits:
         raise InvalidInput("no limit was given: give a new value for at least one")
     for name, value in limits.items():
-        low, high = (0, bounds.DURATION_MAX) if name == LEAST_RETENTION else range_of(name)
+        low, high = allowed(name)
         if not low <= value <= high:
             raise InvalidInput(f"{name} is {shortened(str(value), 40)}: give {low} to {high}")

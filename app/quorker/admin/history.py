@@ -4,13 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 
-from quorker.admin.changes import submit_audited
+from quorker.admin import kinds, reads
+from quorker.admin.changes import check_limits, submit_audited
+from quorker.admin.records import Page
 from quorker.admin.rows import Row
+from quorker.admin.rules import settings_text
+from quorker.admin.text import shortened
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
+from quorker.values.checks import checked_option
+from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.history.queries import STATUS_QUERY
+from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import ConfigureHistory, SetRetention
+
+PATH: Final = "/store/history"
+HIGHEST: Final = {"memory_jobs": 10**9, "max_bytes": 2**60, "keep_ms": bounds.DURATION_MAX}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,26 +46,53 @@ class HistoryRow(Row):
     gaps: Sequence[Sequence[int]]
     rules: tuple[RetentionRow, ...]
 
+    @property
+    def missing(self) -> int:
+        """The highest number of jobs that the gaps can stand for."""
+        return sum(stop - start for start, stop in self.gaps)
+
 
 def status() -> Operation[HistoryRow]:
-    return HistoryRow.of((yield QueryRequest(STATUS_QUERY, {})))
+    """Return the history of the connected member. Raises `Rejected` if it cannot have one."""
+    try:
+        return HistoryRow.of((yield QueryRequest(STATUS_QUERY, {})))
+    except (InvalidInput, Rejected) as error:
+        why = "this store has no history on disk, which needs members of quorker 0.3.0 or later"
+        raise Rejected("no_history", why) from error
 
 
-def set_limits(actor: str, memory_jobs: int | None, max_bytes: int | None) -> Operation[None]:
-    what = f"Set history limits: {_given(memory_jobs=memory_jobs, max_bytes=max_bytes)}"
-    yield from submit_audited(actor, ConfigureHistory(memory_jobs, max_bytes), what)
+def retention_rules(limit: int | None = None, after: str = "") -> Operation[Page[RetentionRow]]:
+    """Return a page of the rules by name, those of queues first."""
+    start = reads.position(after)
+    rules = sorted((yield from status()).rules, key=lambda rule: (rule.scope, rule.name))
+    return reads.page_from(start, rules[start:], limit)
+
+
+def set_limits(actor: str, memory_jobs: int | None = None, max_bytes: int | None = None) -> Operation[None]:
+    """Change the limits that are not None. A `max_bytes` of 0 deletes and disables the history."""
+    what = f"Set history limits: {_checked_text(memory_jobs=memory_jobs, max_bytes=max_bytes)}"
+    yield from submit_audited(actor, ConfigureHistory(memory_jobs, max_bytes), what, PATH)
 
 
 def set_retention(
-    actor: str, scope: str, name: str, keep_ms: int | None, max_bytes: int | None
+    actor: str, scope: str, name: str, keep_ms: int | None = None, max_bytes: int | None = None
 ) -> Operation[None]:
-    what = f"Set retention of {scope} {name}: {_given(keep_ms=keep_ms, max_bytes=max_bytes)}"
-    yield from submit_audited(actor, SetRetention(scope, name, keep_ms, max_bytes), what)
+    """Change the rule of a queue or task. 0 removes a limit, and None keeps it."""
+    if scope not in ("queue", "task"):
+        raise InvalidInput(f"the scope is {shortened(scope, 40)!r}: give queue or task")
+    checked_option(scope, name, kinds.QUEUE.check if scope == "queue" else bounds.TASK)
+    what = f"Set retention of {scope} {name}: {_checked_text(keep_ms=keep_ms, max_bytes=max_bytes)}"
+    yield from submit_audited(actor, SetRetention(scope, name, keep_ms, max_bytes), what, PATH)
 
 
 def forget_gaps(actor: str) -> Operation[None]:
-    yield from submit_audited(actor, ConfigureHistory(forget_gaps=True), "Forget the gaps of the history")
+    """Make all members stop looking for the finished jobs that they lack."""
+    what = "Forget the gaps of the history"
+    yield from submit_audited(actor, ConfigureHistory(forget_gaps=True), what, PATH)
 
 
-def _given(**values: int | None) -> str:
-    return ", ".join(f"{name}={value}" for name, value in values.items() if value is not None)
+def _checked_text(**limits: int | None) -> str:
+    """Return the given limits as text. Raises `InvalidInput` if there is none, or one is wrong."""
+    given = {name: value for name, value in limits.items() if value is not None}
+    check_limits(given, lambda name: (0, HIGHEST[name]))
+    return settings_text(given)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Annotated, Any
 import trio
 from cyclopts import App as Program
 
-from quorker.admin import changes, kinds, reads
+from quorker.admin.backups import back_up, resume_restored
 from quorker.admin.reads import run
 from quorker.admin.text import count_text, instant_text
 from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_output, read_input
@@ -20,24 +19,19 @@ from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Fields, print_note, print_one, print_result
 from quorker.cli.status import jobs_text
 from quorker.cli.values import option, read_members
-from quorker_core.errors import InvalidInput, NotApplied, Rejected
-from quorker_core.member.backup import PIECE_BYTES, BackupEncoder, Origin
+from quorker_core.errors import InvalidInput
+from quorker_core.member.backup import PIECE_BYTES, BackupEncoder
 from quorker_core.member.restore import (
-    PAUSED_BY,
     begin_anew,
     clock_position,
     first_position,
     pause_all,
     placeholder_for,
 )
-from quorker_core.wire.requests import Answer
-from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.history.backup import back_up_history, open_history, restore_history
 from quorker_transport.member.backup import Write, read_stopped_member, write_directory
-from quorker_transport.member.health import no_leader_remedy
 from quorker_transport.network.endpoint import parse_endpoint
-from quorker_transport.network.reachability import out_of_reach
 
 backup_program = client_program("backup")
 
@@ -92,66 +86,18 @@ def _copy_directory(data: Path, cluster: str | None, write: Write) -> tuple[int,
 
 
 async def _copy_cluster(client: ClientOptions, write: Write, *, stale: bool) -> tuple[int, int]:
-    """Back up the running cluster, and return the last log index and the size in bytes. If the
-    cluster cannot make a backup, the error says what works instead."""
-    async with client.connect() as connection:
-        try:
-            return await _copy(connection, write, stale=stale)
-        except NotApplied as error:
-            if stale or (status := await connection.status()).leader:
-                raise
-            why = out_of_reach(status) or "none is elected yet"
-            raise NotApplied(
-                f"a backup needs a leader, and member {status.node_id} knows none ({why}): "
-                + no_leader_remedy(status)
-            ) from error
-        except Rejected as error:
-            if error.reason != "unsupported":
-                raise
-            raise Rejected(
-                error.reason,
-                "this member runs quorker 0.1.0, which cannot send a backup: stop it, and run "
-                "`quorker backup FILE --data DIRECTORY` on its machine",
-            ) from error
-
-
-async def _copy(connection: Client, write: Write, *, stale: bool) -> tuple[int, int]:
-    """Write a whole backup. Return its last log index and its size in bytes."""
-    encoder = BackupEncoder(Origin((await connection.status()).cluster_id, wall_ms()), has_log_tail=stale)
-    index = size = 0
+    """Back up the running cluster, and return the last log index and the size in bytes."""
+    written = 0
 
     async def send(data: bytes) -> None:
+        nonlocal written
         # A slow pipe must not block the event loop: the member closes a connection that is silent.
         await trio.to_thread.run_sync(write, data, abandon_on_cancel=True)
+        written += len(data)
+        _show_progress(written)
 
-    async def send_chunks(pieces: AsyncIterator[Answer]) -> None:
-        nonlocal index, size
-        async for piece in pieces:
-            await send(encoder.chunk(piece.value))
-            index, size = piece.applied_index, size + len(piece.value)
-            _show_progress(size)
-
-    await send(encoder.header)
-    await send_chunks(connection.copy_store(consistency="local" if stale else "linearizable"))
-    if stale:
-        await send(encoder.end_of_store())
-        await send_chunks(_log_tail(connection))
-    await send(encoder.footer())
-    return index, size
-
-
-async def _log_tail(connection: Client) -> AsyncIterator[Answer]:
-    try:
-        async for piece in connection.copy_log_tail():
-            yield piece
-    except Rejected as error:
-        if error.reason != "unsupported":
-            raise
-        print_note(
-            "warning: this backup may lack acknowledged jobs, because the member runs an older version of "
-            "quorker that cannot send the end of its log. Restart the member with this version and repeat "
-            "the backup"
-        )
+    async with client.connect() as connection:
+        return await back_up(connection, send, lambda why: print_note(f"warning: {why}"), stale=stale)
 
 
 def _show_progress(size: int) -> None:
@@ -264,13 +210,6 @@ restore_program.command(resume_program)
 async def resume(*, client: ClientOptions = ClientOptions()) -> None:
     """Resume the queues and schedules that `restore --paused` has paused. Other pauses stay."""
     async with client.connect(writes=True) as connection:
-        await run(connection, reads.stored_time("linearizable"))  # the member may still be catching up
-        queues = [row.name for row in await run(connection, reads.queues()) if row.author == PAUSED_BY]
-        schedules = [
-            row.id for row in await run(connection, reads.recurring_jobs()) if row.author == PAUSED_BY
-        ]
-        for kind, names in ((kinds.QUEUE, queues), (kinds.RECURRING, schedules)):
-            for name in names:
-                await run(connection, changes.resume(client.actor, kind, name))
+        queues, schedules = await run(connection, resume_restored(client.actor))
     text = f"resumed {count_text(len(queues), 'queue')} and {count_text(len(schedules), 'schedule')}"
     print_result(client.output, {"queues": queues, "schedules": schedules}, text)

@@ -21,13 +21,12 @@ history_program = client_program("history", "Show and limit the finished jobs on
 
 
 def _fields(found: history.HistoryRow) -> Fields:
-    missing = sum(stop - start for start, stop in found.gaps)
     return {
         "member": found.member,
         "jobs on disk": found.jobs,
         "size": f"{found.bytes / 2**20:.1f} of {found.max_bytes >> 20} MiB",
         "finished jobs in memory": f"up to {found.memory_jobs}",
-        "gaps": f"up to {missing} jobs are missing" if missing else "none",
+        "gaps": f"up to {found.missing} jobs are missing" if found.missing else "none",
         **{f"rule {number}": _rule_text(rule) for number, rule in enumerate(found.rules, 1)},
     }
 

@@ -35,7 +35,7 @@ ROLES: Final = ("read", "act", "administer")
 USER: Final = "quorker.user"
 """Under this key, the ASGI scope has the name of the user, if the web app knows it."""
 ADMINISTERED_PATHS: Final = ("/cluster/", "/api/v1/cluster", "/store", "/api/v1/store")
-"""Changes below these paths need the role "administer"."""
+"""Changes and backups below these paths need the role "administer"."""
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
@@ -127,7 +127,9 @@ class Guard:
                 return refused("You may look at the jobs, but not change them.", is_api)
             if path.startswith(ADMINISTERED_PATHS) and not may_administer(request):
                 return refused(
-                    "You may change jobs and queues, but not the members or the store limits.", is_api
+                    "You may change jobs and queues, but not the members or the store limits, "
+                    "and you may not download backups.",
+                    is_api,
                 )
         if not self._access.token or path == "/login" or path.startswith("/static/"):
             return None
@@ -181,8 +183,8 @@ def may_act(request: Request) -> bool:
 
 
 def may_administer(request: Request) -> bool:
-    """Return whether this user may change the members and the limits of the store. Whoever has the
-    token may do so."""
+    """Return whether this user may change the members and the limits of the store, and download
+    backups. Whoever has the token may do so."""
     return ROLE not in request.scope or request.scope[ROLE] == "administer"
 
 

@@ -17,8 +17,10 @@ from quorker.dashboard.api.endpoints import make_api
 from quorker.dashboard.forms import read_form
 from quorker.dashboard.guard import LOGIN_SECONDS, Access, Guard
 from quorker.dashboard.pages import (
+    backups,
     batches,
     faults,
+    history,
     job_changes,
     jobs,
     logs,
@@ -48,6 +50,8 @@ ROUTES: Final = (
     *workers.ROUTES,
     *rules.ROUTES,
     *store.ROUTES,
+    *history.ROUTES,
+    *backups.ROUTES,  # before members, which takes any step
     *members.ROUTES,
     *faults.ROUTES,
     *logs.ROUTES,

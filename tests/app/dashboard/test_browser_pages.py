@@ -112,6 +112,8 @@ async def test_every_page_is_accessible_and_fits_a_phone(shop, open_dashboard, o
     export = add_export(shop)
     async with open_dashboard() as browser, open_chromium() as page:
         seeds = await fill(shop, *export)
+        rule = await browser.post(f"/api/v1/store/history/rules/task/{'long' * 30}", json={"keep_ms": 10**9})
+        assert rule.is_success
         async for path in pages_of(page, f"{browser.base_url}/", seeds):
             paths.append(path)
             faults += [f"{path or 'overview'}, {fault}" async for fault in faults_of(page)]

@@ -21,7 +21,9 @@ pytestmark = [pytest.mark.trio, pytest.mark.slow]
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
     """Each backup and each restore happens an hour after the previous one."""
-    monkeypatch.setattr("quorker.cli.backups.wall_ms", count(1_800_000_000_000, 3_600_000).__next__)
+    hours = count(1_800_000_000_000, 3_600_000)
+    for package in ("admin", "cli"):
+        monkeypatch.setattr(f"quorker.{package}.backups.wall_ms", hours.__next__)
 
 
 async def back_up(file, node, **more):

@@ -28,6 +28,7 @@ from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import RealFileSystem
 from quorker_transport.member import health
 from quorker_transport.member.request_handler import RequestHandler
+from tests.app.dashboard.conftest import dashboard_of
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
 from tests.support.local_cluster import local_cluster
 
@@ -400,7 +401,8 @@ async def test_bug_in_a_check_is_logged_once_and_ends_no_member(operator, node, 
 
 
 @pytest.mark.slow
-async def test_history_that_no_member_has(operator, node):
+@pytest.mark.parametrize("front_end", ["command line", "dashboard"])
+async def test_history_that_no_member_has(operator, node, front_end):
     await operator.run("history set --memory-jobs 0")
     await node.submit(c.DeleteJobs(await node.submit(c.EnqueueJobs((c.NewJob("task"),) * 300))))
     node.replica.request_snapshot()
@@ -408,5 +410,11 @@ async def test_history_that_no_member_has(operator, node):
     await operator.cluster.stop(1)
     (node.config.data_dir / "history/jobs.sqlite").write_bytes(b"damage" * 1000)
     await operator.cluster.start(1)
-    await operator.follows(await operator.sees("history_gap"))
+    finding = await operator.sees("history_gap")
+    if front_end == "dashboard":
+        async with dashboard_of(operator.cluster[1].address) as browser:
+            (action,) = re.findall('action="(.*forget-gaps)"', (await browser.get("/store/history")).text)
+            await browser.post(action, headers={"Sec-Fetch-Site": "same-origin"})
+    else:
+        await operator.follows(finding)
     await operator.sees_end("history_gap")

@@ -20,10 +20,12 @@ from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import without_duplicates
 from quorker.admin.search_language import NAMES
+from quorker.dashboard import backup_download
 from quorker.dashboard.api import jobs, resources, steps, streams
 from quorker.dashboard.api.responses import error_response, json_response, to_json
 from quorker.dashboard.api.schemas import (
     DURATION,
+    FLAG,
     LIMIT_MAX,
     MATCHING,
     NEW_JOB,
@@ -109,6 +111,10 @@ EVENTS: Final = (
 )
 REASON: Final = Parameter("reason", "Shown to other operators.")
 ADDRESS: Final = Parameter("address", "`HOST:PORT`, as other members reach it.")
+BACKUP: Final = (
+    Parameter("stale", "Copy all that one member has, even without a majority.", FLAG),
+    Parameter("member", "Id of the member to copy. Default: the member that the dashboard uses.", WHOLE),
+)
 EXAMPLE_JOB: Final = {"task": "welcome", "args": [42]}
 
 
@@ -200,12 +206,28 @@ ENDPOINTS: Final = (
     *_rule("/tenants/{name:path}", "Tenant", rules.TENANT, {"weight": 3}),
     Endpoint("GET /locks", "readLocks", resources.locks, "Locks", "Read the locks that are held.", PAGE),
     Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.",
-             (*PAGE, Parameter("operators_only", "Leave out the routine changes of apps.", {"type": "boolean"}))),
+             (*PAGE, Parameter("operators_only", "Leave out the routine changes of apps.", FLAG))),
 
     Endpoint("GET /health", "readHealth", resources.health, "Health", "Read what needs attention."),
     Endpoint("GET /store", "readStore", resources.store, "Store", "Read the size and limits of the store."),
     Endpoint("POST /store", "setStoreLimits", resources.set_store_limits, "Store",
              "Change some limits of the store.", body=("NewStoreLimits", {"max_jobs": 2_000_000})),
+    Endpoint("GET /store/history", "readHistory", resources.history_status, "History",
+             "Read the size and limits of the history on disk."),
+    Endpoint("POST /store/history", "setHistoryLimits", resources.set_history_limits, "History",
+             "Change some limits of the history.", body=("NewHistoryLimits", {"max_bytes": 2**34})),
+    Endpoint("POST /store/history/forget-gaps", "forgetHistoryGaps", resources.forget_gaps, "History",
+             "Accept that the jobs which the history lacks are lost."),
+    Endpoint("GET /store/history/rules", "readRetentionRules", resources.retention_rules, "RetentionRules",
+             "Read the retention of queues and tasks.", PAGE),
+    *(Endpoint(f"POST /store/history/rules/{scope}/{{name:path}}", f"set{scope.title()}Retention",
+               partial(resources.set_retention, scope), "Changed",
+               f"Change the retention of a {scope}. 0 removes a limit.", body=("Retention", {"keep_ms": 3_600_000}))
+      for scope in ("queue", "task")),
+    Endpoint("POST /restore/resume", "resumeRestored", resources.resume_restored, "Resumed",
+             "Resume the queues and schedules that a restore has paused."),
+    Endpoint("POST /cluster/backup", "downloadBackup", backup_download.download, backup_download.MEDIA_TYPE,
+             "Download a backup, which includes hidden arguments.", BACKUP),
     Endpoint("GET /cluster", "readCluster", resources.cluster, "Cluster", "Read members and job counts."),
     Endpoint("POST /cluster/members/{member_id}", "addMember",
              partial(resources.change_members, Action.ADD), "MemberChanged", "Add a member.", [ADDRESS]),
@@ -367,4 +389,4 @@ def _content(name: str, **more: object) -> Schema:
     """Return the description of a body, given the name of its schema or its media type."""
     if name in SCHEMAS:
         return {"application/json": {"schema": reference(name), **more}}
-    return {name: {"schema": TEXT}}
+    return {name: {"schema": {**TEXT, "format": "binary"} if name == backup_download.MEDIA_TYPE else TEXT}}

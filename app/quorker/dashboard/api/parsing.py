@@ -25,6 +25,12 @@ async def read_object(
     return fields_of(await read_json(request, bytes_max), schema, what)
 
 
+async def read_numbers(request: SiteRequest, schema: Schema, what: str) -> dict[str, int]:
+    """Parse the request body as a JSON object whose values are whole numbers."""
+    fields = await read_object(request, schema, what)
+    return {name: field_value(fields, name, int, "a whole number") for name in fields}
+
+
 async def read_json(request: SiteRequest, bytes_max: int = BODY_BYTES_MAX, if_empty: bytes = b"") -> Any:
     """Parse the request body as any JSON value. `if_empty` stands for a missing body."""
     body = await read_body(request, bytes_max, "body") or if_empty

@@ -1,5 +1,5 @@
-"""Defines the handlers for queues, tasks, workers, recurring jobs, batches, locks, limits, tenants
-and members."""
+"""Defines the handlers for queues, tasks, workers, recurring jobs, batches, locks, limits, tenants,
+the store and members."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import Final, TypeVar
 
-from quorker.admin import audit, changes, reads, rules
+from quorker.admin import audit, backups, changes, history, reads, rules
 from quorker.admin.kinds import Kind
 from quorker.admin.member_reports import read_workers
 from quorker.admin.members import change_member, leaders_view, member_rows
 from quorker.admin.records import Page
 from quorker.admin.text import queue_shares
-from quorker.dashboard.api.parsing import field_value, read_limit, read_object
+from quorker.dashboard.api.parsing import read_limit, read_numbers, read_object
 from quorker.dashboard.api.responses import document
 from quorker.dashboard.api.schemas import NEW_STORE_LIMITS, SCHEMAS, STORE_LIMITS
 from quorker.dashboard.forms import read_node
@@ -164,11 +164,44 @@ async def store(request: SiteRequest) -> object:
 
 
 async def set_store_limits(request: SiteRequest) -> object:
-    fields = await read_object(request, NEW_STORE_LIMITS, "the store")
-    wanted = {name: field_value(fields, name, int, "a whole number") for name in fields}
+    wanted = await read_numbers(request, NEW_STORE_LIMITS, "the store")
     await request.run(changes.set_store_limits(request.actor, wanted))
     request.sources.clear()
     return await store(request)
+
+
+async def history_status(request: SiteRequest) -> object:
+    found = await request.run(history.status())
+    return {name: getattr(found, name) for name in SCHEMAS["History"]["properties"]}
+
+
+async def set_history_limits(request: SiteRequest) -> object:
+    wanted = await read_numbers(request, SCHEMAS["NewHistoryLimits"], "the history")
+    await request.run(history.set_limits(request.actor, **wanted))
+    return await history_status(request)
+
+
+async def forget_gaps(request: SiteRequest) -> object:
+    await request.run(history.forget_gaps(request.actor))
+    request.sources.clear()
+    return await history_status(request)
+
+
+async def retention_rules(request: SiteRequest) -> object:
+    rows = await request.run(history.retention_rules(*_paging(request)))
+    return await _listed(request, "rules", rows, document)
+
+
+async def set_retention(scope: str, request: SiteRequest) -> object:
+    name, wanted = request.path_params["name"], await read_numbers(request, SCHEMAS["Retention"], "a rule")
+    await request.run(history.set_retention(request.actor, scope, name, **wanted))
+    return {"id": name, "changed": True}
+
+
+async def resume_restored(request: SiteRequest) -> object:
+    resumed_queues, schedules = await request.run(backups.resume_restored(request.actor))
+    request.sources.clear()
+    return {"queues": resumed_queues, "schedules": schedules}
 
 
 async def cluster(request: SiteRequest) -> object:

@@ -244,6 +244,15 @@ SCHEMAS: Final[Schema] = {
     "Audit": _page_of("entries", at_wt=WHOLE, user=TEXT, what=TEXT),
     "NewStoreLimits": NEW_STORE_LIMITS,
     "Store": _object(jobs=WHOLE, state_bytes=WHOLE, limits=_object(**STORE_LIMITS)),
+    "History": _object(
+        **dict.fromkeys(("member", "jobs", "bytes", "missing", "max_bytes", "memory_jobs"), WHOLE)
+    ),
+    "NewHistoryLimits": _request(
+        (), max_bytes={**WHOLE, "description": "0 deletes the history and turns it off."}, memory_jobs=WHOLE
+    ),
+    "Retention": _request((), keep_ms=WHOLE, max_bytes=WHOLE),
+    "RetentionRules": _page_of("rules", scope=TEXT, name=TEXT, keep_ms=WHOLE, max_bytes=WHOLE),
+    "Resumed": _object(queues=_list(TEXT), schedules=_list(TEXT)),
     "Health": _object(
         ok={**FLAG, "description": "True if there are no findings."},
         findings=_list(

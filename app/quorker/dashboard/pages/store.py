@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -24,20 +25,27 @@ class LimitField:
 
     label: str
     unit: Literal["count", "MiB", "duration"]
+    lowest: int = 1
 
     def text(self, value: int) -> str:
         if self.unit == "duration":
             return exact_duration_text(value) if value else "0 s"
-        return f"{value / MIB:g}" if self.unit == "MiB" else str(value)
+        return f"{value / MIB:.10g}" if self.unit == "MiB" else str(value)
 
     def parse(self, text: str) -> int:
         """Convert the text of the form field to the store's unit: milliseconds, bytes or a count.
         Raises `InvalidInput`."""
         if self.unit == "duration":
             return milliseconds(text, repr(self.label))
-        if not (number := whole_number(text, 9)):
-            raise InvalidInput(f"{self.label!r} is {shortened(text, 40)!r}: give 1 to 999999999")
+        number = whole_number(text, 9)
+        if number is None or number < self.lowest:
+            raise InvalidInput(f"{self.label!r} is {shortened(text, 40)!r}: give {self.lowest} to 999999999")
         return number * MIB if self.unit == "MiB" else number
+
+
+def filled_in(form: Mapping[str, str], fields: Mapping[str, LimitField]) -> dict[str, int]:
+    """Return the values of the fields that are not empty. Raises `InvalidInput`."""
+    return {name: field.parse(text) for name, field in fields.items() if (text := form.get(name, "").strip())}
 
 
 FIELDS: Final = {
@@ -61,10 +69,7 @@ async def show(request: SiteRequest) -> Response:
 
 async def change(request: SiteRequest) -> Response:
     """Change the limits whose fields are filled in."""
-    form = await read_form(request)
-    limits = {
-        name: field.parse(text) for name, field in FIELDS.items() if (text := form.get(name, "").strip())
-    }
+    limits = filled_in(await read_form(request), FIELDS)
     await request.run(changes.set_store_limits(request.actor, limits))
     return redirect(request, "/store", done="set")
 

@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Cancelled, Notice
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.world.trace import Trace
 from tests.support.store_and_model import Pair, grants, pair, rejects, says, says_nothing
@@ -150,7 +150,7 @@ def test_runs_ask_for_everything_and_are_judged():
     reads = linearizable = 0
     asked = set()
     for seed in range(12):
-        case = expand(seed, LONG_JOBS)
+        case = expand_plain(seed, LONG_JOBS)
         cluster = JobsCluster(replace(case, dead_in_calm=0), Trace())
         cluster.run()
         model, real_time = cluster.jobs.model, cluster.jobs.real_time

@@ -65,6 +65,23 @@ def test_planted_bug_is_found(name):
     assert finding.verdict is HuntResult.FOUND, finding.violation
 
 
+@pytest.mark.parametrize(
+    ("name", "section", "without"),
+    [
+        ("commit-is-announced-beyond-the-match", "raft", {"lazy_commit": False}),
+        ("applying-stays-paused", "raft", {"max_apply_bytes": 4 << 20}),
+        ("split-hides-an-item", "sizes", {"chunk_items": 0}),
+        ("start-deadlines-are-late", "jobs", {"compare_entries": False}),
+        ("collections-wake-no-leader", "jobs", {"expire_all": False}),
+    ],
+)
+def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, section, without):
+    case = found(name).report.case
+    case = replace(case, **{section: replace(getattr(case, section), **without)})
+    with planted(MUTANTS[name]):
+        assert run_case(case).violation is None
+
+
 @pytest.mark.parametrize("name", EQUIVALENT)
 def test_equivalent_bug_is_never_found(name):
     mutant = MUTANTS[name]

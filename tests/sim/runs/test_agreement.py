@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
@@ -43,7 +43,7 @@ def test_members_notice_a_difference_without_any_oracle(monkeypatch: pytest.Monk
         monkeypatch.setattr(ReferenceModel, judge, ignore)
     monkeypatch.setattr(Levels, "on_state", ignore)
     with planted(MUTANTS["hash-order-decides"]):
-        violations = [run_case(expand(seed, LONG_JOBS)).violation for seed in range(RUNS)]
+        violations = [run_case(expand_plain(seed, LONG_JOBS)).violation for seed in range(RUNS)]
     found = [each for each in violations if each is not None and each.oracle == OWN]
     assert found, violations
 
@@ -59,5 +59,5 @@ def test_equal_members_notice_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(JobStore, "apply", listen)
     for seed in range(5):
-        assert run_case(expand(seed, LONG_JOBS)).violation is None
+        assert run_case(expand_plain(seed, LONG_JOBS)).violation is None
     assert heard, "nobody claimed anything"

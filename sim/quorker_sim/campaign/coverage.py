@@ -162,7 +162,7 @@ NOTED: Final = frozenset(
 
 def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
     """Return what a campaign over these profiles must reach, with descriptions."""
-    chosen = [PROFILES[name] for name in profiles]
+    chosen = [PROFILES[name] for name in profiles if not PROFILES[name].real]
     wanted: dict[str, str] = {}
     for group, is_possible in SITUATION_GROUPS:
         if any(map(is_possible, chosen)):

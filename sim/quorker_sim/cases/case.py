@@ -412,6 +412,7 @@ class Case:
     jobs: JobsKnobs | None = None
     steady: bool = False  # after the recovery, check that a leader stays while it can and goes when it must
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
+    real: bool = False  # run the real members and clients of the transport, with backup and restore
 
     @property
     def nodes(self) -> range:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
@@ -74,6 +75,7 @@ class Profile:
     bursts: bool = False  # clients ask in bursts
     tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
     durable_jobs: int = 0
+    real: bool = False  # the real members and clients run
     drawn_as: str = ""  # its name when tests picked their seeds
 
 
@@ -118,6 +120,7 @@ FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000,
 UPGRADES: Final = Profile(
     "upgrades", (3, 3, 3, 5, 2, 1), (800, 2_000), 12, 40, 200_000, jobs=True, slower=2, upgrades=True
 )
+REAL: Final = Profile("real", (3, 3, 3, 3, 1, 5), (2_500, 4_500), 8, 60, 0, jobs=True, real=True)
 PROFILES: Final = {
     profile.name: profile
     for profile in (
@@ -135,6 +138,7 @@ PROFILES: Final = {
         PACED,
         FILES,
         UPGRADES,
+        REAL,
     )
 }
 
@@ -184,6 +188,8 @@ def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
         thorough=draw.chance(100_000),
         jobs=jobs,
     )
+    if profile.real:
+        return real_stack.drawn(case, profile.faults_max, profile.ops_max)
     case = _with_faults(case, profile)
     case = _with_ops(case, profile)
     if profile.bursts:

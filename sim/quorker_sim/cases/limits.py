@@ -11,6 +11,7 @@ from typing import Any, Final, SupportsIndex
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.steps import WriteStep
 from quorker_core.member.snapshot_plan import MARKS_KEPT
+from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
@@ -56,6 +57,8 @@ def _problems(case: Case) -> Iterator[str]:
             yield from (f"{section}.{each}" for each in _out_of_range(knobs))
     yield from _of_knobs(case)
     yield from _of_small_limits(case)
+    if case.real:
+        yield from real_stack.problems(case)
     checks: dict[str, Callable[[Any], Iterator[str]]] = {
         "clocks": _out_of_range,
         "plan": lambda fault: _of_fault(fault, case),

@@ -6,7 +6,18 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.mutants import bursts, disks, drivers, jobs, raft, settings, steps, tenants, upgrades
+from quorker_sim.mutants import (
+    bursts,
+    disks,
+    drivers,
+    jobs,
+    raft,
+    real_stack,
+    settings,
+    steps,
+    tenants,
+    upgrades,
+)
 from quorker_sim.mutants.mutant import Mutant
 
 AREAS: Final = {
@@ -26,7 +37,7 @@ AREAS: Final = {
     "sessions": jobs.SESSIONS,
     "client": drivers.CLIENT,
     "replica": drivers.REPLICA,
-    "transport": drivers.TRANSPORT,
+    "transport": (*drivers.TRANSPORT, *real_stack.REAL_STACK),
     "damage": raft.DAMAGE,
     "batches": jobs.BATCHES,
     "starts": jobs.STARTS,
@@ -56,7 +67,9 @@ def fast() -> list[Mutant]:
 
 def _cost(mutant: Mutant) -> int:
     """Estimate the cost of finding a bug. A run with a job store costs three times as much as one
-    without, and ten times that if it uses up its events."""
+    without, and ten times that if it uses up its events. A run of the real stack is never cheap."""
+    if mutant.case(0).real:
+        return mutant.budget * FAST_RUNS
     with_jobs = mutant.case(0).jobs is not None
     spends_events = with_jobs and "event budget" in mutant.oracles
     return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)

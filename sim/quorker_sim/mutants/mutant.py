@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from inspect import CO_VARARGS, isfunction
+from pkgutil import resolve_name
 from typing import Any, Final, TypeAlias
 from unittest.mock import patch
 
@@ -41,7 +42,7 @@ class PlantError(Exception):
 @dataclass(frozen=True, slots=True)
 class Change:
     """Replaces `name` in `owner`, which is a class, a module, a dict such as the message handlers,
-    or a tuple of dicts.
+    a tuple of dicts, or the dotted name of a class.
 
     `make` builds the replacement from `act` and the original. `act` takes `more` arguments in
     addition to the original's.
@@ -58,7 +59,7 @@ class Change:
         owners: tuple[Any, ...] = self.owner if is_several else (self.owner,)
         with_name = [each for each in owners if is_several and self.name in each]  # a level may lack it
         for owner in with_name or owners:
-            self._apply_to(owner, undo)
+            self._apply_to(resolve_name(owner) if isinstance(owner, str) else owner, undo)
 
     def _apply_to(self, owner: Any, undo: ExitStack) -> None:
         name = self.name

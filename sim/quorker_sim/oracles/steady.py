@@ -36,6 +36,8 @@ WRITE: Final = 1 << 43  # a context that no workload uses
 def obstacle(case: Case) -> str:
     """Return why the case cannot have a steady phase, or "". For example, two voters need each
     other."""
+    if case.real:
+        return "needs the simulated drivers; leave real out"
     if case.voters < VOTERS_MIN or case.spares or any(op.kind in CHANGES for op in case.ops):
         return f"needs {VOTERS_MIN} voters or more that stay the same"
     if case.dead_in_calm:

@@ -178,7 +178,7 @@ def _jobs(store: Tables) -> Iterator[str]:
         if job.token and job.token not in store.leases:
             yield f"{job.id} has token {job.token}, is {state}, and the lease is not there"
         entries = [1, *[record.log_index for record in job.history], store.applied_index]
-        if job.history and entries != sorted(entries):
+        if not store.epoch and job.history and entries != sorted(entries):  # a restore begins a new log
             yield f"{job.id} came to its states at the entries {entries[1:-1]} of {store.applied_index}"
         parent_id = job.spec.parent_id
         parent_state = store.state_of_parent(parent_id) if parent_id else None

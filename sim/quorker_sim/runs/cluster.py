@@ -104,6 +104,8 @@ def run_case(
         story.sink = sink
     trace = Trace() if trace is None else trace
     trace.story = story
+    if case.real:
+        return _run_real(case, trace)
     with collection_paused():
         cluster = build(case, trace)
         violation = None
@@ -127,6 +129,19 @@ def run_case(
         world.oracles.commit_index - FIRST,
         dict(sorted(world.sometimes.items())),
     )
+
+
+def _run_real(case: Case, trace: Trace) -> Report:
+    from quorker_sim.real.cluster import RealCluster  # the playground has no trio
+
+    with collection_paused():
+        cluster = RealCluster(case, trace)
+        cluster.run()
+    site, committed = cluster.site, len(cluster.deployment.log.committed)
+    violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
+    if violation is not None and trace.story is not None:
+        trace.story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
+    return Report(case, trace.digest(), violation, trace.events, site.now_ns(), committed, sometimes)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Annotated, Final
 
 from quorker.admin.text import shortened
-from quorker.cli.output import Format, print_json, print_result, print_table
+from quorker.cli.output import Format, print_json, print_note, print_result, print_table
 from quorker.cli.sim.runs import (
     Bug,
     Judged,
@@ -30,8 +30,9 @@ from quorker_sim.campaign.determinism import check, everywhere
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.keys import NOTES, sections
-from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.scenario import Scenario, judge, load, shipped, unreached
+from quorker_sim.cases.limits import check_case, checked_seed
+from quorker_sim.cases.real_stack import converted
+from quorker_sim.cases.scenario import Expect, Scenario, judge, load, shipped, unreached
 from quorker_sim.mutants import matrix
 from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named
 from quorker_sim.mutants.hunt import overlooked, replay, run_with
@@ -46,6 +47,7 @@ def run(
     file: Annotated[str, option("A scenario file, or the name of a shipped scenario.")],
     *,
     seed: Annotated[int | None, option("Run only this seed.")] = None,
+    real: Annotated[bool, option("Convert it for the real members and clients.", negative="")] = False,
     mutant: Bug = "",
     trace: Trace = False,
     output: Output = "table",
@@ -54,7 +56,7 @@ def run(
 
     With a planted bug, it succeeds if one of the seeds shows the bug.
     """
-    scenario = load(file)
+    scenario = _for_real_stack(load(file)) if real else load(file)
     cases = scenario.cases() if seed is None else [replace(scenario.case, seed=checked_seed(seed, "--seed"))]
     if mutant:
         return _run_with(mutant_named(mutant, "--mutant"), scenario, cases, trace=trace, output=output)
@@ -72,6 +74,20 @@ def run(
         for what in missed:
             print(f"never came up, though the scenario is for it: {what}")
     return EXIT_REFUSED if missed else exit_code_of(runs)
+
+
+def _for_real_stack(scenario: Scenario) -> Scenario:
+    """Convert a scenario, and say what is lost. The result must keep all guarantees."""
+    case, real = scenario.case, converted(scenario.case)
+    if case.real:
+        return scenario
+    check_case(real, scenario.name)
+    faults = len(case.plan) + len(case.traps)
+    print_note(
+        f"the real stack runs {len(real.plan)} of the {faults} faults and traps, with its own timeouts, "
+        "and with plain enqueues and reads as operations"
+    )
+    return replace(scenario, case=real, expect=Expect(), sometimes=())
 
 
 def _run_with(

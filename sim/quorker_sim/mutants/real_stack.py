@@ -1,0 +1,81 @@
+"""Plants bugs in the real driver, client, worker and backup, for the profile `real` to find."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from unittest.mock import patch
+
+from quorker_core.member import restore
+from quorker_core.raft.messages import InstallSnapshot
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.expansion import REAL, expand
+from quorker_sim.mutants.mutant import always, around, before, bug, instead
+
+# These are names, because the playground loads the catalogue and has no transport.
+CLIENT: Final = "quorker_transport.client.client.Client"
+ENQUEUES: Final = "quorker_transport.client.coalescing.Enqueues"
+RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
+SESSION: Final = "quorker_transport.client.session_driver.SessionDriver"
+DRIVER: Final = "quorker_transport.member.driver.Driver"
+
+LOST: Final = "acknowledged is not lost [J1]"
+STALE: Final = ("linearizable read [C4]", "reads never go back [C4]", LOST)
+FORGOTTEN: Final = (
+    "state-machine safety",
+    "election safety",
+    "replicas are equal [C5]",
+    "exception",
+    "liveness",
+    *STALE,
+)
+
+
+def real(seed: int) -> Case:
+    return expand(seed, REAL)
+
+
+def _query_locally(query: Any, *args: Any, **_: Any) -> Any:
+    return query(*args)
+
+
+def _after_the_backup(backup: Any, *_: Any) -> restore.Position:
+    return restore.Position(backup.epoch, backup.applied_index + 1)
+
+
+def _write_without_sync(write: Any, driver: Any) -> Any:
+    with patch.object(driver.disk._files, "fdatasync", always(None)):
+        return write(driver)
+
+
+def _lose_without_subscribing(on_lost: Any, driver: Any, reason: str) -> None:
+    with patch(f"{RECEIVER}.subscribe", always(None)):
+        on_lost(driver, reason)
+
+
+# fmt: off
+REAL_STACK: Final = (
+    bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
+        around(DRIVER, "_write", _write_without_sync), oracles=FORGOTTEN, case=real),
+    bug("real-driver-sends-no-snapshot", "The driver drops the snapshots that followers need.",
+        around(DRIVER, "_send", lambda send, driver, effect: isinstance(effect.message, InstallSnapshot) or send(driver, effect)),
+        oracles=("liveness",), case=real),
+    bug("real-driver-drops-a-late-write", "Writes that queue up behind a late one count as written with it.",
+        around(DRIVER, "_on_written", lambda written, driver, _, began: written(driver, driver._unwritten[:], began)),
+        oracles=FORGOTTEN, budget=60, case=real),
+    bug("real-client-mixes-up-callers", "The callers of joined enqueues get each other's job ids.",
+        before(ENQUEUES, "_submit", lambda _, calls: calls.callers.reverse()), oracles=(LOST,), case=real),
+    bug("real-client-reads-locally", "The client does not ask for a linearizable read.",
+        around(CLIENT, "query", _query_locally), oracles=STALE, budget=60, case=real),
+    bug("real-client-ignores-a-restore", "After a restore, reads wait for a log index of the former cluster.",
+        instead(CLIENT, "_forget_former_cluster", always(None)), oracles=("liveness",), case=real),
+    bug("real-worker-outlives-its-lease", "A worker keeps running its jobs when its lease ends.",
+        instead(RECEIVER, "on_lost", always(None)), oracles=("no overlap [T3]",), budget=60, case=real),
+    bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
+        around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
+    bug("real-backup-is-stale", "A backup copies whatever the connected member has applied.",
+        around(CLIENT, "copy_store", lambda copy, client: copy(client, consistency="local")),
+        oracles=(LOST,), budget=60, case=real),
+    bug("real-restore-reuses-tokens", "A restored cluster continues at the log position of its backup.",
+        instead(restore, "first_position", _after_the_backup), oracles=("tokens grow [C6]", "liveness"), case=real),
+)
+# fmt: on

@@ -1,0 +1,330 @@
+"""Simulates the machines of real processes: clocks, TCP connections, files and threads."""
+
+from __future__ import annotations
+
+import errno
+import math
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+from typing import Any, Final, TypeVar
+from zlib import crc32
+
+import outcome
+import trio
+
+from quorker_core.wire.handshake import INSTANCE_BYTES
+from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
+from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.story import NOTHING, Kind
+from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.randomness import LATENCIES, key, latency_ns
+from quorker_sim.world.trace import Trace, What
+from quorker_transport.machine import Machine, running_on
+from quorker_transport.network.stream import ConnectionLost
+
+T = TypeVar("T")
+UPTIME_MS: Final = 1_000_000  # no real monotonic clock begins at 0
+RETRANSMIT_SECONDS: Final = 0.1
+PARTIAL_WRITES: Final = 0.05  # the share of writes of which the kernel takes only a part
+LATE_DISK_CALLS: Final = 0.3  # the share of calls that the event loop does not wait for
+
+
+class Site:
+    """Holds what all machines of a run share: true time, the network, the trace and the verdict."""
+
+    def __init__(self, case: Case, trace: Trace, clock: trio.abc.Clock) -> None:
+        self.case = case
+        self.trace = trace
+        self.seconds = clock.current_time
+        self.nursery: trio.Nursery
+        self.listeners: dict[int, Port] = {}
+        self.cuts = Counter[tuple[str, str]]()  # how many faults hold the bytes of each direction
+        self.sometimes = Counter[str]()
+        self.violation: Violation | None = None
+        self.is_over = False
+        self.course = trio.CancelScope()  # of the phases
+
+    def now_ns(self) -> int:
+        return round(self.seconds() * SECOND)
+
+    def tell(self, lane: str, kind: Kind, text: str, cause: int = NOTHING, **details: Any) -> int:
+        """Add an event to the story, if there is one, and return its number."""
+        story = self.trace.story
+        return NOTHING if story is None or self.is_over else story.add(lane, kind, text, (cause,), **details)
+
+    def fail(self, error: BaseException) -> None:
+        """End the run with this error. Raising it could let the code under test catch it."""
+        if self.is_over:
+            return
+        while causes := getattr(error, "exceptions", ()):
+            error = causes[0]
+        if isinstance(error, Violation):
+            self.violation = error
+        else:
+            self.violation = Violation("exception", f"{type(error).__name__}: {error}")
+            self.violation.__cause__ = error
+        self.is_over = True
+        self.course.cancel()
+
+
+@dataclass(slots=True)
+class Computer:
+    """Holds what outlives a process. `name` is its lane in the story, such as n1 or c2."""
+
+    name: str
+    clock: NodeClock = field(default_factory=NodeClock)
+    image: Image | None = None  # the data directory, as the last process left it
+    small_files: dict[Path, bytes] = field(default_factory=dict[Path, bytes])
+    disk_slowness: int = 1
+    starts: int = 0
+
+
+class Directory(ForgetfulFileSystem):
+    """Implements `LockedDirectory`. It needs no lock, because each process has its own copy."""
+
+    def __init__(self, image: Image | None) -> None:
+        super().__init__(image, UNLIMITED)
+        self.root = "simulated"
+        self.notes: tuple[str, ...] = ()
+        self.removed = set[int]()
+
+    def shutdown(self) -> None:
+        self.kill()
+
+    leave_as_found = shutdown
+
+
+class Process:
+    """Implements `Devices` for one life of a process.
+
+    Python cannot kill tasks, so those of a dead process still unwind. Nothing that they write then
+    reaches the network or the disk of the next process.
+    """
+
+    def __init__(self, site: Site, computer: Computer) -> None:
+        computer.starts += 1
+        self.site, self.computer, self.name = site, computer, computer.name
+        self.draw = Random(key(site.case.seed, "devices", self.name, computer.starts))
+        self.is_dead = False
+        self.scope = trio.CancelScope()
+        self.sockets: list[Socket] = []
+        self.files = Directory(computer.image)
+        self.files.before = self._before_file_call
+        self.on_io: Callable[[], None] = lambda: None
+        self.on_sync: Callable[[], None] = lambda: None
+        self._last_disk_call = trio.Event()
+        self._last_disk_call.set()
+        random = Random(self.draw.getrandbits(64))
+        self.machine = Machine(
+            self._monotonic_ns, self, site.seconds, random, random.randbytes(INSTANCE_BYTES), self
+        )
+
+    def start(self, main: Callable[[Process], Coroutine[Any, Any, None]]) -> None:
+        self.site.tell(self.name, Kind.START, "starts", term=0)
+        self.site.nursery.start_soon(self._run, main)
+
+    async def _run(self, main: Callable[[Process], Coroutine[Any, Any, None]]) -> None:
+        try:
+            with running_on(self.machine), self.scope:
+                await main(self)
+        except Exception as error:  # noqa: BLE001  # reported as a violation
+            if not self.is_dead:
+                self.site.fail(error)
+        self.kill("ends")
+
+    def kill(self, text: str = "loses power") -> None:
+        """End the process at once. Each unsynced sector keeps any of its versions."""
+        if self.is_dead:
+            return
+        self.is_dead = True
+        self.site.tell(self.name, Kind.CRASH, text)
+        self.computer.image = self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
+        for socket in [*self.sockets]:
+            socket.close()
+        self.scope.cancel()
+
+    def latency(self, knobs: NetworkKnobs | DiskKnobs) -> float:
+        """Draw the seconds that a packet or a disk call takes."""
+        return latency_ns(LATENCIES[knobs.latency], knobs.median_ns, self.draw.getrandbits(16)) / SECOND
+
+    def _before_file_call(self, operation: str, _: str) -> None:
+        if not self.is_dead:
+            self.on_io()
+            if operation == "fdatasync":
+                self.on_sync()
+
+    # ------------------------------------------------------------------ what the real code calls
+
+    def _monotonic_ns(self) -> int:
+        return (UPTIME_MS + self.computer.clock.monotonic_ms(self.site.now_ns())) * MS
+
+    def time_ns(self) -> int:
+        return self.computer.clock.wall_ms(self.site.now_ns()) * MS
+
+    def listen(self, port: int) -> list[Port]:
+        listener = Port(self)
+        if not self.is_dead:
+            self.site.listeners[port] = listener
+        return [listener]
+
+    async def dial(self, port: int) -> Socket:
+        await trio.sleep(self.latency(self.site.case.network))
+        listener = self.site.listeners.get(port)
+        if listener is None or listener.process.is_dead or self.is_dead:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        near, far = Socket(self), Socket(listener.process)
+        near.other, far.other = far, near
+        listener.backlog.send_nowait(far)
+        return near
+
+    def lock_directory(self, root: str) -> Directory:
+        self.files.root = root
+        return self.files
+
+    def read_file(self, path: Path) -> bytes:
+        if path not in self.computer.small_files:
+            raise FileNotFoundError(path)
+        return self.computer.small_files[path]
+
+    def replace_file(self, path: Path, data: bytes) -> None:
+        if not self.is_dead:
+            self.computer.small_files[path] = data
+
+    async def in_thread(self, call: Callable[[], T]) -> T:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        with trio.CancelScope(shield=True):
+            await self._wait_for_disk()
+        return call()
+
+    def begin_disk_call(self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
+        """Make the call at once or late, but after all earlier calls."""
+
+        async def call_late(earlier: trio.Event, done: trio.Event) -> None:
+            with trio.CancelScope(shield=True):
+                await earlier.wait()
+                await self._wait_for_disk()
+            deliver(outcome.capture(call).unwrap)
+            done.set()
+
+        earlier = self._last_disk_call
+        if earlier.is_set() and self.draw.random() >= LATE_DISK_CALLS:
+            deliver(outcome.capture(call).unwrap)
+        else:
+            self._last_disk_call = trio.Event()
+            self.site.nursery.start_soon(call_late, earlier, self._last_disk_call)
+
+    async def _wait_for_disk(self) -> None:
+        await trio.sleep(self.latency(self.site.case.disk) * self.computer.disk_slowness)
+
+
+class Port(trio.abc.Listener[trio.abc.Stream]):
+    """Accepts the connections of one process, for as long as it lives."""
+
+    def __init__(self, process: Process) -> None:
+        self.process = process
+        self.backlog, self._accepted = trio.open_memory_channel[Socket](math.inf)
+
+    async def accept(self) -> Socket:
+        return await self._accepted.receive()
+
+    async def aclose(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+
+class Socket(trio.abc.Stream):
+    """Implements `Pipe` for one end of a TCP connection. Bytes arrive late, in order, and in any
+    pieces. A cut link holds them back, as retransmission does."""
+
+    def __init__(self, process: Process) -> None:
+        self.process = process
+        self.other: Socket
+        self._site = process.site
+        self._inbox = deque[tuple[float, bytes, int]]()  # when due, what, and the event that sent it
+        self._arrival = trio.lowlevel.ParkingLot()
+        self._is_closed = False
+        process.sockets.append(self)
+
+    def close(self) -> None:
+        """Close this end. The other end still receives what was written before."""
+        if not self._is_closed:
+            self._is_closed = True
+            self.process.sockets.remove(self)
+            self._arrival.unpark_all()
+            self.other.arrive(b"", NOTHING)
+
+    def arrive(self, data: bytes, sent: int) -> None:
+        self._inbox.append((self._site.seconds() + self.process.latency(self._site.case.network), data, sent))
+        self._arrival.unpark_all()
+
+    def encode(self, data: bytes) -> bytes:
+        return data
+
+    def write_some(self, data: bytes) -> int:
+        if self._is_closed:
+            raise ConnectionLost("connection reset")
+        site, process, to = self._site, self.process, self.other.process.name
+        process.on_io()
+        if process.draw.random() < PARTIAL_WRITES:
+            data = data[: process.draw.randint(0, len(data))]
+        if data:
+            site.trace.record(site.now_ns(), What.DELIVERED, 0, len(data), crc32(data))
+            self.other.arrive(
+                bytes(data), site.tell(process.name, Kind.SEND, f"-> {to} {len(data)} bytes", to=to)
+            )
+        if site.trace.events > site.case.events_max:
+            site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
+        return len(data)
+
+    async def write_all(self, data: bytes) -> None:
+        await trio.lowlevel.checkpoint()
+        while data:
+            data = data[self.write_some(data) :]
+
+    def read_some(self) -> bytes:
+        received, source = b"", self.other.process.name
+        while self._is_readable() and self._inbox[0][1]:
+            _, data, sent = self._inbox.popleft()
+            self._site.tell(
+                self.process.name, Kind.DELIVER, f"<- {source} {len(data)} bytes", sent, sent=sent
+            )
+            received += data
+        return received
+
+    def _is_readable(self) -> bool:
+        is_cut = self._is_closed or self._site.cuts[self.other.process.name, self.process.name]
+        return not is_cut and bool(self._inbox) and self._inbox[0][0] <= self._site.seconds()
+
+    async def receive(self) -> bytes:
+        while not self._is_readable():
+            if self._is_closed:
+                raise ConnectionLost("connection reset")
+            if not self._inbox:
+                await self._arrival.park()
+            elif self._inbox[0][0] > self._site.seconds():
+                await trio.sleep_until(self._inbox[0][0])
+            else:
+                await trio.sleep(RETRANSMIT_SECONDS)
+        return self.read_some()
+
+    def release(self) -> None:
+        """Do nothing, because a closed socket refuses writes."""
+
+    async def aclose(self) -> None:
+        self.close()
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self.write_all(bytes(data))
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        data = await self.receive()
+        if max_bytes is not None and len(data) > max_bytes:
+            self._inbox.appendleft((0, data[max_bytes:], NOTHING))
+        return data[:max_bytes]
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await trio.lowlevel.checkpoint()

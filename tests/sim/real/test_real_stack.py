@@ -1,0 +1,93 @@
+"""The real members and clients run under simulation, with the tools of every other case."""
+
+import socket
+import threading
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.campaign.shrink import shrink
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
+from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.real_stack import converted
+from quorker_sim.cases.replay import case_of, token_of
+from quorker_sim.cases.scenario import load, shipped
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.stories.diagram import page_of
+from quorker_sim.stories.explain import explain
+from quorker_sim.stories.story import Story
+from quorker_sim.world.kernel import MS, SECOND
+
+ALONE = Case(
+    voters=1,
+    chaos_ns=SECOND,
+    jobs=JobsKnobs(clients=1, colocated=0, slots=8, work_ms=5),
+    plan=(Fault(800 * MS, FaultKind.POWER_CUT, 50 * MS),),
+    ops=tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in (*[200] * 4, *range(220, 780, 40))),
+    real=True,
+)
+THREE = replace(ALONE, voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), machine=MachineKnobs(10))
+
+
+@pytest.mark.slow
+def test_run_repeats_from_its_token_without_a_real_connection_thread_or_file(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(socket.socket, "connect", None)
+    monkeypatch.setattr(socket.socket, "bind", None)
+    monkeypatch.setattr(threading.Thread, "start", None)
+    story = Story()
+    report = run_case(THREE, story=story)
+    assert report.violation is None
+    assert report.committed > 5
+    assert run_case(case_of(token_of(THREE))[0]) == report
+    assert "the cluster is restored from a backup" in page_of(story, "real", "")
+    assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name", ["real-driver-skips-fsync", "real-client-ignores-a-restore", "real-worker-subscribes-once"]
+)
+def test_planted_bug_breaks_a_run_that_is_otherwise_clean(name):
+    assert run_case(ALONE).violation is None
+    with planted(MUTANTS[name]):
+        reports = (run_case(replace(ALONE, seed=seed)) for seed in range(8))
+        assert next(each.violation for each in reports if each.violation).oracle in MUTANTS[name].oracles
+
+
+@pytest.mark.slow
+def test_failure_is_shrunk_and_explained():
+    story = Story()
+    with planted(MUTANTS["real-client-mixes-up-callers"]):
+        found = shrink(ALONE, runs_max=12, reseeds=0)
+        run_case(found.case, story=story)
+    assert found.case.real
+    assert not found.faults
+    assert len(found.case.ops) < len(ALONE.ops)
+    assert any("is acknowledged as" in line for line in explain(story))
+
+
+@pytest.mark.slow
+def test_every_shipped_scenario_can_be_converted():
+    for path in shipped():
+        case = converted(load(path).case)
+        check_case(case, path.stem)
+        assert case.real
+
+
+@pytest.mark.parametrize(
+    ("changes", "told"),
+    [
+        ({"jobs": None}, r"add \[jobs\]"),
+        ({"plan": (Fault(0, FaultKind.PAUSE, MS),)}, "has no pause; use one of crash"),
+        ({"ops": (Op(0, OpKind.LOCK, 1),)}, "cannot do this lock"),
+        ({"ops": (Op(0, OpKind.ENQUEUE, 1, unique=True),)}, "cannot do this enqueue"),
+        ({"traps": (Trap(Point.VOTED, 1, MS),)}, "traps: the real stack does not support"),
+    ],
+)
+def test_what_the_real_stack_cannot_do_is_refused(changes, told):
+    with pytest.raises(InvalidInput, match=told):
+        check_case(replace(ALONE, **changes), "case")

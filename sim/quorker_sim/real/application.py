@@ -15,6 +15,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.checks import Ledger
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.stories.story import Kind
+from quorker_transport.client.client import TICK_MS_MAX
 from quorker_transport.connection import Connection, Consistency, WorkerHandle
 
 
@@ -125,9 +126,9 @@ class Application:
                     "no overlap [T3]", f"{other.process.name} and {process.name} both run {grant.job_id}"
                 )
         attempt = self.attempts[grant.token] = Attempt(grant.job_id, process, trio.CancelScope())
-        caller.tasks.start_soon(self._run, attempt, worker, grant)
+        caller.tasks.start_soon(self._run, caller, attempt, worker, grant)
 
-    async def _run(self, attempt: Attempt, worker: WorkerHandle, grant: JobGrant) -> None:
+    async def _run(self, caller: Caller, attempt: Attempt, worker: WorkerHandle, grant: JobGrant) -> None:
         process, what, token = attempt.process, grant.job_id, grant.token
         self._site.tell(process.name, Kind.HOLD, f"holds {what} by {token}", what=what, token=token)
         try:
@@ -140,6 +141,8 @@ class Application:
             )
         if attempt.scope.cancel_called:
             worker.release_nowait(grant)
+        elif caller.connection.lease_seconds < -TICK_MS_MAX / 1000:
+            raise Violation("no overlap [T3]", f"{process.name} still ran {what} after its lease had ended")
         else:
             worker.complete_nowait(grant, b"")
 

@@ -116,9 +116,12 @@ class RealCluster:
                 await self._enqueue_as(number, caller)
 
     async def _enqueue_as(self, number: int, caller: Caller) -> None:
+        before = caller.last_job
         with running_on(caller.process.machine):
             if await self._application.perform(caller, Op(0, OpKind.ENQUEUE, number)):
                 self._served.add(number)
+            elif self.deployment.is_restored and caller.last_job != before:  # no fault explains it
+                raise Violation("liveness", f"{caller.process.name} cannot read its job {caller.last_job}")
 
     def _missing(self) -> str:
         """Return what does not work yet, or "" if the cluster has recovered."""

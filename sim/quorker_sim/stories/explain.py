@@ -1,8 +1,9 @@
 """Explains an event by its causal past, reduced to what a person can read.
 
 The past of an event is its causes and what its process did before, back to the last restart. Of a
-long past, these are shown: the nearest direct causes, what became of the jobs, tokens and log
-entries that they name, and troubles of processes and links. The others are counted.
+long past, these are shown: the life of the job, token or command that the event names, the nearest
+direct causes, what became of the things that they name, and troubles of processes and links. The
+others are counted.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ OF_THINGS: Final = frozenset({Kind.VIOLATION, Kind.HOLD, Kind.LET_GO, Kind.DECIS
 ROUTINE: Final = frozenset({Kind.SEND, Kind.DELIVER, Kind.PERSIST, Kind.DURABLE, Kind.TIMER})
 """These kinds of events are shown only if they are direct causes."""
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # 000000000P002, 1048577; no member
+SUBJECT: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}")  # no term, index or guarantee
 NAMING: Final = 3  # so many of the last direct causes say what the event is about
 COMMON: Final = 40  # a name in more events says nothing
 DIRECT_PART: Final = 2  # direct causes take up to half of the lines
@@ -101,6 +103,7 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     others = [each for each in past if story[each].kind not in ROUTINE]
     kept = {number}
     for group, part in (
+        (_life_of_subject(story, number, past, limit // OTHER_PART), OTHER_PART),
         (direct, DIRECT_PART),
         (_same_things(story, direct, others), OTHER_PART),
         (trouble, OTHER_PART),
@@ -109,6 +112,14 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
         nearest = [each for each in reversed(group) if each not in kept]
         kept.update(nearest[: min(limit // part, limit - len(kept))])
     return sorted(kept), len(past)
+
+
+def _life_of_subject(story: Story, number: int, past: Sequence[int], limit: int) -> list[int]:
+    """Return the first and the last events of `past` that name what event `number` names."""
+    names = set(SUBJECT.findall(story[number].text))
+    life = [each for each in past[:-1] if not names.isdisjoint(SUBJECT.findall(story[each].text))]
+    first = limit // 2
+    return life if len(life) <= limit else life[:first] + life[len(life) - limit + first :]
 
 
 def _same_things(story: Story, direct: Sequence[int], others: Iterable[int]) -> list[int]:

@@ -145,3 +145,15 @@ def test_explanation_of_a_whole_run_keeps_rare_events(broken: Story) -> None:
 def test_impossible_explanation_says_why(number: int | None, limit: int, why: str) -> None:
     with pytest.raises(NothingToExplain, match=why):
         list(explain(small(), number, limit))
+
+
+def test_life_of_the_named_job_is_shown_from_its_beginning() -> None:
+    story = Story()
+    sent = story.enter("c1", Kind.SEND, "-> n1 enqueue 000000000P002")
+    for _ in range(100):
+        last = story.enter("c1", Kind.OPERATION, "reads 000000000P002")
+    for _ in range(100):
+        story.enter("c1", Kind.OPERATION, "reads 000000000P003")
+    shown, _ = chosen(story, story.violation("applied once [C2]", "000000000P002", ["c1"]), 20)
+    assert {sent, last} <= {*shown}
+    assert len(shown) == 20

@@ -1,7 +1,7 @@
 """Explains an event by its causal past, reduced to what a person can read.
 
 The past of an event is its causes and what its process did before, back to the last restart. Of a
-long past, these are shown: the life of the job, token or command that the event names, the nearest
+long past, these are shown: the life of the job, token or session that the event names, the nearest
 direct causes, what became of the things that they name, and troubles of processes and links. The
 others are counted.
 """

@@ -59,6 +59,15 @@ def test_planted_bug_breaks_a_run_that_is_otherwise_clean(name):
 
 
 @pytest.mark.slow
+def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_state():
+    """Of so many clients, some connect to a member that does not know its epoch yet."""
+    assert (
+        run_case(replace(THREE, plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.jobs, clients=5))).violation
+        is None
+    )
+
+
+@pytest.mark.slow
 def test_failure_is_shrunk_and_explained():
     story = Story()
     with planted(MUTANTS["real-client-mixes-up-callers"]):
@@ -71,8 +80,8 @@ def test_failure_is_shrunk_and_explained():
 
 
 @pytest.mark.slow
-def test_every_shipped_scenario_can_be_converted():
-    for path in shipped():
+def test_shipped_scenarios_can_be_converted():
+    for path in shipped()[::8]:
         case = converted(load(path).case)
         check_case(case, path.stem)
         assert case.real

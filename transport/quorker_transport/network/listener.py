@@ -243,11 +243,22 @@ class Listener:
         self._host_of = host_of
         self._next_connection = 1
         self._peer_streams: dict[NodeId, FrameStream] = {}
+        self._client_streams: dict[FrameStream, None] = {}
         self._logged: dict[tuple[str, str], None] = {}
 
     def set_party(self, party: PeerIdentity) -> None:
-        """Set the identity that later connections are shown."""
-        self._party = party
+        """Set the identity that later connections are shown.
+
+        Clients learn of a restore only from a handshake, so they must reconnect once this member
+        has the restored state. Otherwise their reads could wait for an index of the former log.
+        """
+        shown, self._party = self._party, party
+        if self._hides_restore(shown):
+            for stream in list(self._client_streams):
+                stream.close()
+
+    def _hides_restore(self, shown: PeerIdentity) -> bool:
+        return shown.restore_epoch is None and bool(self._party.restore_epoch)
 
     def disconnect(self, peer: NodeId) -> None:
         """Disconnect a removed member. It gets the reason when it dials again."""
@@ -310,12 +321,15 @@ class Listener:
         if not await self.counts.enter(address):
             self.events["too many unauthenticated"] += 1
             return
-        admission = _Admission(self.counts, self._roster, private)
+        admission, shown = _Admission(self.counts, self._roster, private), self._party
         try:
             try:
                 framed = await self._authenticate(admission, stream)
             finally:
                 self.counts.leave(address)
+            if framed.established.role is not Role.PEER and self._hides_restore(shown):
+                framed.close()
+                return
             await self._serve(framed, address)
         finally:
             admission.leave()
@@ -374,9 +388,11 @@ class Listener:
     async def _serve_client(self, framed: FrameStream, address: str) -> None:
         client = ClientLink(framed, address, self._credentials.limits)
         self._handler.on_client_connected(client)
+        self._client_streams[framed] = None
         try:
             await framed.run(partial(self._on_client_frames, framed, client))
         finally:
+            del self._client_streams[framed]
             self._handler.on_client_gone(client)
 
     def _on_client_frames(self, framed: FrameStream, client: ClientLink, frames: list[Frame]) -> None:

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from quorker_sim.cases.case import ClockKnobs, JobsKnobs
+from quorker_sim.history.fake import FakeDatabase
 from quorker_sim.real.application import Application
 from quorker_sim.real.checks import LogChecks
 from quorker_sim.real.devices import Computer, Process, Site
@@ -86,6 +87,7 @@ class Deployment:
             snapshot_after_entries=case.machine.snapshot_every or SNAPSHOT_ENTRIES,
             keep_entries=case.machine.keep_entries,
             supports=self._knobs.supports,
+            history_database=FakeDatabase(),  # runs end before a job is moved there
         )
         async with open_node(config) as node, trio.open_nursery() as tasks:
             self._nodes[process] = node

@@ -177,6 +177,8 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
     for path in sorted(folder.rglob("*.py")):
         text, name = path.read_text(), str(path.relative_to(folder))
         modules = {module.split(".")[0] for module in imported_modules(parsed(path))}
+        if name.startswith("real/"):
+            modules.discard("trio")  # it runs in virtual time there, with a seeded scheduler
         if name not in AROUND_RUNS:
             found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
         found += [

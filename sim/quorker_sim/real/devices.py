@@ -15,7 +15,7 @@ from zlib import crc32
 import outcome
 import trio
 
-from quorker_core.wire.handshake import INSTANCE_BYTES
+from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.oracles.checks import Violation

@@ -159,7 +159,7 @@ OF_WORK: Final = (
 def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
     case = expand_plain(seed, profile)
-    return with_settings(case, may_fill_store=profile.bursts)
+    return case if case.real else with_settings(case, may_fill_store=profile.bursts)
 
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case:

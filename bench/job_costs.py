@@ -38,7 +38,7 @@ Key = tuple[int, str]
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
-        "calls": (2645, 2715),
+        "calls": (2580, 2650),
         "task switches": (13.2, 14),
         "messages": (4, 4.3),
         "bytes sent": (272, 290),
@@ -54,7 +54,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "fsyncs": (2, 2),
     },
     (300, "leader"): {
-        "calls": (506, 535),
+        "calls": (487, 515),
         "task switches": (4.1, 4.5),
         "bytes sent": (54, 60),
         "bytes written": (30, 34),

@@ -173,7 +173,7 @@ class CurrentJob(DurableCalls):
     def get(self) -> JobContext | None:
         """Return the running job, or None outside of a job."""
         job = _running.get(None)
-        return job() if callable(job) else job
+        return job() if job is not None and callable(job) else job
 
     def parent_result(self) -> Any:
         """Return the result of the job that this job has waited for (`then`, `using(after=...)`).

@@ -17,10 +17,11 @@ from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.ordered import OrderedRows, Timers
+from quorker_core.jobs.tables.copy_on_write import Views
 from quorker_core.jobs.tables.records import Queue
 from quorker_core.jobs.tables.run_rules import Rule, RunRules
 from quorker_core.jobs.tables.tenants import Tenants
-from quorker_core.jobs.tables.turns import NO_TENANT, Offer, Party, Share, Turns
+from quorker_core.jobs.tables.turns import NO_TENANT, Offer, Party, Place, Share, Turns
 
 LIMITER_BYTES: Final = 600
 LIMIT_QUEUE_BYTES: Final = 700
@@ -88,6 +89,13 @@ class Limiter:
         self.closed = False
         self.queues: dict[str, LimitQueue] = {}
 
+    def copy(self) -> Limiter:
+        """Return a copy of the rule, the rate and the waiting jobs for a snapshot."""
+        other = Limiter(self.key, self.rule)
+        other.tat_us, other.closed, other.due_lt = self.tat_us, self.closed, self.due_lt
+        other.queues = {name: each.copy() for name, each in self.queues.items()}
+        return other
+
     @property
     def waiting(self) -> int:
         return sum(len(limit_queue.entries) for limit_queue in self.queues.values())
@@ -104,7 +112,8 @@ class Limiters:
     """Holds each limit key that has waiting or running jobs, or whose rate delays a later start.
 
     `due` has the log time at which each key must be checked again. `opened` tells dispatch the
-    queues in which a job has become able to start.
+    queues in which a job has become able to start. `shared` names the limit queues that have turns.
+    `views` must be told before a limiter changes in anything that `Limiter.copy` copies.
     """
 
     def __init__(self, rules: RunRules, tenants: Tenants) -> None:
@@ -112,6 +121,8 @@ class Limiters:
         self._tenants = tenants
         self.by_key: dict[str, Limiter] = {}
         self.sorted_keys: OrderedRows[tuple[str]] = OrderedRows()
+        self.views: Views[Limiter] = Views()
+        self.shared: set[Place] = set()
         self.due = Timers()
         self.opened: dict[str, None] = {}
         self.bytes = self.waiting = 0
@@ -136,6 +147,7 @@ class Limiters:
 
     def set_rule(self, limiter: Limiter, rule: Rule) -> None:
         """Give a key another rule. A changed rate does not count the starts under the old one."""
+        self.views.before_change(limiter.key, limiter)
         if rule.pace != limiter.rule.pace:
             limiter.tat_us, limiter.closed = 0, False
             self.check_again_at(limiter, 0)
@@ -147,6 +159,8 @@ class Limiters:
 
     def join(self, queue: Queue, key: str, row: tuple[int, int], entry: LimitedJob) -> None:
         limiter = self.of(key)
+        if self.views:
+            self.views.before_change(key, limiter)
         limit_queue = limiter.queues.get(queue.name)
         if limit_queue is None:
             limit_queue = limiter.queues[queue.name] = LimitQueue(queue, key)
@@ -159,6 +173,8 @@ class Limiters:
     def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> None:
         """Remove an entry from a limit queue."""
         limiter = self.by_key[key]
+        if self.views:
+            self.views.before_change(key, limiter)
         limit_queue = limiter.queues[queue.name]
         self._extract(limit_queue, row)
         self.waiting -= 1
@@ -172,6 +188,7 @@ class Limiters:
         """Set whether an entry waits for an earlier job of its ordered key."""
         limit_queue = self.by_key[key].queues[queue.name]
         if limit_queue.entries[row[1]].is_behind != is_behind:
+            self.views.before_change(key, self.by_key[key])
             self._insert(limit_queue, row, self._extract(limit_queue, row)._replace(is_behind=is_behind))
             self._offer(self.by_key[key], limit_queue)
 
@@ -195,13 +212,16 @@ class Limiters:
             limit_queue.rows.remove(row)
             if limit_queue.turns:
                 self._tenants.remove_offer(limit_queue.turns, job.tenant, row)
-                limit_queue.turns = limit_queue.turns if limit_queue.rows else None
+            if limit_queue.turns and not limit_queue.rows:
+                self.shared.remove(limit_queue.turns.place)
+                limit_queue.turns = None
         return limit_queue.entries.pop(row[1])
 
     def turns_within(self, limit_queue: LimitQueue) -> Turns[tuple[int, int]]:
         """Return the turns of a limit queue. If it has none, its one tenant gets the first lane."""
         if limit_queue.turns is None:
             limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
+            self.shared.add(limit_queue.turns.place)
             first = next(iter(limit_queue.rows))
             tenant = limit_queue.entries[first[1]].tenant
             self._tenants.add_offer(limit_queue.turns, tenant, first)
@@ -270,12 +290,15 @@ class Limiters:
         """Count a start against a rate, and close the key until rate and burst allow the next
         start."""
         limiter = self.of(rules.key)
+        if self.views:
+            self.views.before_change(rules.key, limiter)
         now_us, interval_us = lt * _US, rules.interval_us
         limiter.tat_us = max(limiter.tat_us, now_us) + interval_us
         opens_us = limiter.tat_us - (rules.burst - 1) * interval_us
-        limiter.closed = opens_us > now_us
+        was_closed, limiter.closed = limiter.closed, opens_us > now_us
         self.check_again_at(limiter, _whole_ms(opens_us if limiter.closed else limiter.tat_us))
-        self.offer_all(limiter)
+        if limiter.closed != was_closed:
+            self.offer_all(limiter)
 
     def check_again_at(self, limiter: Limiter, lt: int) -> None:
         """Set the log time at which a key is checked again, or 0 for never."""
@@ -287,6 +310,7 @@ class Limiters:
         the keys among them that are no longer in use."""
         for key in self.due.due(lt, limit):
             limiter = self.by_key[key]
+            self.views.before_change(key, limiter)
             limiter.closed = False
             self.check_again_at(limiter, _whole_ms(limiter.tat_us) if limiter.tat_us > lt * _US else 0)
             self.offer_all(limiter)

@@ -12,6 +12,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.ordered import OrderedRows
+from quorker_core.jobs.tables.copy_on_write import Views
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, FAILURES
 from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table, segments
@@ -31,6 +32,7 @@ class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
 
     def __init__(self) -> None:
         self.held: OrderedRows[tuple[str, str]] = OrderedRows()
+        self._views: Views[OrderedDict[str, None]] = Views()
 
     def first(self, key: str) -> str:
         return next(iter(self.get(key, ())), "")
@@ -59,10 +61,12 @@ class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
         if key not in self:
             self[key] = OrderedDict()
             self._bytes += LINE_BYTES + len(key)
+        self._views.before_change(key, self[key])
         self[key].update(dict.fromkeys(job_ids))
         self._bytes += LINED_JOB_BYTES * len(job_ids)
 
     def _leave(self, key: str, job_id: str) -> None:
+        self._views.before_change(key, self[key])
         del self[key][job_id]
         self._bytes -= LINED_JOB_BYTES
         if not self[key]:
@@ -70,8 +74,8 @@ class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
             self._bytes -= LINE_BYTES + len(key)
 
     def freeze(self) -> FrozenRows:
-        lines = [(key, tuple(line)) for key, line in self.items()]
-        return lambda: ((ORDERED_KEY_ROW, key, part) for key, line in lines for part in segments(line))
+        lines = self._views.take(self)
+        return lambda: ((ORDERED_KEY_ROW, key, part) for key, line in lines for part in segments(tuple(line)))
 
     def readers(self) -> RowReaders:
         return {ORDERED_KEY_ROW: self._extend}

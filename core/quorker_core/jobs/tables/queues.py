@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
+from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.run_rules import RULE_KIND
 from quorker_core.jobs.ordered import OrderedRows
@@ -110,11 +111,13 @@ class Queues(dict[str, Queue], Table):
     def add_new(self, jobs: Sequence[Job]) -> None:
         """Add the first entries of new jobs that have the same queue, priority and start rules."""
         spec = jobs[0].spec
+        queue = self.ensure(spec.queue)
         if spec.start is not None and (spec.start.key or spec.start.tenant):
             for job in jobs:
-                self.add(_first_entry(job), job.id, job)
+                row = -spec.priority, job.created + 1
+                self._add_limited(queue, spec.start.key, row, self._as_limited(job, spec.start))
+            self.dispatch_opened()
             return
-        queue = self.ensure(spec.queue)
         _level(queue, spec.priority).back.extend([job.created + 1 for job in jobs], [job.id for job in jobs])
         self._count(queue, len(jobs))
         self.to_dispatch[queue.name] = None
@@ -124,11 +127,9 @@ class Queues(dict[str, Queue], Table):
         queue = self.ensure(entry.queue)
         rules = job.spec.start if job else None
         if job is not None and rules is not None and (rules.key or rules.tenant):
-            is_behind = bool(rules.ordered and self._ordered_keys.first_ahead_of(job))
-            limited = LimitedJob(
-                job_id, rules.limit, rules.rate > 0 and not job.is_woken, rules.tenant, is_behind
+            self._add_limited(
+                queue, rules.key, (-entry.priority, entry.position), self._as_limited(job, rules)
             )
-            self._add_limited(queue, rules.key, (-entry.priority, entry.position), limited)
             self.dispatch_opened()
             return
         level = _level(queue, entry.priority)
@@ -141,6 +142,12 @@ class Queues(dict[str, Queue], Table):
         self._count(queue, 1)
         self.to_dispatch[queue.name] = None
 
+    def _as_limited(self, job: Job, rules: StartRules) -> LimitedJob:
+        is_behind = bool(rules.ordered and self._ordered_keys.first_ahead_of(job))
+        has_rate = rules.rate > 0 and not job.is_woken
+        limited: LimitedJob = new_tuple(LimitedJob, (job.id, rules.limit, has_rate, rules.tenant, is_behind))
+        return limited
+
     def _add_limited(self, queue: Queue, key: str, row: tuple[int, int], job: LimitedJob) -> None:
         urgency, position = row
         offer = urgency, position, key, job.id
@@ -152,7 +159,7 @@ class Queues(dict[str, Queue], Table):
             self.tenants.add_offer(queue.turns, job.tenant, offer)
             self._in_lanes += 1
             self.to_dispatch[queue.name] = None
-        self._track(job.id, QueueEntry(queue.name, -urgency, position, key, job.tenant))
+        self._track(job.id, new_tuple(QueueEntry, (queue.name, -urgency, position, key, job.tenant)))
         self._count(queue, 1)
 
     def _track(self, job_id: str, entry: QueueEntry) -> None:
@@ -228,9 +235,9 @@ class Queues(dict[str, Queue], Table):
                 self._untrack(job_id, position)
 
     def _untrack(self, job_id: str, position: int) -> None:
-        others = [entry for entry in self.tracked.pop(job_id) if entry.position != position]
-        if others:
-            self.tracked[job_id] = tuple(others)
+        entries = self.tracked.pop(job_id)
+        if len(entries) > 1 or entries[0].position != position:
+            self.tracked[job_id] = tuple([entry for entry in entries if entry.position != position])
 
     def remove_job(self, job: Job) -> int:
         """Remove all entries of a job, and return how many there were."""
@@ -348,20 +355,18 @@ class Queues(dict[str, Queue], Table):
         )
 
     def freeze(self) -> FrozenRows:
-        limiters = self.limiters.by_key.values()
+        limiters = self.limiters.views.take(self.limiters.by_key)
         heads: list[Row] = [
             (QUEUE_ROW, each.name, each.paused, each.reason, each.author, each.paused_wt)
             for each in self.values()
         ]
-        heads += [(LIMITER_ROW, each.key, each.tat_us, each.closed, each.due_lt) for each in limiters]
         levels = [
             (queue.name, priority, level.front.copy(), level.back.copy())
             for queue in self.values()
             for priority, level in sorted(queue.levels.items())
         ]
-        limit_queues = [each.copy() for limiter in limiters for each in limiter.queues.values()]
         lanes = {
-            (queue.name, tenant): lane.offers.copy()
+            (queue.name, tenant): lane.offers.to_tuple()
             for queue in self.values()
             for (tenant, _), lane in queue.turns.lanes.items()
             if tenant
@@ -369,11 +374,12 @@ class Queues(dict[str, Queue], Table):
 
         def rows() -> Iterator[Row]:
             yield from heads
+            yield from ((LIMITER_ROW, key, each.tat_us, each.closed, each.due_lt) for key, each in limiters)
             for name, priority, front, back in levels:
                 yield from (
                     (ENTRIES_ROW, name, priority, part) for part in segments(chain(front.items(), back))
                 )
-            for each in limit_queues:
+            for each in chain.from_iterable(limiter.copy().queues.values() for _, limiter in limiters):
                 entries = (
                     (*row, *without_defaults(each.entries[row[1]], "tenant")) for row in each.all_rows()
                 )

@@ -5,6 +5,7 @@ A careful `LoneStore` also checks after every entry that a restored snapshot dec
 
 from collections import Counter
 from functools import partial
+from itertools import islice
 from random import Random
 
 import pytest
@@ -13,6 +14,7 @@ from quorker_core.errors import Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.rules import dispatch, run_rules
+from quorker_core.jobs.tables.limiters import Limiter
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
 
@@ -353,3 +355,30 @@ def test_restored_store_decides_alike_after_any_commands(lone, monkeypatch, seed
         lone.advance(1)
         lone.entry(*[(0, any_command(draw, lone.store)) for _ in range(2)])
     assert lone.take_grants()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_snapshot_that_is_read_slowly_shows_no_later_change(seed):
+    lone, draw, readers = LoneStore(careful=False), Random(seed), []
+    lone.enqueue(*[any_job(draw) for _ in range(12)])
+    lone.worker("p", "q", slots=3)
+    for _ in range(60):
+        view = lone.store.snapshot()
+        readers.append(([*view.rows()], [], view.rows()))
+        lone.advance(1)
+        lone.entry((0, any_command(draw, lone.store)))
+        for _, read, rows in readers:
+            read += islice(rows, 1)
+    for expected, read, rows in readers:
+        assert [*read, *rows] == expected
+
+
+def test_snapshot_copies_only_the_keys_that_change_while_it_is_open(monkeypatch):
+    lone, copied, copy = LoneStore(careful=False), [], Limiter.copy
+    monkeypatch.setattr(Limiter, "copy", lambda limiter: copied.append(limiter.key) or copy(limiter))
+    lone.enqueue(*map(ordered, "abc"))
+    view = lone.store.snapshot()
+    lone.enqueue(*map(ordered, "bbd"))
+    del view
+    lone.enqueue(ordered("c"))
+    assert copied == ["b"]

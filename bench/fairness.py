@@ -4,7 +4,8 @@
 
 It uses the job store alone. Exit code 1 if a small tenant waits behind a backlog of `--jobs`, if a
 start costs over twice as much with `--names` tenants or keys as with 10, or if a rule for that many
-keys is not applied in pieces. The default sizes need about 3 GiB of memory.
+keys is not applied in pieces. Filling the stores of the default sizes takes about five minutes of
+CPU time and 3 GiB of memory.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ def filled(rules: Iterator[c.StartRules]) -> Feeder:
     (feeder.session,) = feeder.store.sessions
     while some := tuple(c.NewJob("shop.send", start=each) for each in islice(rules, JOBS_PER_COMMAND_MAX)):
         feeder.feed([c.EnqueueJobs(some)])
+        gc.freeze()  # The collector would visit the growing store again and again.
     return feeder
 
 
@@ -53,9 +55,14 @@ def small_tenant_is_next(kind: str, jobs: int) -> bool:
     assert len(feeder.store.jobs) == jobs
     enqueue = c.EnqueueJobs((c.NewJob("shop.send", start=KINDS[kind]("small", 0)),))
     cost_ms = microseconds(lambda: feeder.feed([enqueue])) / 1000
+    snapshot_ms = microseconds(feeder.store.snapshot) / 1000
     first = feeder.feed([c.Subscribe((c.DEFAULT_QUEUE,), 1)])
     tenants = [each.tenant for each in first + feeder.feed(completions(first))]
-    print(f"behind {jobs:,} jobs with {kind}: enqueued in {cost_ms:.0f} ms, then started {tenants}")
+    print(
+        f"behind {jobs:,} jobs with {kind}: enqueued in {cost_ms:.1f} ms, then started {tenants}; "
+        f"{feeder.store.state_bytes // jobs} bytes a job, a snapshot begins in {snapshot_ms:.0f} ms",
+        flush=True,
+    )
     return "small" in tenants
 
 

@@ -278,12 +278,16 @@ class Limiters:
         """Count a new lease under a key."""
         limiter = self.of(key)
         limiter.holders += 1
-        self.offer_all(limiter)
+        for limit_queue in limiter.queues.values():
+            if limit_queue.offer or limit_queue.turns:  # One more holder allows no further start.
+                self._offer(limiter, limit_queue)
 
     def release(self, key: str) -> None:
         limiter = self.by_key[key]
         limiter.holders -= 1
-        self.offer_all(limiter)
+        for limit_queue in limiter.queues.values():
+            if not limit_queue.offer or limit_queue.turns:  # One holder fewer forbids no start.
+                self._offer(limiter, limit_queue)
         self._drop_idle(limiter)
 
     def spend(self, rules: StartRules, lt: int) -> None:

@@ -176,13 +176,15 @@ class Queues(dict[str, Queue], Table):
         if queue.turns.ranks.head is not None:
             return self._pop_in_turn(queue, queue.turns.ranks.head)
         offer = _next_offer(queue) if queue.limited else None
-        return RULE_UPDATED if offer and self._update_rules_of(offer) else self._pop(queue, offer)
+        if offer and self._rules.sweeps and self._update_rules_of(offer):
+            return RULE_UPDATED
+        return self._pop(queue, offer)
 
     def _pop_in_turn(self, queue: Queue, first_lane: Rank) -> str:
         turns, outside = queue.turns, _rank_without_tenant(queue)
         is_outside = outside is not None and outside < first_lane
         offer = _next_offer(queue) if is_outside else turns.first()
-        if offer and self._update_rules_of(offer):
+        if offer and self._rules.sweeps and self._update_rules_of(offer):
             return RULE_UPDATED
         (turns.serve_outside if is_outside else turns.serve_first)()
         if outside is None:
@@ -211,8 +213,6 @@ class Queues(dict[str, Queue], Table):
 
     def _update_rules_of(self, offer: Offer) -> bool:
         """Update an offer's rule that a sweep has yet to reach, and return whether it had one."""
-        if not self._rules.sweeps:
-            return False
         entry = self._entry_of(offer)
         return self.update_rule("limit", entry.key) or self.update_rule("tenant", entry.tenant)
 
@@ -269,7 +269,7 @@ class Queues(dict[str, Queue], Table):
 
     def admits(self, job: Job, rules: StartRules) -> bool:
         """Return whether a job's tenant, order and limit key allow it to start now."""
-        tenant = self.tenants.by_name.get(rules.tenant)
+        tenant = self.tenants.by_name.get(rules.tenant) if rules.tenant else None
         if (tenant and tenant.is_blocked) or (rules.ordered and self._ordered_keys.first_ahead_of(job)):
             return False
         return not rules.key or self.limiters.admits(rules, rules.rate > 0 and not job.is_woken)

@@ -19,6 +19,7 @@ from quorker_core.jobs.commands.catalogue import NewJob, StartRules
 ArgumentKey: TypeAlias = str | Callable[..., object]
 """A format string with arguments of the task, or a function that gets them."""
 _RATE: Final = re.compile(r"(\d+)\s*/\s*(\d*)\s*(ms|s|m|h|d)")
+TENANT_NAME: Final = bounds.text("name", 1, bounds.NAME_CHARS_MAX)
 _LIMIT: Final = bounds.whole("limit", 1, bounds.START_LIMIT_MAX)
 _BURST: Final = bounds.whole("burst", 1, bounds.BURST_MAX)
 
@@ -225,7 +226,7 @@ def with_tenant(job: NewJob, tenant: str | None) -> NewJob:
         return job._replace(start=job.start and job.start._replace(tenant=""))
     if tenant in ("", bounds.ALL_TENANTS):
         raise InvalidInput(f'tenant={tenant!r}: a name cannot be empty or "*", which stands for the defaults')
-    name = checked_option("tenant", tenant, bounds.TENANT)
+    name = checked_option("tenant", tenant, TENANT_NAME)
     return job._replace(start=(job.start or StartRules())._replace(tenant=name))
 
 
@@ -239,7 +240,7 @@ def debounced(job: NewJob, debounce: Debounce) -> NewJob:
     if job.delay_ms or job.at_wt is not None or job.parent_id:
         raise InvalidInput(
             f"task {job.task}: debounce= decides when the job starts, so it cannot have delay=, at= or "
-            f"after=. Leave that option out, or add debounce=None"
+            f"after=. Leave that option out, or enqueue from Python with using(debounce=None, unique=None)"
         )
     at_most_ms = milliseconds(debounce.at_most or 0, "at_most")
     return job._replace(

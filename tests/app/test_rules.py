@@ -53,6 +53,14 @@ def test_changed_weight_applies_to_the_backlog(app, work, ran, quorker):
     assert [tenant for tenant, _, _ in ran[:16]].count("b") == 12
 
 
+@pytest.mark.parametrize("options", [{}, {"rate": "10/s"}, {"ordered": "{key}{number}"}])
+def test_small_tenant_is_among_the_next_two_starts(app, work, ran, quorker, options):
+    task = work.using(tenant="{key}", **options)
+    app.enqueue_many([task.call(key, number) for number, key in enumerate("aaaaab")])
+    quorker.run("1s")
+    assert 5 in numbers(ran)[:2]
+
+
 def test_jobs_inherit_the_tenant_unless_they_have_their_own(app, work, ran):
     @app.task(tenant=lambda customer: customer)
     def fan_out(customer):
@@ -185,7 +193,7 @@ def test_key_of_one_job_keeps_the_group_and_failure_rule_of_its_task(app, quorke
         ({"tenant": lambda: ""}, "tenant=''"),
         ({"tenant": "*"}, "defaults"),
         ({"tenant": "{customer}"}, "no argument"),
-        ({"tenant": "x" * 600}, "tenant="),
+        ({"tenant": "x" * 600}, "1 to 200 characters"),
         ({"ordered": True}, "ordered=True"),
         ({"ordered": "{key}", "mutex": True}, "remove one"),
         ({"ordered": "{key}", "rate": Rate(1, key="{number}")}, "its order has the key"),
@@ -235,6 +243,7 @@ def test_key_that_was_resumed_follows_a_later_pause_of_its_group(app, work, quor
 @pytest.mark.parametrize(
     ("which", "name", "settings", "message"),
     [
+        ("tenants", 7, {"weight": 1}, "1 to 200 characters"),
         ("tenants", "a", {}, "no setting"),
         ("tenants", "", {"weight": 1}, "tenant=''"),
         ("tenants", "a", {"weight": 0}, "weight=0"),

@@ -17,7 +17,7 @@ from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Operation
 from quorker.client.unique_jobs import submit_unique
 from quorker.errors import Busy, NotApplied, Unknown
-from quorker.limits import Debounce, Ordered, literal_key
+from quorker.limits import TENANT_NAME, Debounce, Ordered, literal_key
 from quorker.options import JobSettings, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
@@ -69,13 +69,22 @@ def _read_options(options: Mapping[str, Any], order: Ordered | None) -> dict[str
     given = {name: value for name, value in options.items() if value is not None}
     if "retries" in given:
         given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
-    for name in given.keys() & {"tenant", "ordered"}:
-        given[name] = literal_key(checked_option(name, given[name], bounds.KEY))
+    for name, check in (("tenant", TENANT_NAME), ("ordered", bounds.KEY)):
+        if name in given:
+            given[name] = literal_key(checked_option(name, given[name], check))
     if (at_most := given.pop("debounce_at_most", None)) is not None:
         if "debounce" not in given:
             raise InvalidInput("the longest time of a debounce was given without a debounce: give both")
         given["debounce"] = Debounce(given["debounce"], at_most)
     return read_options(given, order=order)
+
+
+def missing_options(request: JobRequest, task: DeclaredTask) -> dict[str, str]:
+    """Return the options of a task that the job of a request does not get, each with the reason."""
+    reasons = dict.fromkeys(task.unknown, "its key needs the code of the app")
+    if why := task.mismatch(request.args, request.kwargs):
+        reasons = dict.fromkeys(task.accepting_anything().unknown, why) | reasons
+    return {option: why for option, why in reasons.items() if request.options.get(option) is None}
 
 
 def _untyped() -> None:

@@ -18,17 +18,13 @@ from quorker.admin.records import Page
 from quorker.admin.rows import Row
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
-from quorker.limits import read_rate
+from quorker.limits import TENANT_NAME, read_rate
 from quorker.values.checks import UNIT_MS, checked_option, milliseconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.run_rules import RULE_KIND, SetRule
 
 T = TypeVar("T")
-
-
-def _tenant_or_all(name: Any) -> str:
-    return bounds.ALL_TENANTS if name == bounds.ALL_TENANTS else bounds.TENANT(bounds.KEY(name))
 
 
 def _key_or_group(name: Any) -> str:
@@ -38,7 +34,7 @@ def _key_or_group(name: Any) -> str:
     return key
 
 
-TENANT: Final = Kind(noun="tenant", command="tenant", path="/tenants", check=_tenant_or_all)
+TENANT: Final = Kind(noun="tenant", command="tenant", path="/tenants", check=TENANT_NAME)
 LIMIT: Final = Kind(noun="limit", command="limit", path="/limits", check=_key_or_group)
 SETTINGS: Final = {
     TENANT: ("weight", "concurrency", "waiting_max"),

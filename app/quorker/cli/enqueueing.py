@@ -11,7 +11,7 @@ from cyclopts import Parameter
 
 from quorker.admin import audit, reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
-from quorker.admin.enqueueing import JobRequest, is_known, new_job
+from quorker.admin.enqueueing import JobRequest, is_known, missing_options, new_job
 from quorker.admin.parsing import suggestion
 from quorker.admin.reads import run
 from quorker.admin.text import instant_text
@@ -104,7 +104,7 @@ async def enqueue(
                 connection, audit.write(client.actor, f"Enqueue: job {job_id} of {task}", f"/jobs/{job_id}")
             )
         due = await read_back(f"job {job_id} is stored", lambda: _due(connection, job_id, new.queue))
-        _note_unknown_options(task, declared, job)
+        _note_unknown_options(request, declared, job)
         if job.wait is not None:
             await _print_result(connection, job_id, client, job.wait)
             return
@@ -142,7 +142,7 @@ def _task_of(app: str, name: str) -> RegisteredTask:
     return tasks[name]
 
 
-def _note_unknown_options(name: str, task: DeclaredTask | None, job: EnqueueOptions) -> None:
+def _note_unknown_options(request: JobRequest, task: DeclaredTask | None, job: EnqueueOptions) -> None:
     """Print a note about the options of the task that the job may lack because the app's code was
     not loaded."""
     chosen = {
@@ -151,13 +151,13 @@ def _note_unknown_options(name: str, task: DeclaredTask | None, job: EnqueueOpti
         f"{RetryPolicy().attempts} retries": job.retries,
     }
     left = (
-        [f"no `{each}`" for each in task.unknown if getattr(job, each, None) is None]
+        [f"no `{each}`" for each in missing_options(request, task)]
         if task
         else [text for text, given in chosen.items() if given is None]
     )
     if job.app is None and left:
         print_note(
-            f"the job has {', '.join(left)}: use --app MODULE:app (or QUORKER_APP) to apply the options of {name}"
+            f"the job has {', '.join(left)}: use --app MODULE:app (or QUORKER_APP) to apply the options of {request.task}"
         )
 
 

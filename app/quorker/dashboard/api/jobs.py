@@ -19,6 +19,7 @@ from quorker.admin.enqueueing import (
     IDEMPOTENCY_SECONDS,
     JobRequest,
     key_of_item,
+    missing_options,
     naming_job,
     prepare_jobs,
     submit_prepared,
@@ -97,17 +98,16 @@ async def _submit(
 ) -> tuple[Sequence[str], Mapping[str, object]]:
     """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
     is_idempotent = "idempotency-key" in request.headers
-    tasks = [await request.run(find_task(name)) for name in sorted({job.task for job in jobs})]
-    warnings = [
-        f"the option {option} of {task.name} was not applied, because its key needs the code of the app"
-        for task in tasks
-        if task
-        for option in task.unknown
-        if any(each.task == task.name and each.options.get(option) is None for each in asked)
-        and not (option == "debounce" and is_idempotent)  # An idempotent request is never debounced.
-    ]
+    tasks = {name: await request.run(find_task(name)) for name in {job.task for job in jobs}}
+    warnings = {
+        f"the option {option} of {each.task} was not applied, because {why}"
+        for each in asked
+        if (task := tasks[each.task])
+        for option, why in missing_options(each, task).items()
+        if not (option == "debounce" and is_idempotent)  # An idempotent request is never debounced.
+    }
     ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
-    return ids, {"warnings": warnings} if warnings else {}
+    return ids, {"warnings": sorted(warnings)} if warnings else {}
 
 
 def _job_request(fields: Mapping[str, Any], key: str | None) -> JobRequest:

@@ -196,7 +196,7 @@ async def test_many_jobs_are_enqueued_once_or_not_at_all(shop, open_embedded):
 
 @pytest.mark.trio
 async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
-    @shop.task(unique=lambda order_id: f"order-{order_id}")
+    @shop.task(unique=lambda order_id: f"order-{order_id}", tenant="{order_id}")
     async def charge(order_id: int) -> None: ...
 
     async with open_embedded() as (browser, connection):
@@ -209,6 +209,11 @@ async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
         assert "the option unique of charge was not applied" in created.json()["warnings"][0]
         created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1], "unique": "own"})
         assert "warnings" not in created.json()
+        created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1, 2]})
+        assert (
+            "tenant of charge was not applied, because charge(order_id) cannot"
+            in created.json()["warnings"][0]
+        )
 
 
 @pytest.mark.trio

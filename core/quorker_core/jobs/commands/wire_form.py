@@ -104,8 +104,8 @@ def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
     """Return a record with these field values, or raise `BadCommand`."""
     shape = _shapes.get(record_type) or _shape_of(record_type)
     checks = shape.checks
-    if shape.levels:
-        checks = checks[: field_count(record_type, decoding_level.get())]
+    if shape.levels and (level := decoding_level.get()) < shape.levels[-1]:
+        checks = checks[: field_count(record_type, level)]
     if not shape.required <= len(values) <= len(checks):
         refuse(shape.name, f"has {len(values)} fields, not {shape.required} to {len(checks)}")
     return record_type(*map(_call, checks, values))

@@ -8,6 +8,7 @@ enough to cause an election.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import Generic, Protocol, Self, TypeVar
 from weakref import ref
 
@@ -33,17 +34,20 @@ class View(Generic[RecordT]):
         yield from self.records.items()
 
 
-class Views(list[ref[View[RecordT]]]):
-    """Lists the views of one dict that are still in use."""
+@dataclass(slots=True)
+class Views(Generic[RecordT]):
+    """Tracks the views of one dict. They are not replicated state, so comparisons ignore them."""
+
+    in_use: list[ref[View[RecordT]]] = field(default_factory=list[ref[View[RecordT]]], compare=False)
 
     def take(self, records: dict[str, RecordT]) -> View[RecordT]:
         view = View(records)
-        self.append(ref(view, self.remove))
+        self.in_use.append(ref(view, self.in_use.remove))
         return view
 
     def before_change(self, key: str, record: RecordT) -> None:
         """Give a copy of a record to each view that still shares it."""
-        for reference in self[:]:  # The garbage collector can remove a view at any time.
+        for reference in self.in_use[:]:  # The garbage collector can remove a view at any time.
             view = reference()
             if view is not None and view.records.get(key) is record:
                 view.records[key] = record.copy()

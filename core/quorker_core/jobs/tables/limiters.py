@@ -159,7 +159,7 @@ class Limiters:
 
     def join(self, queue: Queue, key: str, row: tuple[int, int], entry: LimitedJob) -> None:
         limiter = self.of(key)
-        if self.views:
+        if self.views.in_use:
             self.views.before_change(key, limiter)
         limit_queue = limiter.queues.get(queue.name)
         if limit_queue is None:
@@ -173,7 +173,7 @@ class Limiters:
     def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> None:
         """Remove an entry from a limit queue."""
         limiter = self.by_key[key]
-        if self.views:
+        if self.views.in_use:
             self.views.before_change(key, limiter)
         limit_queue = limiter.queues[queue.name]
         self._extract(limit_queue, row)
@@ -294,7 +294,7 @@ class Limiters:
         """Count a start against a rate, and close the key until rate and burst allow the next
         start."""
         limiter = self.of(rules.key)
-        if self.views:
+        if self.views.in_use:
             self.views.before_change(rules.key, limiter)
         now_us, interval_us = lt * _US, rules.interval_us
         limiter.tat_us = max(limiter.tat_us, now_us) + interval_us

@@ -139,7 +139,7 @@ def _pausing(path: str, name: str, kind: Kind) -> tuple[Endpoint, ...]:
 def _rule(path: str, name: str, kind: Kind, example: object) -> tuple[Endpoint, ...]:
     schema = f"{name}Settings"
     return (
-        Endpoint(f"POST {path}", f"set{name}", partial(resources.set_rule, kind, schema), "Changed",
+        Endpoint(f"POST {path}", f"set{name}", partial(resources.set_rule, kind, schema), "RuleSet",
                  f"Change some settings of a {kind.noun}, also for waiting jobs.", body=(schema, example)),
         Endpoint(f"DELETE {path}", f"reset{name}", partial(resources.reset_rule, kind), "Changed",
                  f"Remove the rule of a {kind.noun}."),

@@ -86,7 +86,9 @@ async def tenant(request: SiteRequest) -> object:
 
 async def set_rule(kind: Kind, schema: str, request: SiteRequest) -> object:
     name, settings = request.path_params["name"], await read_object(request, SCHEMAS[schema], "a rule")
-    return {"id": name, "changed": await request.run(rules.set_rule(request.actor, kind, name, settings))}
+    change = rules.set_rule(request.actor, kind, name, settings)
+    warning = await request.run(rules.why_unused(kind, name))
+    return {"id": name, "changed": await request.run(change), **({"warnings": [warning]} if warning else {})}
 
 
 async def reset_rule(kind: Kind, request: SiteRequest) -> object:

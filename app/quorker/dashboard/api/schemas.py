@@ -47,8 +47,8 @@ def _request(required: Sequence[str], **properties: Schema) -> Schema:
     }
 
 
-def _enqueued(**ids: Schema) -> Schema:
-    return {**_object(**ids, warnings=_list(TEXT)), "required": list(ids)}
+def _with_warnings(**required: Schema) -> Schema:
+    return {**_object(**required, warnings=_list(TEXT)), "required": list(required)}
 
 
 def _page(**rows: Schema) -> Schema:
@@ -121,8 +121,8 @@ SCHEMAS: Final[Schema] = {
     "NewJob": NEW_JOB,
     "NewJobs": NEW_JOBS,
     "NewArguments": NEW_ARGUMENTS,
-    "EnqueuedMany": _enqueued(ids=_list(TEXT)),
-    "Enqueued": _enqueued(id=TEXT),
+    "EnqueuedMany": _with_warnings(ids=_list(TEXT)),
+    "Enqueued": _with_warnings(id=TEXT),
     "Job": JOB,
     "JobDetails": {
         "allOf": [reference("Job"), _object(result={}, history=_list(_object(name=TEXT, at_wt=WHOLE)))]
@@ -209,6 +209,7 @@ SCHEMAS: Final[Schema] = {
     "LimitSettings": _request(
         (), concurrency=WHOLE, rate={**TEXT, "description": "10/s, 1/30s."}, burst=WHOLE, paused=FLAG
     ),
+    "RuleSet": _with_warnings(id=TEXT, changed=FLAG),
     "LimitRules": _page_of(
         "rules",
         name=TEXT,

@@ -24,6 +24,9 @@ async def test_api_sets_a_quota_and_answers_429(open_embedded):
         assert (rule["name"], rule["paused"], rule["rate"]) == ("welcome/7", True, "5/m")
         for wrong in ({}, {"weight": 2}, {"rate": 5}, {"paused": 1}, {"concurrency": [1]}):
             assert (await browser.post("/api/v1/limits/rules/welcome", json=wrong)).status_code == 400
+        for name, count in (("welcome", 0), ("welcom", 1)):
+            answer = await browser.post(f"/api/v1/limits/rules/{name}", json={"paused": True})
+            assert len(answer.json().get("warnings", ())) == count
         both = await browser.post(
             "/api/v1/jobs", json={**job, "unique": "u"}, headers={"Idempotency-Key": "k"}
         )

@@ -42,8 +42,12 @@ def job_steps(
     job, durable = tables.jobs.get(job_id), tables.steps.of(job_id)
     if job is None:
         return None
+    records = [*_page(durable.records.values(), start, count)]
     return {
-        "rows": [tuple(each) for each in _page(durable.records.values(), start, count)],
+        "rows": [*map(tuple, records)],
+        "abandoned": [
+            each.place for each in records if each.state == "waiting" and not durable.is_open(each)
+        ],
         "total": len(durable.records),
         "bytes": durable.size,
         "unread": len(durable.mailbox),

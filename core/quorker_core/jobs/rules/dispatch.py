@@ -132,7 +132,7 @@ def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another:
     if is_too_old or not session.may_have(job.spec.task):
         able = (
             _one_with_version(tables, queue, job)
-            if tables.steps.has_started(job.id)
+            if tables.steps.is_durable(job.id)
             else _one_with_task(tables, session, queue, job.spec.task)
         )
         if able is None:

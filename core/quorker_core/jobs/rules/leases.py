@@ -11,9 +11,9 @@ exactly while it is leased.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
-from typing import Final
+from typing import Final, TypeAlias, TypeVar
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, FailJob, ReleaseJob, WriteJournal
@@ -40,6 +40,9 @@ from quorker_core.jobs.tables.lifecycle import (
 from quorker_core.jobs.tables.records import BUSY_KINDS, Job, Lease, LeaseKind, StateData, StateRecord
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
+
+FencedCommand: TypeAlias = FailJob | ReleaseJob | WriteJournal | WriteStep | EndRun
+FencedT = TypeVar("FencedT", bound=FencedCommand)
 
 
 def free(tables: Tables, lease: Lease) -> None:
@@ -168,13 +171,21 @@ def _complete(tables: Tables, tokens: Iterable[int], results: Iterable[bytes]) -
     return tuple(stale)
 
 
+def fenced(rule: Callable[[Tables, FencedT, Lease, Job], Reply]) -> Callable[[Tables, FencedT], Reply]:
+    """Return a handler that refuses a stale token, and otherwise passes the lease and the job of
+    the command to `rule`."""
+
+    def handler(tables: Tables, command: FencedT) -> Reply:
+        held = held_by(tables, command)
+        return rule(tables, command, *held) if held else refuse_stale(tables, command.job_id, command.token)
+
+    return handler
+
+
 @handles(FailJob)
-def fail_job(tables: Tables, command: FailJob) -> Reply:
+@fenced
+def fail_job(tables: Tables, command: FailJob, lease: Lease, job: Job) -> Reply:
     """Record a failed attempt, and reply with the state that the job's retry policy leads to."""
-    held = held_by(tables, command)
-    if held is None:
-        return refuse_stale(tables, command.job_id, command.token)
-    lease, job = held
     free(tables, lease)
     tables.failed_attempts.append((job, command.error_type))
     failure = (
@@ -189,11 +200,8 @@ def fail_job(tables: Tables, command: FailJob) -> Reply:
 
 
 @handles(ReleaseJob)
-def release_job(tables: Tables, command: ReleaseJob) -> Reply:
-    held = held_by(tables, command)
-    if held is None:
-        return refuse_stale(tables, command.job_id, command.token)
-    lease, job = held
+@fenced
+def release_job(tables: Tables, command: ReleaseJob, lease: Lease, job: Job) -> Reply:
     if not command.delay_ms:
         release(tables, lease, "released by its worker")
         return OK
@@ -205,12 +213,9 @@ def release_job(tables: Tables, command: ReleaseJob) -> Reply:
 
 
 @handles(WriteJournal)
-def write_job_log(tables: Tables, command: WriteJournal) -> Reply:
+@fenced
+def write_job_log(tables: Tables, command: WriteJournal, _: Lease, job: Job) -> Reply:
     """Add progress and lines to the log of a running job. A full store refuses them."""
-    held = held_by(tables, command)
-    if held is None:
-        return refuse_stale(tables, command.job_id, command.token)
-    _, job = held
     refusal = check_capacity(tables, 0)
     if refusal is not None:
         return refusal
@@ -221,9 +226,7 @@ def write_job_log(tables: Tables, command: WriteJournal) -> Reply:
     return OK
 
 
-def held_by(
-    tables: Tables, command: FailJob | ReleaseJob | WriteJournal | WriteStep | EndRun
-) -> tuple[Lease, Job] | None:
+def held_by(tables: Tables, command: FencedCommand) -> tuple[Lease, Job] | None:
     """Return the lease and the job of a report, or None if its token is stale or is that of a
     storage API fetch."""
     lease, job = tables.leases.get(command.token), tables.jobs.get(command.job_id)

@@ -22,7 +22,7 @@ from quorker_core.replay import UNDO, last_places
 
 def has_version(tables: Tables, session: Session, job: Job) -> bool:
     """Return whether the session's code is new enough for the job."""
-    return session.versions.get(job.spec.task, 0) >= tables.steps.of(job.id).progress.version
+    return session.versions.get(job.spec.task, 0) >= tables.steps.of(job.id).progress.version_needed
 
 
 def begin_run(tables: Tables, session: Session, job: Job) -> Job:
@@ -109,7 +109,7 @@ def _has_undos(tables: Tables, job: Job) -> bool:
 
 def prepare_requeue(tables: Tables, job: Job, from_step: str = "") -> None:
     """Drop or reopen the step records of a job that is about to be requeued or rescheduled."""
-    if not tables.steps.has_started(job.id):
+    if not tables.steps.is_durable(job.id):
         return
     durable = tables.steps[job.id]
     records = [*durable.records.values()]
@@ -153,14 +153,15 @@ def _rewind(tables: Tables, job: Job, count: int) -> None:
     begin_generation(tables, job, count)
 
 
-def begin_generation(tables: Tables, job: Job, count: int) -> None:
+def begin_generation(tables: Tables, job: Job, count: int, version_min: int = 0) -> None:
     """Keep the first `count` records, and give later steps new ids. A job without records takes the
-    version of its next worker."""
+    version of its next worker, which must be at least `version_min`."""
     progress, records = tables.steps[job.id].progress, [*tables.steps[job.id].records.values()]
     tables.steps.drop(job.id, records[count:])
     tables.steps.set_progress(
         job.id,
         version=progress.version if count else 0,
+        version_min=version_min,
         generation=progress.generation + 1,
         committed=any(each.kind == "commit" for each in records[:count]),
         closing="",

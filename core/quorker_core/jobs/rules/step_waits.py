@@ -48,7 +48,7 @@ def examine(tables: Tables, job_id: str, place: str) -> StepRecord:
     if record.state == "waiting" and is_due(tables, record):
         record = record._replace(state=_state_when_due(record))
     if record.state != "waiting":
-        record = record._replace(ended_wt=tables.wt)
+        record = record._replace(ended_wt=0 if record.state == "due" else tables.wt)
         if (job := tables.jobs[job_id]).is_parked:
             wake(tables, job, f"its wait at {place} has ended")
     if record != old:

@@ -11,11 +11,11 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import NO, YES, Reply, done, rejected
 from quorker_core.jobs.commands.steps import StepRecord
-from quorker_core.jobs.rules import enqueue, leases
+from quorker_core.jobs.rules import enqueue
 from quorker_core.jobs.rules.capacity import check_capacity, evict_for, has_capacity
 from quorker_core.jobs.rules.control import cancel_all, cancel_batch, cancel_job
 from quorker_core.jobs.rules.handlers import Handler, handles
-from quorker_core.jobs.rules.leases import fail_for_good, free, refuse_stale
+from quorker_core.jobs.rules.leases import fail_for_good, fenced, free
 from quorker_core.jobs.rules.step_lifecycle import (
     begin_generation,
     is_cancelled_run,
@@ -25,7 +25,7 @@ from quorker_core.jobs.rules.step_lifecycle import (
 from quorker_core.jobs.rules.step_waits import examine, packed, wake
 from quorker_core.jobs.rules.transitions import enter, replace_call
 from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, ENQUEUED, FINISHED, QUARANTINED
-from quorker_core.jobs.tables.records import PARKED, Job
+from quorker_core.jobs.tables.records import PARKED, Job, Lease
 from quorker_core.jobs.tables.steps import Signal
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.replay import UNDO
@@ -34,11 +34,8 @@ NOT_DURABLE: Final = rejected("not_durable", "the job's worker has not declared 
 
 
 @handles(c.WriteStep)
-def write_step(tables: Tables, command: c.WriteStep) -> Reply:
-    held = leases.held_by(tables, command)
-    if held is None:
-        return refuse_stale(tables, command.job_id, command.token)
-    _, job = held
+@fenced
+def write_step(tables: Tables, command: c.WriteStep, _: Lease, job: Job) -> Reply:
     must_park = is_cancelled_run(tables, job)
     old = tables.steps.of(job.id).records.get(command.record.place)
     if old is not None and (old.state != "due" or command.record.tries <= old.tries):
@@ -191,11 +188,8 @@ def _store(tables: Tables, job: Job, record: StepRecord) -> None:
 
 
 @handles(c.EndRun)
-def end_run(tables: Tables, command: c.EndRun) -> Reply:
-    held = leases.held_by(tables, command)
-    if held is None:
-        return refuse_stale(tables, command.job_id, command.token)
-    lease, job = held
+@fenced
+def end_run(tables: Tables, command: c.EndRun, lease: Lease, job: Job) -> Reply:
     progress, was_cancelled = tables.steps.of(job.id).progress, is_cancelled_run(tables, job)
     if not progress.version:
         return NOT_DURABLE
@@ -211,7 +205,7 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
     if command.how == "quarantine":
         return enter(tables, job, QUARANTINED, command.reason)
     if command.how == "restart":
-        begin_generation(tables, job, 0)
+        begin_generation(tables, job, 0, version_min=tables.steps[job.id].progress.version)
         job = replace_call(tables, job, job.spec._replace(args=command.args))._replace(deliveries=1)
         job = enter(tables, job, ENQUEUED, "restarted itself", failures=0, lost=0)
         tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)  # A loop must not starve others.
@@ -222,7 +216,9 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
 
 def park(tables: Tables, job: Job, waits: tuple[str, ...]) -> Job:
     """Let a job wait, unless one of its waits has ended since its run read the record."""
-    if not waits or not all(is_still_open(tables, job, place) for place in waits):
+    if not waits:
+        return wake(tables, job, "its worker has stopped it between two steps")
+    if not all(is_still_open(tables, job, place) for place in waits):
         return wake(tables, job, "its wait has ended")
     return enter(tables, job, AWAITING, f"waits at {waits[0]}", ((PARKED, len(waits)),))
 

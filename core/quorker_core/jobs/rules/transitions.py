@@ -25,6 +25,7 @@ from quorker_core.jobs.tables.lifecycle import (
     FINAL,
     NO_STATE,
     PROCESSING,
+    QUARANTINED,
     SCHEDULED,
     SUCCEEDED,
     TRANSITIONS,
@@ -277,7 +278,9 @@ def after_change(tables: Tables, job_id: str, spec: NewJob, before: str, name: s
         _on_restarted(tables, job_id, spec)
     if name in ENDED:
         tables.outcome.finished.append(job_id)
-        if spec.unique_key and spec.unique_ms <= 0:
+        # A quarantined durable job is half done, and its signals must still find it by its key.
+        is_half_done = name == QUARANTINED and tables.steps.is_durable(job_id)
+        if spec.unique_key and spec.unique_ms <= 0 and not is_half_done:
             release_key(tables, job_id, spec)
         if job_id in tables.index.children or job_id in tables.steps.kept:
             tables.unresolved[job_id] = None

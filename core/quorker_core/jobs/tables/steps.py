@@ -29,6 +29,7 @@ class Progress(NamedTuple):
 
     `version` is 0 until a worker gets the job. `closing` is "cancel", or "failure" with the error
     in `failure`. `cancelled_token` is the lease that the job had when it was cancelled.
+    `version_min` is the version that the job had before its restart, which chose its arguments.
     """
 
     version: int = 0
@@ -38,6 +39,11 @@ class Progress(NamedTuple):
     failure: StateData = ()
     cancelled_token: int = 0
     is_finished: bool = False
+    version_min: int = 0
+
+    @property
+    def version_needed(self) -> int:
+        return self.version or self.version_min
 
 
 class Signal(NamedTuple):
@@ -93,6 +99,10 @@ class Steps(dict[str, DurableJob], Table):
 
     def has_started(self, job_id: str) -> bool:
         return self.of(job_id).progress.version > 0
+
+    def is_durable(self, job_id: str) -> bool:
+        """Like `has_started`, but this stays true between a restart and the next grant."""
+        return self.of(job_id).progress.version_needed > 0
 
     def waits_for(self, reference: str) -> Iterator[tuple[str, str]]:
         """Yield the job id and place of each open wait for a job or batch."""

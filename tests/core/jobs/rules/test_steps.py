@@ -374,3 +374,27 @@ def test_records_move_to_disk_early_unless_they_could_not_be_recalled(monkeypatc
     finish_with_records(flow, count)
     flow.enqueue(*[CHILD] * history.MOVE_EVERY)
     assert (flow.id in flow.store.jobs) == stays
+
+
+def test_a_restart_goes_to_no_older_worker_but_a_job_that_starts_over_does():
+    flow = Flow()
+    flow.deploy(1)
+    flow.end("restart", args=b"for version 2")
+    assert flow.now == "Scheduled"
+    flow.do(c.DeleteJob(flow.id))
+    flow.do(c.RequeueJob(flow.id))
+    assert flow.take_grants()[-1].steps.version == 1
+
+
+def test_a_quarantined_job_keeps_its_unique_key_until_it_is_deleted():
+    flow = Flow(unique_key="order")
+    spec = flow.job(flow.id).spec
+    flow.end("quarantine")
+    assert flow.id in flow.enqueue(spec)
+    flow.do(c.DeleteJob(flow.id))
+    assert flow.id not in flow.enqueue(spec)
+
+
+def test_a_step_has_not_ended_while_its_next_try_is_due():
+    record = Flow().write("a#1", state="waiting", tries=1, delay_ms=0)
+    assert (record.state, record.ended_wt) == ("due", 0)

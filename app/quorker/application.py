@@ -710,8 +710,9 @@ class App(WorkerHooks, DeclaresSteps):
         """
         import_the_rest()
         settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
-        from quorker.runtime.environment import ClientSettings, client_settings
+        from quorker.runtime.environment import ClientSettings, client_settings, require_addresses
 
+        require_addresses(addresses)
         if not addresses:
             found = client_settings()
             addresses, cluster = found.addresses, cluster or found.cluster

@@ -100,6 +100,12 @@ async def test_connecting_to_nothing_names_the_address() -> None:
             pass
 
 
+@pytest.mark.parametrize("given", [["127.0.0.1:7701"], [], ("127.0.0.1", 7701), 7701, None, Path("data")])
+def test_address_that_is_no_string_is_refused(given) -> None:
+    with pytest.raises(InvalidInput, match=r"app.connect\(\*addresses\)"):
+        make_app().connect(given)
+
+
 def test_nan_timeout_is_refused() -> None:
     for timeout in (0, -1, float("nan")):
         with pytest.raises(InvalidInput, match="timeout"):

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from quorker_core.errors import ConfigurationError
+from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
 
@@ -18,6 +18,16 @@ class ClientSettings(NamedTuple):
     cluster: str | None
     secret: bytes | str | Path | None
     tls: TlsPaths | None
+
+
+def require_addresses(addresses: tuple[object, ...]) -> None:
+    """Raise `InvalidInput` unless the positional arguments of `app.connect` are strings."""
+    for address in addresses:
+        if not isinstance(address, str):
+            raise InvalidInput(
+                f'each address must be a string such as "127.0.0.1:7701" or "unix:PATH", not {address!r:.200}: '
+                f"to pass a list, write app.connect(*addresses)"
+            )
 
 
 def client_settings() -> ClientSettings:

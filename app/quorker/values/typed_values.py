@@ -28,6 +28,7 @@ Function: TypeAlias = Callable[..., Any]
 Arguments: TypeAlias = tuple[Sequence[Any], Mapping[str, Any]]
 _VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # a datetime is a date
 _IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))  # code that names one has imported it
+URL_MARK: Final = "unicode_string"  # Only the URL classes of pydantic have this method.
 _MARKS: Final = (
     *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # of attrs, msgspec and pydantic
     "_fields",  # of named tuples
@@ -80,15 +81,15 @@ def typed_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str
     return (args, kwargs) if types is _NO_OBJECTS else _converted(types, args, kwargs, _to_type)
 
 
-def packed_result(function: Function, value: Any, bytes_max: int) -> bytes:
-    """Return the bytes of the result of a job. Raises `ResultNotStored`, which nothing retries: the
-    job has done its work."""
+def packed_result(function: Function, value: Any, bytes_max: int, of: str = "job") -> bytes:
+    """Return the bytes of the result of a job or step. Raises `ResultNotStored`, which nothing
+    retries, because the work is done."""
     try:
         return encode_result(primitive_result(function, value, bytes_max), bytes_max=bytes_max)
     except Exception as error:  # noqa: BLE001  # properties and serializers of its class may raise anything
         why = str(error) if isinstance(error, QuorkerError) else repr(error)
         raise ResultNotStored(
-            f"the job did its work, but its result ({_kind_and_size(value)}) cannot be stored: {why}"
+            f"the {of} did its work, but its result ({_kind_and_size(value)}) cannot be stored: {why}"
         ) from None
 
 
@@ -107,21 +108,21 @@ def require_storable_result(function: Function) -> None:
         wanted = get_type_hints(function).get("return")
     except (NameError, TypeError, AttributeError):
         return
-    if _is_never_stored(wanted):
+    if is_never_stored(wanted):
         raise BadPayload(
             f"{function.__name__} returns {_name(wanted)}, which can never be stored as a result: "
             f"return None, plain data or a key, and annotate it"
         )
 
 
-def _is_never_stored(wanted: Any) -> bool:
+def is_never_stored(wanted: Any) -> bool:
     """Return whether no value of this type can be stored. A list of anything can, because it may be
     empty."""
     kind, parts = _split(wanted)
     if kind in UNIONS:
-        return all(map(_is_never_stored, parts))
+        return all(map(is_never_stored, parts))
     if kind is tuple:
-        return Ellipsis not in parts and any(map(_is_never_stored, parts))
+        return Ellipsis not in parts and any(map(is_never_stored, parts))
     return inspect.isclass(kind) and wanted is not Any and not _may_be_stored(kind)
 
 
@@ -306,15 +307,19 @@ def _to_one_of(value: Any, wanted: Any, where: str, refusal: TypeError) -> Any:
 
 
 def _dumped(value: Any) -> Any:
-    """Return the primitive data of a pydantic model; msgspec converts all other objects."""
+    """Return the primitive data of a pydantic model or URL; msgspec converts all other objects."""
     if hasattr(value, "model_dump"):
         return value.model_dump(by_alias=True, round_trip=True)
+    if hasattr(value, URL_MARK):
+        return str(value)
     raise TypeError(f"{type(value).__name__} is no dataclass, attrs or pydantic object")
 
 
 def _validated(wanted: Any, value: Any) -> Any:
     if hasattr(wanted, "model_validate"):
         return wanted.model_validate(value)
+    if hasattr(wanted, URL_MARK):
+        return wanted(value)
     raise TypeError(f"nothing makes a {_name(wanted)} of plain data")
 
 

@@ -15,7 +15,7 @@ from uuid import UUID
 
 import attrs
 import pytest
-from pydantic import BaseModel, ConfigDict, computed_field
+from pydantic import BaseModel, ConfigDict, HttpUrl, SecretStr, computed_field, create_model
 from pydantic.alias_generators import to_camel
 
 from quorker import NO_RETRY, App, BadPayload, JobFailed
@@ -124,6 +124,15 @@ def test_pydantic_aliases_and_computed_fields_survive() -> None:
     guest = Guest(guestId=7)  # type: ignore[call-arg]
     assert carried(guest, Guest) == guest
     assert carried([guest], list[Guest]) == [guest]
+
+
+def test_pydantic_urls_survive_and_secrets_are_not_stored_masked() -> None:
+    hook = create_model("Hook", url=(HttpUrl, ...))(url="https://shop.example/paid?order=7")
+    assert carried(hook, type(hook)) == hook
+    assert carried(hook.url, HttpUrl | Guest) == hook.url
+    login = create_model("Login", password=(SecretStr, ...))(password="x")
+    with pytest.raises(BadPayload, match="SecretStr"):
+        carried(login, type(login))
 
 
 def test_ambiguous_unions_take_the_first_type_that_fits() -> None:

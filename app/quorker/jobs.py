@@ -26,7 +26,7 @@ from quorker.client.operations import (
     run_operation_sync,
     run_sync,
 )
-from quorker.client.step_records import StepInfo, new_signal, read_steps, step_info
+from quorker.client.step_records import StepInfo, checked_place, new_signal, read_steps, step_info
 from quorker.context import GATE_PREFIX, current_job
 from quorker.durable.scope import DefaultTimeout, current_body
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
@@ -265,7 +265,7 @@ class JobHandle(Generic[R_co]):
         return self._audited("Restore", restore_job(self.id))
 
     def _requeueing(self, expected: Expected, from_step: str | None) -> Operation[bool]:
-        place = "" if from_step is None else checked_option("from_step", from_step, bounds.PLACE)
+        place = "" if from_step is None else checked_place(from_step)
         return self._audited(
             "Requeue", change_job(RequeueJob(self.id, checked_states("expected", expected), place))
         )
@@ -500,6 +500,8 @@ def known_text(found: Mapping[str, Any], hint: str = "") -> str:
             about = f" at {lease['worker']}"
         case "Awaiting" if parent:
             about = f", after {parent['id']}, which is {parent['state'] or 'gone'}"
+        case "Awaiting" if found["history"] and found["history"][0]["reason"]:
+            about = f": {found['history'][0]['reason']}"
         case _:
             about = ""
     last = f"; last failure: {error_line(*error)}" if error else ""

@@ -74,7 +74,7 @@ class Queues:
             name: The name of the queue.
             task: Delete only jobs of this task, or of a pattern such as "send_*".
             state: "Scheduled" deletes the jobs that wait for their time, and "Awaiting" the jobs
-                that wait for another job.
+                that wait for another job and the durable jobs that sleep or wait, without undo.
         """
         return run_sync(self._host, "app.queues.apurge(...)", _purge(name, state, task))
 

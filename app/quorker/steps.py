@@ -37,7 +37,9 @@ class Step(Generic[P, R]):
 
     def __init__(self, function: Callable[P, R], **options: Unpack[StepOptions]) -> None:
         if not inspect.isroutine(function):
-            raise ConfigurationError(f"{function!r} is no function: write a `def`, and make that the step")
+            raise ConfigurationError(
+                f"{function!r:.60} is no function: write a `def`, and make that the step"
+            )
         update_wrapper(self, function, updated=())
         self.function: Callable[..., Any] = function
         self.signature = inspect.signature(function)

@@ -35,7 +35,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.recurring import PauseRecurring, RemoveRecurring, TriggerRecurring
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
-from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, SCHEDULED, UNFINISHED
+from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, QUARANTINED, SCHEDULED, UNFINISHED
 from quorker_core.jobs.tables.limits import Limits, range_of
 
 States: TypeAlias = tuple[str, ...]
@@ -87,8 +87,10 @@ def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States)
 
 
 def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
-    """Cancel a job. A durable job undoes its steps first, and refuses once it has committed."""
-    if (yield from jobs.cancel_job(job_id, expected)):
+    """Cancel a job. A durable job undoes its steps first, and refuses once it has committed. It
+    counts as unfinished in quarantine too, where the store cancels no other job."""
+    states = (*expected, QUARANTINED) if set(expected) == set(UNFINISHED) else expected
+    if (yield from jobs.cancel_job(job_id, states)):
         return ChangeResult(job_id, "changed")
     result = yield from _why_unchanged(job_id, expected or UNFINISHED)
     if result.ending == "skipped":

@@ -16,11 +16,9 @@ from quorker.admin.rows import Row
 from quorker.admin.text import count_text, instant_text
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere
-from quorker.client.step_records import failure_of, new_signal, stored_record
-from quorker.values.checks import checked_option
+from quorker.client.step_records import checked_place, failure_of, has_value, new_signal, stored_record
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_core.jobs.commands.steps import StepRecord
 from quorker_core.replay import UNDO
@@ -30,7 +28,7 @@ from quorker_core.replay import UNDO
 class StepRow(Row):
     """A recorded call of a durable job; see `StepRecord`. `value` is the result of a step or the
     value of a signal. `error` and `trace` describe the latest try of a step that has not
-    succeeded."""
+    succeeded. `state` is "abandoned" for a wait whose job has finished or is being undone."""
 
     place: str
     kind: str
@@ -106,7 +104,7 @@ def history(job_id: str, limit: int | None = None, after: str = "") -> Operation
             return StepHistory(steps=Page((), ""), unread={})
         if reply is None:
             raise kinds.JOB.not_found([job_id])
-        rows += [_step_row(stored_record(row)) for row in reply["rows"]]
+        rows += [_step_row(stored_record(row), reply["abandoned"]) for row in reply["rows"]]
         start += len(reply["rows"])
         if start >= reply["total"] or len(rows) == limit:
             break
@@ -129,28 +127,32 @@ def _unread(job_id: str, total: int) -> Operation[dict[str, int]]:
     return dict(names)
 
 
-def _step_row(step: StepRecord) -> StepRow:
-    same = ("place", "kind", "state", "tries", "ran_ms", "started_wt", "due_wt", "jobs", "signals")
-    failure, has_value = failure_of(step), step.state == "done" and step.kind in ("step", "receive")
+def _step_row(step: StepRecord, abandoned: Sequence[str]) -> StepRow:
+    same = (
+        "place",
+        "kind",
+        "tries",
+        "ran_ms",
+        "started_wt",
+        "ended_wt",
+        "due_wt",
+        "jobs",
+        "signals",
+    )
+    failure = failure_of(step)
     return StepRow.of(
         {name: getattr(step, name) for name in same},
-        ended_wt=0 if step.state in ("waiting", "due") else step.ended_wt,
-        value=result_value(step.value) if has_value else None,
+        state="abandoned" if step.place in abandoned else step.state,
+        value=result_value(step.value) if has_value(step) else None,
         error=error_line(failure.kind, failure.message) if failure else "",
         trace=failure.trace if failure else "",
     )
 
 
-def _checked_place(place: str) -> str:
-    if not place:  # to the store, that means an ordinary requeue
-        raise InvalidInput("the step is empty: give one that `quorker job steps` lists, such as charge#2")
-    return checked_option("from_step", place, bounds.PLACE)
-
-
 def steps_from(job_id: str, place: str) -> Operation[Sequence[StepRow]]:
     """Return the steps that a requeue from `place` would drop. Raises `Rejected` if the job has no
     such step."""
-    _checked_place(place)
+    checked_place(place)
     rows = (yield from history(job_id)).steps.items
     places = [row.place for row in rows]
     if place not in places:
@@ -161,7 +163,7 @@ def steps_from(job_id: str, place: str) -> Operation[Sequence[StepRow]]:
 def requeue_from(actor: str, job_id: str, place: str) -> Operation[ChangeResult]:
     """Drop a step and all later ones without undo, and run the job again. Raises `Rejected`."""
     kinds.JOB.checked([job_id])
-    change = jobs.change_job(RequeueJob(job_id, from_step=_checked_place(place)))
+    change = jobs.change_job(RequeueJob(job_id, from_step=checked_place(place)))
     what = f"Requeue: job {job_id} from step {place}"
     if not (yield from audit.audited(change, actor, what, f"/jobs/{job_id}", is_change=bool)):
         raise Rejected("wrong_state", f"job {job_id} is running: try again when it waits or has finished")

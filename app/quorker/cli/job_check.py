@@ -14,7 +14,7 @@ import trio
 
 from quorker.admin.reads import run
 from quorker.application import App, load_app
-from quorker.cli.options import ClientOptions
+from quorker.cli.options import ClientOptions, shared
 from quorker.cli.output import print_result
 from quorker.cli.values import option
 from quorker.durable.checking import SavedJob, find_mismatch, pack_jobs, read_unfinished, unpack_jobs
@@ -22,7 +22,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 
 
 def check(
-    app: Annotated[str, option("The app with the new code, as MODULE:app.")],
+    app: Annotated[str, shared("APP", "The app with the new code, as MODULE:app.")],
     *,
     save: Annotated[Path | None, option("Also write the jobs and their step records to this file.")] = None,
     source: Annotated[

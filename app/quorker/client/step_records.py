@@ -13,6 +13,7 @@ from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
 from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, encode_result
 from quorker.values.typed_values import primitive_value
+from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.steps import SignalJob, StepRecord
@@ -24,7 +25,7 @@ class StepInfo:
 
     Attributes:
         place: The branch, name and count of the call, such as `charge#2`.
-        kind: "step", "sleep", "receive", "job", "any", "command", "commit" or "cancel".
+        kind: "step", "sleep", "receive", "job", "any", "all", "command", "commit" or "cancel".
         state: "done", "failed", "waiting", "timed_out", or "due" for a step before its next try.
         tries: How many tries of a step have been recorded.
         value: The result of a step or the value of a signal, as plain data.
@@ -48,19 +49,23 @@ class StepInfo:
 
 
 def step_info(step: StepRecord) -> StepInfo:
-    has_value = step.state == "done" and step.kind in ("step", "receive")
     return StepInfo(
         place=step.place,
         kind=step.kind,
         state=step.state,
         tries=step.tries,
-        value=decode_result(step.value) if has_value else None,
+        value=decode_result(step.value) if has_value(step) else None,
         failure=failure_of(step),
         jobs=step.jobs,
         started=instant(step.started_wt or None),
         ended=instant(step.ended_wt or None),
         due=instant(step.due_wt or None),
     )
+
+
+def has_value(step: StepRecord) -> bool:
+    """Return whether the record holds the result of a step or the value of a signal."""
+    return step.state == "done" and step.kind in ("step", "receive")
 
 
 def failure_of(step: StepRecord) -> Failure | None:
@@ -100,6 +105,13 @@ def read_steps(job_id: str) -> Operation[StoredSteps | None]:
         if len(records) >= page["total"]:
             return StoredSteps(page["version"], page["args"], records)
     return None
+
+
+def checked_place(place: str) -> str:
+    """Return the place from which a job is to run again. Raises `InvalidInput`."""
+    if not place:  # to the store, that means an ordinary requeue
+        raise InvalidInput("the step is empty: give one that `quorker job steps` lists, such as charge#2")
+    return checked_option("from_step", place, bounds.PLACE)
 
 
 def new_signal(job_id: str, name: str, value: Any, unique: str | None) -> SignalJob:

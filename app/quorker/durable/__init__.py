@@ -15,7 +15,8 @@ requests block instead, so `scope.run_now` can run them without an event loop.
     scope       tells code whether it runs in a body, and adds the methods of `current_job`
     runner      runs a body to its end, and says what the worker must report
     body        implements waits, branches and the other calls of a body
-    step_calls  runs steps, with their timeouts and retries
+    step_calls  runs steps, with their retries and undos
+    timeouts    limits the time of a step
     store_calls records the commands that a body sends, such as enqueues
     branch      finds and writes the records of one branch
     run         holds what the branches of one run share, and talks to the store

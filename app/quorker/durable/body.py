@@ -27,8 +27,8 @@ from quorker.tasks import AppHost
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.values.failure import RECORDED, describe, error_line
 from quorker.values.payload import decode_result
-from quorker.values.typed_values import checked_value
-from quorker_core.errors import InvalidInput
+from quorker.values.typed_values import checked_value, is_never_stored
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.jobs.commands.steps import JobEnd, StepKind, StepRecord
@@ -82,7 +82,7 @@ class Body:
 
     @property
     def is_replaying(self) -> bool:
-        return self._run.only_replays or self.branch.behind() is not None
+        return self._run.only_replays or self.branch.is_suspended or self.branch.behind() is not None
 
     def gateway_of(self, app: AppHost) -> RecordingGateway:
         gateway = RecordingGateway(self.branch, app)
@@ -115,6 +115,11 @@ class Body:
         names, waits = [checked_option("receive(name)", name, bounds.NAME)], Waits(self.branch, timeout)
         if isinstance(kind, (int, float, str, timedelta)):
             raise InvalidInput(f"receive({name!r}, {kind!r}): give a type, or write timeout={kind!r}")
+        if is_never_stored(kind):  # Each signal would be consumed and skipped.
+            raise InvalidInput(
+                f"receive({name!r}): no signal can be a {getattr(kind, '__name__', kind)}: receive plain data, "
+                f"a dataclass or a pydantic model"
+            )
         record = await waits.wait(f"receive:{name}", "receive", signals=names)
         while record is not None:
             try:
@@ -167,7 +172,7 @@ class Body:
         try:
             return read(end.task, decode_result(packed))
         except BadPayload as error:
-            self._run.mismatch(f"the recorded result of {record.place} does not fit its type: {error}")
+            self._run.wrong_result(record.place, error)
 
     async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Any]:
         record = await Waits(self.branch, timeout).wait("wait_ended", "job", [BATCH_REFERENCE + batch_id])
@@ -210,7 +215,7 @@ class Body:
         return [ending.value for ending in endings]
 
     async def _run_branches(self, branches: Sequence[Any]) -> list[Ending]:
-        if not all(map(inspect.iscoroutine if self.is_async else callable, branches)):
+        if not all(map(inspect.iscoroutine if self.is_async else _is_sync_function, branches)):
             raise InvalidInput(
                 "gather takes functions, as in gather(lambda: fetch(1), lambda: fetch(2)), and in an async body "
                 "agather takes coroutines, as in agather(fetch(1), fetch(2))"
@@ -263,7 +268,7 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
         ending = Ending(await start() if body.is_async else start())
         branch.require_complete("returns")
     except Exception as error:  # noqa: BLE001  # raised again when all branches have ended
-        ending = Ending(error=error)
+        ending = Ending(error=recorded(error) if _is_recorded_refusal(error) else error)
     except (Suspended, BaseExceptionGroup) as error:
         if BaseExceptionGroup("", [error]).split((Suspended, Exception))[1] is not None:
             raise
@@ -275,6 +280,16 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
         with suppress(Suspended):  # No retry would get the branch past this error.
             branch.require_complete(f"raises {error_line(failure.kind, failure.message)}")
     return Ending(error=Suspended()) if branch.is_suspended or branch.run.report else ending
+
+
+def _is_sync_function(branch: object) -> bool:
+    return callable(branch) and not inspect.iscoroutinefunction(branch)
+
+
+def _is_recorded_refusal(error: Exception) -> bool:
+    """Return whether this error, such as `JobNotFound`, stands for a recorded refusal."""
+    cause = error.__context__
+    return isinstance(error, QuorkerError) and isinstance(cause, Rejected) and RECORDED in vars(cause)
 
 
 async def _concurrently(calls: Sequence[Callable[[], Coroutine[Any, Any, None]]]) -> None:

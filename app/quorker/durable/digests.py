@@ -15,8 +15,9 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from quorker.errors import BadPayload
+from quorker.jobs import JobHandle
 from quorker.values.payload import DEPTH_MAX, measure_depth
-from quorker.values.typed_values import is_object
+from quorker.values.typed_values import URL_MARK, is_object
 
 SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
 _EMPTY_FACTORIES: Final[tuple[Any, ...]] = (list, dict, set, tuple, frozenset)
@@ -49,8 +50,11 @@ def _text(value: Any, depth: int) -> str:
     if depth > DEPTH_MAX:
         raise BadPayload(f"the arguments are nested more than {DEPTH_MAX} levels deep")
     if issubclass(kind, dict):
-        pairs = [f"{_text(key, depth + 1)}:{_text(item, depth + 1)}" for key, item in value.items()]
-        return "{" + ",".join(sorted(pairs)) + "}"
+        return _dict_text({key: _text(item, depth + 1) for key, item in value.items()}, depth)
+    if kind is JobHandle:
+        raise BadPayload("a job handle is not data: pass job.id, and call app.job(job_id) in the step")
+    if hasattr(kind, "model_dump"):
+        return _model_text(value, depth)
     if (defaults := _field_defaults(kind)) is not None:
         named = [(name, getattr(value, name), default) for name, default in defaults.items()]
         return _text(_without_defaults(named), depth)
@@ -60,17 +64,36 @@ def _text(value: Any, depth: int) -> str:
     return _text(_plain(value), depth + 1)
 
 
+def _dict_text(texts: Mapping[Any, str], depth: int) -> str:
+    return "{" + ",".join(sorted([f"{_text(key, depth + 1)}:{text}" for key, text in texts.items()])) + "}"
+
+
+def _model_text(model: Any, depth: int) -> str:
+    """Describe a pydantic model. Its own `exclude_defaults` calls default factories and includes
+    computed fields, so the digest of a stored model could change from one day to the next."""
+    named = [
+        (name, getattr(model, name), _default(field.default, field.default_factory))
+        for name, field in model.__class__.model_fields.items()
+        if not field.exclude
+    ]
+    texts: dict[str, str] = {}
+    for name, value in dict(_without_defaults(named), **model.model_extra or {}).items():
+        try:
+            texts[name] = _text(value, depth + 1)
+        except BadPayload:  # Only the model knows how to serialize this type.
+            texts[name] = _text(model.model_dump(mode="json", include={name}), depth + 1)
+    return _dict_text(texts, depth)
+
+
 def _plain(value: Any) -> Any:
     """Return simpler data for a value that is no container."""
     kind: Any = value.__class__
     if issubclass(kind, Enum):
         return value.value
-    if hasattr(kind, "model_dump"):
-        return value.model_dump(exclude_defaults=True)
     if issubclass(kind, (bytes, bytearray, memoryview)):
         return bytes(value)
-    if issubclass(kind, (str, int, float)) or is_object(kind):  # times, decimals and UUIDs
-        return "".join(str(value))
+    if issubclass(kind, (str, int, float)) or is_object(kind) or hasattr(kind, URL_MARK):
+        return "".join(str(value))  # This covers times, decimals and UUIDs.
     raise BadPayload(
         f"a {kind.__name__} cannot be an argument of a step, because a replay could not compare it: pass "
         f"plain data or a dataclass, or pass a key and load the object in the step"

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 from quorker.client.gateway import Gateway, Submit, wait_for
 from quorker.client.operations import Operation, run_operation, run_operation_sync
 from quorker.client.step_records import read_steps, stored_record
+from quorker.context import current_job
 from quorker.durable.scope import current_body
 from quorker.runtime.late_imports import trio
 from quorker.steps import Step
@@ -97,6 +98,7 @@ class BodyRun:
         self.to_undo: list[StepCall] = []
         self.interrupted = ""  # the place of a call that was cancelled
         self._bytes = 0
+        self._has_begun_step = False
         self._keyed_steps: list[Future[None]] = []
 
     async def load(self) -> None:
@@ -115,8 +117,10 @@ class BodyRun:
         self.matcher = Matcher(self.records)
 
     def step_id(self, place: str) -> str:
+        """Return the idempotency key of a step. It includes the job's creation time, because job
+        ids repeat in other clusters, which may use the same outside service."""
         generation = (self.records.get(place) or self._granted).generation
-        return f"{self.grant.job_id}/{generation}/{place}"
+        return f"{self.grant.job_id}-{self.grant.created_wt:x}/{generation}/{place}"
 
     # ---------------------------------------- the store
 
@@ -162,6 +166,14 @@ class BodyRun:
             self.quarantine(f"{place} cannot be recorded: {error}")
         self._release(f"{place} may not have been recorded: {error}")
 
+    def begin_step(self, place: str) -> None:
+        """End the run unless a step may start. A worker that is shutting down hands the job over
+        between two steps, because a step that it had to interrupt would run twice."""
+        self.require_room(place)
+        if self._has_begun_step and current_job.get() and current_job.is_shutting_down:
+            self.end("park")
+        self._has_begun_step = True
+
     def require_room(self, place: str) -> None:
         """Quarantine the job before it does work that could not be recorded."""
         if place not in self.records and not has_room_for_step(len(self.records), self._bytes, place):
@@ -183,6 +195,12 @@ class BodyRun:
     def mismatch(self, problem: str) -> NoReturn:
         self.quarantine(
             f"{problem}. Move what can vary into steps, or guard changed code with current_job.version"
+        )
+
+    def wrong_result(self, place: str, error: Exception) -> NoReturn:
+        self.quarantine(
+            f"the recorded result of {place} does not fit its type: {error!s:.500}. Correct the return "
+            f"annotation, or give new fields a default"
         )
 
     def quarantine(self, reason: str) -> NoReturn:

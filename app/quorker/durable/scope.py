@@ -119,8 +119,9 @@ class DurableCalls:
 
     @property
     def is_replaying(self) -> bool:
-        """Return whether an earlier run of the body has passed this line. This is for output only:
-        the body's calls must not depend on it. It is False outside of a body."""
+        """Return whether an earlier run of the body has passed this line, or a wait is unwinding
+        the body. This is for output only: the body's calls must not depend on it. It is False
+        outside of a body."""
         body = current_body.get()
         return body is not None and body.is_replaying
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import logging
-import signal
 import threading
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
 from typing import Any, NoReturn
@@ -15,17 +13,17 @@ from typing import Any, NoReturn
 from quorker.client.step_records import failure_of
 from quorker.durable.branch import Branch
 from quorker.durable.digests import SCALARS, call_digest
-from quorker.durable.run import BodyRun, StepCall, recorded, running_asyncio_task
+from quorker.durable.run import BodyRun, StepCall, recorded
 from quorker.durable.scope import RunningStep, current_body, current_step, process_body
+from quorker.durable.timeouts import await_within, interrupting, measuring
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
 from quorker.retry import may_retry, wants_failure
-from quorker.runtime.late_imports import trio
 from quorker.steps import Step
 from quorker.telemetry import sentry
 from quorker.values.checks import milliseconds
 from quorker.values.failure import Failure, error_line, exception_of, qualified_name, raised_failure
 from quorker.values.payload import decode_result
-from quorker.values.typed_values import packed_result, typed_result
+from quorker.values.typed_values import packed_result, require_storable_result, typed_result
 from quorker_core.jobs.commands.steps import StepRecord, StepState
 from quorker_core.replay import UNDO
 from quorker_core.wire.records import pack
@@ -37,14 +35,12 @@ async def call_step(
     branch: Branch, step: Step[..., Any], key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> Any:
     """Return the result of a step, from its record or by running it. Raises `StepFailed`."""
-    run, digest = branch.run, call_digest(step.signature, args, kwargs)
+    run, digest = branch.run, _checked_digest(step, args, kwargs)
     place = branch.reach_key(step.name, key) if key else branch.reach(step.name)
     record = branch.find(place, digest)
     call = StepCall(step, place, digest, run.step_id(place), args, kwargs)
-    if step.undo is not None:
-        step.undo.signature.bind(*args, **kwargs)  # Otherwise this would fail only after a cancel.
-        if run.closing:
-            run.to_undo.append(_copied(call))
+    if step.undo is not None and run.closing:
+        run.to_undo.append(_copied(call))
     while record is None or record.state == "due":
         branch.require_live()
         with run.counting_step() if key else branch.uninterrupted(place):
@@ -52,6 +48,25 @@ async def call_step(
     if not key:
         await run.let_others_run()
     return _result(branch, call, record)
+
+
+def _checked_digest(step: Step[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    """Return the digest of a call. Refuse a call that could not be recorded or undone."""
+    require_storable_result(step.function)
+    try:
+        digest = call_digest(step.signature, args, kwargs)
+    except (BadPayload, TypeError) as error:
+        raise BadPayload(f"step {step.name} cannot be called like this: {error}") from None
+    if step.undo is not None:
+        require_storable_result(step.undo.function)
+        try:
+            step.undo.signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise BadPayload(
+                f"{step.undo.name} cannot undo step {step.name}: {error}. An undo gets the arguments of its "
+                f"step, not the result: give both functions the same parameters"
+            ) from None
+    return digest
 
 
 async def undo_steps(run: BodyRun) -> NoReturn:
@@ -104,15 +119,16 @@ def _result(branch: Branch, call: StepCall, record: StepRecord) -> Any:
     try:
         return typed_result(call.step.function, decode_result(record.value))
     except BadPayload as error:
-        branch.run.mismatch(f"the recorded result of {call.place} does not fit its type: {error}")
+        branch.run.wrong_result(call.place, error)
 
 
 async def _try(run: BodyRun, call: StepCall, before: StepRecord | None) -> StepRecord:
     """Run a step once, and return its new record."""
-    run.require_room(call.place)
+    run.begin_step(call.place)
     tries, began = 1 if before is None else before.tries + 1, time.monotonic()
     try:
-        result = packed_result(call.step.function, await _perform(run, _copied(call)), run.code.bytes_max)
+        value = await _perform(run, _copied(call))
+        result = packed_result(call.step.function, value, run.code.bytes_max, "step")
     except Exception as error:  # noqa: BLE001  # whatever a step raises is its outcome
         failure = raised_failure(error)
     else:
@@ -175,56 +191,11 @@ async def _perform(run: BodyRun, call: StepCall) -> Any:
             return await start() if step.is_async else start()
         late = TimeoutError(f"{step.name} had not finished after {step.timeout:g} s, its timeout")
         if step.is_async:
-            return await _await_within(step.timeout, start, late)
-        with (_interrupting if has_process else _measuring)(step.timeout, late):
+            return await await_within(step.timeout, start, late)
+        with (interrupting if has_process else measuring)(step.timeout, late):
             return start()
     finally:
         current_body.reset(body)
         current_step.reset(outer)
         if hidden is not None:
             process_body.append(hidden)
-
-
-async def _await_within(seconds: float, start: Callable[[], Any], late: TimeoutError) -> Any:
-    if running_asyncio_task() is None:
-        with trio.move_on_after(seconds):
-            return await start()
-        raise late
-    import asyncio
-
-    limit = asyncio.timeout(seconds)
-    try:
-        async with limit:
-            return await start()
-    except TimeoutError as error:
-        if limit.expired():
-            raise late from error
-        raise
-
-
-class _TimeIsUp(BaseException):
-    """Interrupts a sync step, even if it catches `Exception` in a loop."""
-
-
-@contextmanager
-def _interrupting(seconds: float, late: TimeoutError) -> Generator[None]:
-    def interrupt(*_: object) -> None:
-        raise _TimeIsUp
-
-    handler = signal.signal(signal.SIGALRM, interrupt)
-    try:
-        signal.setitimer(signal.ITIMER_REAL, seconds)
-        yield
-    except _TimeIsUp as error:
-        raise late.with_traceback(error.__traceback__) from None
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, handler)
-
-
-@contextmanager
-def _measuring(seconds: float, late: TimeoutError) -> Generator[None]:
-    deadline = time.monotonic() + seconds
-    yield
-    if time.monotonic() > deadline:
-        raise late

@@ -25,6 +25,7 @@ from quorker.client.lock_requests import Held, why_over
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
+from quorker.durable.timeouts import not_interrupted
 from quorker.errors import NotConnected
 from quorker.hooks import start_process, stop_process, with_job_hooks
 from quorker.jobs import Parent, ReadResult
@@ -139,6 +140,7 @@ class Pipe:
         self._write_lock = threading.Lock()
         self._arrived.put(None)  # ends this process if it returns from the task
 
+    @not_interrupted  # After half a frame, the worker could not read any later one.
     def send(self, kind: str, *fields: object) -> None:
         """Send a frame. Does not return if the worker is gone."""
         if self._write_fd == _LEFT:

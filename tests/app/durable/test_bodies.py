@@ -1,9 +1,10 @@
 """Steps, waits, children and branches of durable tasks."""
 
 import asyncio
+import threading
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pytest
@@ -34,6 +35,14 @@ LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
 @dataclass
 class Parcel:
     grams: int
+
+
+def start_thread() -> threading.Thread:
+    raise AssertionError("this step must not run")
+
+
+def weigh_wrongly() -> Parcel:
+    return "heavy"
 
 
 def test_steps_run_once_around_a_sleep(app, store, note, calls):
@@ -302,6 +311,7 @@ def test_swallowed_wait_has_no_effect(app, store, note, calls):
             try:
                 current_job.sleep(10)
             finally:
+                current_job.log("left")
                 note("after")
 
     job = flow.enqueue()
@@ -309,6 +319,7 @@ def test_swallowed_wait_has_no_effect(app, store, note, calls):
     assert (job.state(), calls) == ("Awaiting", [])
     store.run(11)
     assert (job.state(), calls) == ("Succeeded", ["after"])
+    assert [line.text for line in job.log().lines] == ["left"]
 
 
 @pytest.mark.parametrize("trouble", [Busy("overloaded"), Unknown("no answer")])
@@ -336,8 +347,18 @@ def test_trouble_of_the_cluster_never_reaches_a_body(app, store, note, monkeypat
         (lambda app: app.step(lambda: current_job.sleep(1), retry=NO_RETRY)(), "out of the step"),
         (lambda app: app.step(asyncio.sleep)(1), "a sync body cannot call"),
         (lambda app: app.step(lambda value: 1)(object()), "cannot be an argument"),
-        (lambda app: app.step(lambda: object())(), "cannot be stored"),
+        (lambda app: app.step(lambda: object())(), "the step did its work.*cannot be stored"),
+        (lambda app: app.step(start_thread, retry=NO_RETRY)(), "can never be stored"),
+        (lambda app: app.step(weigh_wrongly)(), "does not fit its type.*Correct the return annotation"),
+        (lambda app: app.step(weigh_wrongly)(1), "step weigh_wrongly cannot be called like this"),
+        (
+            lambda app: app.step(lambda: 1, undo=lambda result: 1)(),
+            "the arguments of its step, not the result",
+        ),
+        (lambda app: current_job.receive("a", threading.Thread), "no signal can be a Thread"),
+        (lambda app: current_job.gather(trio.lowlevel.checkpoint), "functions"),
         (lambda app: current_job.gather(current_job.commit), "in a branch"),
+        (lambda app: app.step(lambda job: 1)(app.job("1")), "pass job.id"),
         (lambda app: current_job.gather(1), "functions"),
         (lambda app: current_job.sleep(), "either"),
         (lambda app: current_job.receive("a", 60), "timeout=60"),
@@ -394,3 +415,69 @@ def test_hooks_see_a_wait_as_neither_success_nor_failure(app, store, calls):
     flow.enqueue()
     store.run(2)
     assert calls == ["left", (True, None), "left", (False, None), "Succeeded"]
+
+
+@pytest.mark.parametrize(
+    "refused",
+    [
+        lambda app: app.job("gone").signal("go"),
+        lambda app: app.job("gone").cancel(),
+        lambda app: app.batch_by_id("0" * 13).cancel(),
+        lambda app: app.tasks["flow"].using(after="gone").enqueue(),
+    ],
+)
+def test_recorded_refusal_fails_the_job_without_retries(app, store, refused):
+    @app.task(durable=True)
+    def flow():
+        refused(app)
+
+    job = flow.enqueue()
+    with pytest.raises(JobFailed, match="NotFound"):
+        job.result()
+
+
+def test_worker_that_shuts_down_starts_no_further_step(app, tmp_path, calls):
+    begun = threading.Event()
+
+    @app.step
+    async def work(number):
+        calls.append(number)
+        begun.set()
+        while number == 1 and not current_job.is_shutting_down:  # noqa: ASYNC110  # there is no event
+            await trio.sleep(0.001)
+
+    @app.task(durable=True, runs_in="trio")
+    async def flow():
+        await work(1)
+        await work(2)
+        await current_job.areceive("go")
+        return current_job.attempt
+
+    with app.node(tmp_path, workers=1):
+        job = flow.enqueue()
+        assert begun.wait(60)
+    assert calls == [1]
+    with app.node(tmp_path, workers=1):
+        job.signal("go")
+        assert (job.result(), calls) == (1, [1, 2])
+
+
+def test_pending_job_says_where_it_waits(app, store):
+    @app.task(durable=True)
+    def flow():
+        current_job.receive("paid")
+
+    with pytest.raises(JobPending, match="waits at receive:paid#1"):
+        flow.enqueue().result(1)
+
+
+def test_step_ids_differ_between_clusters_although_job_ids_repeat(app):
+    @app.task(durable=True)
+    def flow():
+        return app.step(lambda: current_job.step_id)()
+
+    def run_on(day):
+        with app.testing(start=datetime(2027, 1, day, tzinfo=UTC)):
+            return (job := flow.enqueue()).id, job.result()
+
+    assert [first == second for first, second in zip(run_on(1), run_on(2), strict=True)] == [True, False]

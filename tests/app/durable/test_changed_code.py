@@ -4,9 +4,10 @@ import json
 from dataclasses import field, make_dataclass
 
 import pytest
+from pydantic import BaseModel, Field, HttpUrl, RootModel, computed_field
 
 from quorker import App, InvalidInput, JobFailed, current_job
-from quorker.cli import job_check
+from quorker.cli import job_check, main
 from quorker.cli.options import ClientOptions
 from quorker.client.operations import run_sync
 from quorker.durable.checking import pack_jobs, read_unfinished
@@ -75,7 +76,8 @@ def test_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_pa
         pack_jobs(run_sync(app, "", read_unfinished(App("empty"))))
     )
     monkeypatch.setattr(job_check, "load_app", App)
-    assert job_check.check("empty", source=saved) == 1
+    monkeypatch.setenv("QUORKER_APP", "empty")  # as `manage.py quorker` does
+    assert main(["job", "check", "--from", str(saved)]) == 1
     assert "no durable task" in capsys.readouterr().out
     saved.write_bytes(saved.read_bytes()[:-3])
     with pytest.raises(InvalidInput, match="--save"):
@@ -88,3 +90,23 @@ def test_digest_ignores_order_and_defaults_and_never_changes():
     first, second = old({"a": {8, 0}, "b": None}), new({"b": None, "a": {0, 8}})
     assert digest_of(first).hex() == digest_of(second).hex() == "c0606ac589708189"
     assert len({*map(digest_of, [1, "1", [1], ["a,b"], ["a", "b"], ["b", "a"]])}) == 6
+
+
+def test_digest_of_a_pydantic_model_depends_only_on_its_data():
+    today = 1
+
+    class Order(BaseModel, extra="allow"):
+        day: int = Field(default_factory=lambda: today)
+        notes: list[str] = Field(default_factory=list)
+        hook: HttpUrl | None = None
+
+        @computed_field
+        def age(self) -> int:
+            return today - self.day
+
+    orders = [Order(), Order(more=1), *(Order(hook=f"https://{name}.example") for name in "ab")]
+    orders += [RootModel[list[Order]](orders), RootModel[HttpUrl]("https://a.example")]
+    digests = [*map(digest_of, orders)]
+    today = 2
+    assert [*map(digest_of, orders)] == digests
+    assert (len({*digests}), digests[0]) == (len(orders), digest_of({"day": 1}))

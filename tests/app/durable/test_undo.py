@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorker import NO_RETRY, JobFailed, current_job
+from quorker import NO_RETRY, InvalidInput, JobFailed, current_job
 
 
 def test_cancel_undoes_children_and_then_steps_newest_first(app, store, note, calls):
@@ -110,6 +110,8 @@ def test_requeue_keeps_step_ids_unless_it_drops_records(app, store, calls):
     assert job.state() == "Failed"
     job.requeue()
     job.result()
+    with pytest.raises(InvalidInput, match="the step is empty"):
+        job.requeue(from_step="")
     job.requeue(from_step="work#2")
     job.result()
     assert [calls.index(each) for each in calls] == [0, 1, 1, 3]

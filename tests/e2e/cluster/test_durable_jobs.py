@@ -46,6 +46,12 @@ async def test_jobs_survive_kills_a_rolling_restart_and_a_restore(tmp_path, monk
     monkeypatch.chdir(Path(__file__).parents[3])
     members = LocalMembers(tmp_path, 3, TARGET, options=("--workers", "2"))
     client = ClientOptions(address=tuple(members.addresses.values()), timeout=90)
+    due = {}
+
+    async def start_nap(name):
+        jobs[name] = job = await start("trio", tmp_path / name, 3, "sleep#1")
+        due[job] = (await job.asteps())[1].due
+
     async with running(members):
         async with app.connect(*client.address, timeout=90):
             assert await (await misbehave.aenqueue()).aresult() == "TimeoutError"
@@ -55,21 +61,24 @@ async def test_jobs_survive_kills_a_rolling_restart_and_a_restore(tmp_path, monk
             undone = await start("process", tmp_path / "undone", 3600, "sleep#1")
             assert await undone.acancel()
             await wait_until((tmp_path / "undone.undoing").exists, "the undo runs", 90)
-            jobs["nap"] = await start("trio", tmp_path / "nap", 3, "sleep#1")
+            await start_nap("killed")
             await members.kill(1, 2, 3)
             await members.start_all()
             (tmp_path / "undone.go").touch()
             await app.aresults([undone], 90, return_exceptions=True)
+            await start_nap("restarted")
             for node in members.addresses:
                 await members.stop(node)
                 await members.start(node)
+            await start_nap("restored")
         await restore_from_backup(members, client, tmp_path / "backup")
         assert await trio.to_thread.run_sync(lambda: check(TARGET, client=client)) == 0
         async with app.connect(*client.address, timeout=90):
             assert all([await job.asignal("next", "second") for job in jobs.values()])
             await app.aresults(jobs.values(), 90)
             assert (await sleeper.astate(), await sleeper.asteps()) == ("Awaiting", records)
+            assert {job: (await job.asteps())[1].due for job in due} == due
             assert await undone.astate() == "Deleted"
-    assert "6 of 6 jobs match" in capsys.readouterr().out
+    assert "8 of 8 jobs match" in capsys.readouterr().out
     assert {(tmp_path / name).read_text() for name in jobs} == {"first\nsecond\n"}
     assert (tmp_path / "undone").read_text() == "first\nundo-first\n"

@@ -67,6 +67,8 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
             f"task_options() does not take {name!r}, because Django has its own option: "
             f"write @task({_OPTIONS_OF_DJANGO[name]}=...)"
         )
+    if "durable" in options:
+        raise TypeError("a Django task cannot be durable: declare the function with @app.task(durable=True)")
     given = known_options("task_options", options, DjangoTaskOptions)
     read_options({name: value for name, value in given.items() if name not in ("unique", "filters")})
 

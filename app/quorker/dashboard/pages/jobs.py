@@ -14,14 +14,14 @@ from quorker.admin.editing import why_not
 from quorker.admin.rows import JobRow
 from quorker.admin.search import reached_wt, search_page, time_limit
 from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
-from quorker.dashboard.job_actions import RESULTS, actions_for
+from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
 from quorker.dashboard.pages.attempts import parts_of, steps_of
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.pages.steps import TimeAxis
 from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, FAILED, SCHEDULED
+from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, FAILED, QUARANTINED, SCHEDULED
 from quorker_transport.clock import wall_ms
 
 JOBS_PER_PAGE: Final = 50
@@ -112,12 +112,16 @@ async def show(request: SiteRequest) -> Response:
     useless = {
         "run": recorded.version and job.state == AWAITING,
         "cancel": recorded.committed or recorded.closing,
+        "restore": recorded.closing == "cancel",
     }
+    actions = dict(actions_for(job.state))
+    if recorded.version and job.state == QUARANTINED:  # Deleting the job would skip its undos.
+        actions["cancel"] = ACTIONS["cancel"]
     return await page(
         request,
         "job.html",
         job=job,
-        actions={name: each for name, each in actions_for(job.state).items() if not useless.get(name)},
+        actions={name: each for name, each in actions.items() if not useless.get(name)},
         recorded=recorded,
         axis=TimeAxis.of(recorded.steps.items, job.state_wt if job.state in ENDED else wall_ms()),
         has_ended=job.state in ENDED,

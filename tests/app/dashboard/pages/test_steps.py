@@ -93,6 +93,24 @@ async def test_failed_step_shows_its_error_and_runs_again(shop, open_embedded, s
         await job.adelete()
 
 
+@pytest.mark.trio
+async def test_quarantined_job_can_be_cancelled_but_then_not_restored(shop, open_embedded, press):
+    @shop.task(durable=True)
+    async def order():
+        await shop.job(current_job.id).aresult()
+
+    async with open_embedded(workers=1) as (browser, _):
+        job = await order.aenqueue()
+        with pytest.raises(JobFailed, match="Quarantined"):
+            await job.aresult()
+        path = f"/jobs/{job.id}"
+        assert f"{path}/cancel" in (await browser.get(path)).text
+        await press(browser, f"{path}/cancel")
+        with pytest.raises(JobCancelled):
+            await job.aresult()
+        assert f"{path}/restore" not in (await browser.get(path)).text
+
+
 @pytest.mark.slow
 @pytest.mark.trio
 async def test_api_reads_signals_requeues_and_cancels(saga, open_embedded):
@@ -118,6 +136,7 @@ async def test_api_reads_signals_requeues_and_cancels(saga, open_embedded):
         with pytest.raises(JobCancelled):
             await job.aresult()
         assert saga.effects == ["charge"] * 3 + ["refund"]
+        assert (await browser.get(f"{path}/steps")).json()["steps"][3]["state"] == "abandoned"
         assert (await browser.post(f"{path}/signals/decision", json=True)).status_code == 409
         assert "requeue-from" not in (await browser.get(f"/jobs/{job.id}")).raise_for_status().text
         assert (await browser.get("/api/v1/jobs/nothing/steps")).status_code == 404

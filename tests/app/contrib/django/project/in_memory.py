@@ -147,6 +147,8 @@ def test_refused_call_stores_no_job(quorker, args, error):
 def test_mistakes_with_options_are_explained():
     with pytest.raises(TypeError, match=r"write @task\(queue_name=...\)"):
         task_options(queue="mail")
+    with pytest.raises(TypeError, match=r"@app.task\(durable=True\)"):
+        task_options(durable=True)
     with pytest.raises(TypeError, match=r"write retry=Retry\(max=3\)"):
         task_options(max_retries=3)
     with pytest.raises(InvalidInput, match="rate='often'"):

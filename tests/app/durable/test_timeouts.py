@@ -1,0 +1,29 @@
+"""The timeout of a step in a worker process."""
+
+import os
+import signal
+import threading
+
+import pytest
+
+from quorker.durable.timeouts import interrupting
+from quorker.worker.child import Pipe
+from quorker.worker.child_protocol import pack_frame
+
+
+def test_timeout_does_not_cut_a_frame_to_the_worker():
+    (read_fd, write_fd), payload, received = os.pipe(), bytes(1 << 22), []
+
+    def interrupt_and_read():
+        with open(read_fd, "rb") as file:
+            first = file.read(1)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)
+            received.append(len(first + file.read()))
+
+    (reader := threading.Thread(target=interrupt_and_read)).start()
+    with pytest.raises(TimeoutError), interrupting(3600, TimeoutError()):  # noqa: PT012
+        Pipe(read_fd, write_fd).send("request", payload)
+        threading.Event().wait(60)
+    os.close(write_fd)
+    reader.join()
+    assert received == [len(pack_frame("request", payload))]

@@ -93,6 +93,10 @@ class ByteLimitedStore(JobStore):
     """Checks the byte limit around each command. The reference model cannot, because it does not
     estimate the sizes of records."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.history.assume_empty()  # like the stores of simulated members
+
     def _perform(self, seq: int, wire: Any) -> Reply:
         size, count, limits = self.state_bytes, len(self.jobs), self.limits
         ended = {job.id for job in self.jobs.values() if job.state in ENDED}

@@ -24,6 +24,7 @@ from quorker_core.errors import ConfigurationError, MemberRemoved, OperationErro
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.changes import table_in
+from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.restore import is_placeholder, mark_of
 from quorker_core.member.shutdown import Shutdown
@@ -72,9 +73,6 @@ log = logging.getLogger("quorker.transport.node")
 
 ANNOUNCE_SECONDS: Final = 3600.0
 ANSWER_SECONDS: Final = 5.0
-KEEP_BYTES: Final = 4 << 20  # of the applied log in memory, for followers that lag
-APPLY_BYTES: Final = 128 << 10  # of a long log, before other tasks run
-INFLIGHT_BYTES: Final = 2 << 20  # for a follower that catches up, so much is encoded in one go
 SHUTDOWN_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
 Found: TypeAlias = list[tuple[DurableState, JobStore]]

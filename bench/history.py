@@ -4,6 +4,10 @@ Running 5,000,000 jobs would take too long. So the history is filled in bulk: th
 one record for each task, and copies with new ids and positions go through the real `Archive` into
 SQLite. All other jobs run on a real member, with an asyncio worker in a second process. The page
 cache is not dropped. The file needs about 2 GB in the directory for temporary files.
+
+The throughput is compared with two members without history. One has a full store, as it would after
+5,000,000 jobs, and evicts a job for each new one. Its limit is low, so its snapshots are cheaper
+than usual. The other is new, and does not remove any job yet.
 """
 
 from __future__ import annotations
@@ -13,11 +17,11 @@ import random
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator
-from contextlib import closing, contextmanager
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import AbstractContextManager, asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psutil
 import trio
@@ -32,13 +36,14 @@ from quorker_core.jobs.rules.history import decode_record, move_surplus
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.history import MEMORY_JOBS
 from quorker_core.jobs.tables.records import job_id_of
-from quorker_core.member.snapshot_plan import MOVED_JOBS_MAX
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
 from quorker_transport.member.backup import write_directory
 
 TASKS: Final = 10
 FIRST: Final = 1 << 40  # the first running number and job number: all later ones have as many bytes
+TURN_JOBS: Final = 5000
+FULL_JOBS: Final = MEMORY_JOBS + 1000
 TEXT: Final = "x" * 40
 
 app = App("bench", runs_in="asyncio")
@@ -164,47 +169,85 @@ async def measure_reads(client: Client, jobs: int) -> None:
     )
 
 
+def member_on(data: Path, *options: str) -> AbstractContextManager[psutil.Process]:
+    return running("node", "--data", str(data), "--cluster", "bench", "--listen", "127.0.0.1:0", *options)
+
+
+class Served(NamedTuple):
+    client: Client
+    member: psutil.Process
+
+
+@asynccontextmanager
+async def serving(data: Path, *options: str) -> AsyncGenerator[Served]:
+    """Run a member and a worker, and fill the member's memory with finished jobs."""
+    worker = "worker", "history:app", "--address", f"unix:{data}", "--workers", "200"
+    with member_on(data, *options) as member, running(*worker):
+        async with open_client([f"unix:{data}"], default_timeout=120) as client:
+            await run_jobs(client, FULL_JOBS, 500)
+            yield Served(client, member)
+
+
+async def compare_throughput(members: dict[str, Served], jobs: int) -> None:
+    """Let the members take short turns, so that changes in the machine's speed affect all alike.
+    The first one has the history."""
+    seconds, turns = dict.fromkeys(members, 0.0), max(1, jobs // TURN_JOBS)
+    before = {name: cpu_seconds(each.member) for name, each in members.items()}
+    for name, (client, _) in [*members.items()] * turns:
+        began = time.perf_counter()
+        await run_jobs(client, TURN_JOBS, 500)
+        await client.query("history_status", {})  # waits until the history is written
+        seconds[name] += time.perf_counter() - began
+    jobs, first = turns * TURN_JOBS, next(iter(members))
+    for name, each in members.items():
+        cost = 1e6 * (cpu_seconds(each.member) - before[name]) / jobs
+        share = (
+            "" if name == first else f"; the history reaches {seconds[name] / seconds[first]:.0%} (goal 85%)"
+        )
+        print(f"{name}: {jobs / seconds[name]:,.0f} jobs/s, {cost:.0f} µs of the member's CPU each{share}")
+
+
 async def run_until_snapshot(client: Client, data: Path, at_once: int) -> None:
     """Run jobs until the member begins a snapshot."""
     known = {each.stem for each in await trio.Path(data, "snap").iterdir()}
     while {each.stem for each in await trio.Path(data, "snap").iterdir()} <= known:
-        await run_jobs(client, max(200, at_once), at_once)
+        await run_jobs(client, at_once, at_once)
 
 
-async def measure(data: Path, stored: int, jobs: int) -> float:
-    """Print the figures of one member, and return its jobs per second."""
-    address, node = (
-        f"unix:{data}",
-        ("node", "--data", str(data), "--cluster", "bench", "--listen", "127.0.0.1:0"),
-    )
-    worker = "worker", "history:app", "--address", address, "--workers", "200"
-    with running(*node) as member, running(*worker):
-        async with open_client([address], default_timeout=120) as client:
-            await run_jobs(client, MEMORY_JOBS, 500)
-            began, cpu = time.perf_counter(), cpu_seconds(member)
-            await run_jobs(client, jobs, 500)
-            rate, cost = jobs / (time.perf_counter() - began), (cpu_seconds(member) - cpu) / jobs
-            print(
-                f"history {'on' if stored else 'off'}: {rate:,.0f} jobs/s, {cost * 1e6:.0f} µs of the member's CPU each"
+def peak_mib(process: psutil.Process) -> int:
+    """Return the most memory that a process has had. Only Linux tells."""
+    return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) >> 10
+
+
+def snapshots_in(data: Path) -> set[Path]:
+    return {*data.glob("snap/*.snap")}
+
+
+async def measure(folder: Path, stored: int, jobs: int) -> None:
+    data = folder / "on"
+    async with serving(data) as served:
+        async with (
+            serving(folder / "full", "--max-jobs", str(FULL_JOBS)) as full,
+            serving(folder / "growing") as growing,
+        ):
+            await compare_throughput(
+                {"history": served, "no history, full store": full, "no history, growing store": growing},
+                jobs,
             )
-            if not stored:
-                return rate
-            await measure_reads(client, stored)
-            await run_until_snapshot(client, data, 500)
-            await trio.sleep(2)  # until it is saved
-            older = {*await trio.Path(data, "snap").iterdir()}
-            # Small commands make a long log, with nearly as many jobs as it can have.
-            await run_jobs(client, MOVED_JOBS_MAX - 1000, 4)
-            assert {*await trio.Path(data, "snap").iterdir()} <= older, "the worst moment has passed"
-            print(f"memory (goal 200 MiB): {member.memory_info().rss >> 20} MiB")
-    with running(*node) as member:
-        async with open_client([address], default_timeout=120) as client:
+        await measure_reads(served.client, stored)
+        await run_until_snapshot(served.client, data, 500)
+        await trio.sleep(2)  # until it is saved
+        saved = snapshots_in(data)
+        await run_until_snapshot(served.client, data, 1)  # Single jobs take the longest to replay.
+        print(f"peak memory (goal 200 MiB): {peak_mib(served.member)} MiB")
+        served.member.kill()
+    assert snapshots_in(data) <= saved, "the worst moment has passed: run this again"
+    with member_on(data) as member:
+        async with open_client([f"unix:{data}"], default_timeout=120) as client:
             await client.submit(c.EnqueueJobs((work.call(1, TEXT).job,)))
-            print(
-                f"start after kill -9 just before a snapshot (goal 5 s): {cpu_seconds(member):.1f} s of CPU"
-            )
+            print(f"start after kill -9 during a snapshot (goal 5 s): {cpu_seconds(member):.1f} s of CPU")
             print(f"gaps after that start: {(await client.query('history_status', {})).value['gaps']}")
-    return rate
+            print(f"peak memory of that start (goal 200 MiB): {peak_mib(member)} MiB")
 
 
 def main() -> None:
@@ -213,15 +256,13 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=60_000, help="jobs for measuring the throughput")
     options = parser.parse_args()
     with TemporaryDirectory() as folder:
-        on, off, began = Path(folder, "on"), Path(folder, "off"), time.process_time()
+        on, began = Path(folder, "on"), time.process_time()
         fill(on, options.stored)
         size, seconds = (on / FILE).stat().st_size, time.process_time() - began
         print(f"{options.stored:,} jobs written in bulk: {size >> 20} MiB, {seconds:.1f} s of CPU")
-        fill(off, 0)
-        without = trio.run(measure, off, 0, options.jobs)
-        print(
-            f"throughput with history (goal 85%): {trio.run(measure, on, options.stored, options.jobs) / without:.0%}"
-        )
+        fill(Path(folder, "full"), 0)
+        fill(Path(folder, "growing"), 0)
+        trio.run(measure, Path(folder), options.stored, options.jobs)
 
 
 if __name__ == "__main__":

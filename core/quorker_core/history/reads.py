@@ -156,7 +156,8 @@ def _jobs_at(
 
 
 def _page(tables: Tables, name: str, args: Fields) -> Read | None:
-    """Plan a page of the jobs of a state, task, tag or batch."""
+    """Plan a page of the jobs of a state, task, tag or batch. Which jobs of memory are on the page
+    depends on the disk, so the thread decodes them from a copy."""
     (field, value), index = next(iter(args.items())), tables.index
     if field == "state" and value not in tables.history.states:
         return None
@@ -168,19 +169,21 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     scan = Scan(by, page_end(start, args["count"]), args["newest_first"], label=label)
     if after is not None:
         scan = scan._replace(below=after) if scan.descending else scan._replace(above=after)
-    rows = timeline.before(scan.below) if scan.descending else timeline.after(scan.above)
-    known, in_memory = {at: tables.jobs[job_id] for at, job_id in islice(rows, scan.limit)}, len(timeline)
+    timeline, jobs = timeline.copy(), tables.jobs.frozen_map()
 
     def read(archive: Archive) -> Any:
+        rows = timeline.before(scan.below) if scan.descending else timeline.after(scan.above)
+        ids = dict(islice(rows, scan.limit))
         groups = [] if label else [group for group in _groups(archive) if getattr(group, field) == value]
         hits = archive.database.scan(scan if label else scan._replace(groups=[group.id for group in groups]))
-        positions = sorted({*known, *(hit.position for hit in hits)}, reverse=scan.descending)[
+        positions = sorted({*ids, *(hit.position for hit in hits)}, reverse=scan.descending)[
             start : scan.limit
         ]
+        known = {at: jobs[ids[at]] for at in positions if at in ids}
         on_disk = archive.database.count(label) if label else sum(group.jobs for group in groups)
         return {
             "rows": [*map(summary, _jobs_at(archive, positions, known, hits, by))],
-            "total": in_memory + on_disk,
+            "total": len(timeline) + on_disk,
             "next": positions[-1] if positions and len(positions) == scan.limit - start else None,
         }
 

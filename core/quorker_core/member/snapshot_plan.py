@@ -86,8 +86,9 @@ class SnapshotPlan:
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
             self.index = raft.snapshot.index  # also if the last one failed
             return True
+        # An entry takes about as long to replay as a job, so single jobs count twice.
         moved = self._replica.store.history.last - self._last_record
-        if moved >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
+        if moved + min(entries, moved) >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
             return True
         if not self._replica.has_space and self._has_shrunk():
             return True

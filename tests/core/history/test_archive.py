@@ -98,6 +98,17 @@ def test_queries_do_not_show_where_a_job_is(database):
         assert moved.search(**args) == kept.search(**args) != []
 
 
+def test_deep_page_decodes_no_job_on_the_event_loop(monkeypatch):
+    lone, args = Stored(FakeDatabase(), 100), {"task": "task0", "start": 30, "count": 5}
+    expected = lone.query("jobs_by_task", **args)
+    lone.store.jobs.pack()
+    with monkeypatch.context() as patch:
+        patch.delattr("quorker_core.jobs.tables.job_map.unpack_job")
+        read, as_of = reads.plan(lone.store, "jobs_by_task", args), lone.store.history.last
+    lone.do(c.DeleteJobs(lone.ids))
+    assert lone.archive.perform(read, as_of) == expected
+
+
 def test_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
     lone = Stored(database)
     lone.archive.perform(lambda archive: archive.trim(0, 10**9, {("queue", "q0"): RetentionRule(0, 5000)}))

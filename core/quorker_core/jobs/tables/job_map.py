@@ -129,6 +129,17 @@ class JobMap(MutableMapping[str, Job]):
         )
         return (job for job in map(as_job, likely) if name in dict(job.spec.headers))
 
+    def frozen_map(self) -> JobMap:
+        """Copy the mapping quickly, so that another thread can look up jobs."""
+        other = JobMap()
+        other.recent, other._numbered, other._named = (
+            self.recent.copy(),
+            self._numbered.copy(),
+            self._named.copy(),
+        )
+        other._option_sets, other._count = self._option_sets, self._count
+        return other
+
     def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
         """Copy the mapping quickly, and return a function that yields the jobs of that copy."""
         recent, numbered, named = self.recent.copy(), self._numbered.copy(), self._named.copy()

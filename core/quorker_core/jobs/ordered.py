@@ -313,6 +313,20 @@ class Numbered(Generic[ItemT]):
         was_present = self.discard(number)
         assert was_present, "a number must be present to be removed"
 
+    def remove_all(self, ascending: Sequence[int]) -> None:
+        """Remove numbers that are present. Neighbours are removed together, which is faster."""
+        start = 0
+        while start < len(ascending):
+            at = bisect_right(self._starts, ascending[start]) - 1
+            numbers = self._numbers[at]
+            offset, count = bisect_left(numbers, ascending[start]), 0
+            most = min(len(numbers) - offset, len(ascending) - start)
+            while count < most and numbers[offset + count] == ascending[start + count]:
+                count += 1
+            assert count, "a number must be present to be removed"
+            self._drop(at, offset, count)
+            start += count
+
     def discard(self, number: int) -> bool:
         """Remove a number, and return whether it was present."""
         at = bisect_right(self._starts, number) - 1

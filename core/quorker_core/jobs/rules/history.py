@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
+from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.history import ConfigureHistory, SetRetention
 from quorker_core.jobs.commands.outcome import OK, Reply, rejected
 from quorker_core.jobs.history_record import Record, batch_label, tag_label
@@ -21,7 +22,7 @@ from quorker_core.jobs.tables.history import NO_RULE, RetentionRule
 from quorker_core.jobs.tables.job_formats import options_from_row, unpack_job
 from quorker_core.jobs.tables.lifecycle import DELETED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job, number_of
-from quorker_core.jobs.tables.table import Row, Table
+from quorker_core.jobs.tables.table import Row
 from quorker_core.jobs.tables.tables import Tables
 
 _codec: Any = msgpack
@@ -49,19 +50,20 @@ def move_surplus(tables: Tables, most: int) -> None:
     if count <= 0:
         return
     oldest = [*islice(merge(*[each.after(history.cursor) for each in finished]), count)]
-    jobs, size = list[Job](), 0
+    moved, size = list[tuple[Job, Row]](), 0
     for order, job_id in oldest:
-        history.cursor, job = order, tables.jobs[job_id]
+        history.cursor = order
+        job, row = tables.jobs.with_row(job_id)
         size += job.size + (tables.steps.bytes_of(job_id) if job_id in tables.steps else 0)
         if _may_move(tables, job):
-            jobs.append(job)
+            moved.append((job, row))
         if size > MOVED_BYTES_MAX:
             break
     if len(oldest) < count and tables.lt >= history.resting_lt:
         history.cursor = 0
-    record_jobs(tables, jobs)
-    for job in jobs:
-        tables.remove_job(job)
+    _record_jobs(tables, moved)
+    for job, _ in moved:
+        tables.remove_unqueued_job(job)
 
 
 def _may_move(tables: Tables, job: Job) -> bool:
@@ -90,15 +92,17 @@ def _fits_history(tables: Tables, job: Job) -> bool:
 def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
     """Record the jobs that a full store is about to evict, if it has a history."""
     if tables.has_history and tables.history.max_bytes:
-        record_jobs(tables, [job for job in jobs if _fits_history(tables, job)])
+        _record_jobs(
+            tables, [(job, tables.jobs.packed_row(job.id)) for job in jobs if _fits_history(tables, job)]
+        )
 
 
-def record_jobs(tables: Tables, jobs: Iterable[Job]) -> None:
-    """Add a record of each job to the outcome. The caller then removes the jobs."""
+def _record_jobs(tables: Tables, jobs: Iterable[tuple[Job, Row]]) -> None:
+    """Add a record of each job and its row to the outcome. The caller then removes the jobs."""
     history, pack, records = tables.history, _codec.Packer().pack, tables.outcome.records
-    owners = _owners(tables)
-    for job in jobs:
-        spec, state, rows = job.spec, job.state, [tables.jobs.packed_row(job.id)]
+    owners = tables.tables_with("rows_of")
+    for job, row in jobs:
+        spec, state, rows = job.spec, job.state, [row]
         for table in owners:
             rows += table.rows_of(job.id)
         labels = tuple(map(tag_label, spec.tags)) if spec.tags else ()
@@ -107,12 +111,7 @@ def record_jobs(tables: Tables, jobs: Iterable[Job]) -> None:
         history.last += 1
         history.states.add(state)
         indexed = job.id, state, spec.task, spec.queue, job.created, job.order, job.created_wt, labels
-        records.append(Record(history.last, job.expires_lt, *indexed, pack(rows)))
-
-
-def _owners(tables: Tables) -> list[Table]:
-    """Return the tables whose rows move with their job."""
-    return [table for table in tables.all_tables if type(table).rows_of is not Table.rows_of]
+        records.append(new_tuple(Record, (history.last, job.expires_lt, *indexed, pack(rows), 0)))
 
 
 def decode_record(data: bytes) -> tuple[Job, Sequence[Row]]:
@@ -126,7 +125,9 @@ def load_record(tables: Tables, data: bytes) -> Job:
     job, rows = decode_record(data)
     tables.jobs.put_back(job)
     if rows:
-        readers = {kind: read for table in _owners(tables) for kind, read in table.readers().items()}
+        readers = {
+            kind: read for table in tables.tables_with("rows_of") for kind, read in table.readers().items()
+        }
         for kind, *fields in rows:
             readers[kind](*fields)
     return job

@@ -9,7 +9,7 @@ jobs have changed, so that a job which runs at once is listed only where it ends
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from heapq import merge
 from typing import TypeAlias
 
@@ -246,32 +246,28 @@ class JobIndex:
         changed, self.changed = self.changed, {}
         recent = self._jobs.recent  # `Jobs.pack` updates the index first, so it has all of them
         states: defaultdict[str, Listed] = defaultdict(dict)
+        left: defaultdict[str, Listed] = defaultdict(dict)
         created: list[Job] = []
+        removed: list[Job] = []
         for job_id, old in changed.items():
             new = recent.get(job_id)
             is_same_job = old is not None and new is not None and new.created == old.created
-            if old is not None:
-                self._leave(old.state, old.order)
-                if not is_same_job:
-                    self._unlist(old)
+            if old is not None and old.current is not None:
+                left[old.current.name][old.order] = job_id
+            if old is not None and not is_same_job:
+                removed.append(old)
             if new is not None and new.current is not None:
                 states[new.current.name][new.order] = new.id
             if new is not None and not is_same_job:
                 created.append(new)
+        _remove(self._states, left, kept=STATES)
+        if removed:
+            self._unlist(removed)
         _extend(self._states, states)
         self._list(created)
 
     def _list(self, jobs: Iterable[Job]) -> None:
-        tasks: defaultdict[str, Listed] = defaultdict(dict)
-        tags: defaultdict[str, Listed] = defaultdict(dict)
-        batches: defaultdict[str, Listed] = defaultdict(dict)
-        for job in jobs:
-            spec = job.spec
-            tasks[spec.task][job.created] = job.id
-            for tag in spec.tags:
-                tags[tag][job.created] = job.id
-            if spec.batch_id:
-                batches[spec.batch_id][job.created] = job.id
+        tasks, tags, batches = _by_list(jobs)
         for task in tasks:
             if task not in self._tasks:
                 self._task_names.add((task,))
@@ -279,22 +275,29 @@ class JobIndex:
         _extend(self._tags, tags)
         _extend(self._batches, batches)
 
-    def _unlist(self, job: Job) -> None:
-        _remove(self._tasks, job.spec.task, job.created)
-        if job.spec.task not in self._tasks:
-            self._task_names.remove((job.spec.task,))
-        for tag in dict.fromkeys(job.spec.tags):
-            _remove(self._tags, tag, job.created)
-        if job.spec.batch_id:
-            _remove(self._batches, job.spec.batch_id, job.created)
+    def _unlist(self, jobs: Iterable[Job]) -> None:
+        tasks, tags, batches = _by_list(jobs)
+        _remove(self._tasks, tasks)
+        _remove(self._tags, tags)
+        _remove(self._batches, batches)
+        for task in tasks:
+            if task not in self._tasks:
+                self._task_names.remove((task,))
 
-    def _leave(self, name: str, order: int) -> None:
-        if not name:
-            return
-        timeline = self._states[name]
-        timeline.remove(order)
-        if not timeline.size and name not in STATES:
-            del self._states[name]
+
+def _by_list(jobs: Iterable[Job]) -> tuple[dict[str, Listed], dict[str, Listed], dict[str, Listed]]:
+    """Group jobs by task, by tag and by batch."""
+    tasks: defaultdict[str, Listed] = defaultdict(dict)
+    tags: defaultdict[str, Listed] = defaultdict(dict)
+    batches: defaultdict[str, Listed] = defaultdict(dict)
+    for job in jobs:
+        spec = job.spec
+        tasks[spec.task][job.created] = job.id
+        for tag in spec.tags:
+            tags[tag][job.created] = job.id
+        if spec.batch_id:
+            batches[spec.batch_id][job.created] = job.id
+    return tasks, tags, batches
 
 
 def _awaits_parent(job: Job) -> bool:
@@ -329,8 +332,9 @@ def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:
         timelines[key].extend(numbers, [*map(rows.__getitem__, numbers)])
 
 
-def _remove(timelines: dict[str, Timeline], key: str, number: int) -> None:
-    timeline = timelines[key]
-    timeline.remove(number)
-    if not timeline:
-        del timelines[key]
+def _remove(timelines: dict[str, Timeline], removed: dict[str, Listed], kept: Container[str] = ()) -> None:
+    """Remove rows, and the timelines that become empty unless their key is in `kept`."""
+    for key, rows in removed.items():
+        timelines[key].remove_all(sorted(rows))
+        if not timelines[key].size and key not in kept:
+            del timelines[key]

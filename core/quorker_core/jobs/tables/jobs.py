@@ -59,6 +59,11 @@ class Jobs(JobMap, Table):
         self._bytes += job.size
         self.index.restore(job)
 
+    def with_row(self, job_id: str) -> tuple[Job, Row]:
+        """Return a job and its `packed_row`, with one lookup."""
+        stored = self.stored(job_id)
+        return as_job(stored), _row(stored, self.row_names)
+
     def packed_row(self, job_id: str) -> Row:
         return _row(self.stored(job_id), self.row_names)
 

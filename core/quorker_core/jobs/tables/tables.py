@@ -175,13 +175,16 @@ class Tables:
     def remove_job(self, job: Job) -> int:
         """Remove a job with all that belongs to it, and return how many queue entries it had."""
         entries = self.queues.remove_job(job)
+        self.remove_unqueued_job(job)
+        return entries
+
+    def remove_unqueued_job(self, job: Job) -> None:
         if job.id in self.steps:
             self.steps.remove(job.id)
         self.jobs.remove(job)
         self.job_logs.discard(job.id)
         if job.id in self.start_by:
             self.start_by.put(job.id, 0)
-        return entries
 
     def append_to_queue(self, name: str, priority: int, job_id: str) -> None:
         self.queues.add(QueueEntry(name, priority, self.next_order()), job_id, self.jobs.get(job_id))

@@ -25,12 +25,16 @@ class Recall:
         self._as_of, self._lt = tables.history.last, tables.lt
         self._replaced = frozenset(tables.history.recalled)  # A member with a gap may still have them.
 
+    def can_use(self, results: Sequence[Found]) -> bool:
+        """Return whether results that are shared with other recalls bring this one further."""
+        return all(found.is_complete for found in results) or bool(self._current(results))
+
     def command(self, results: Sequence[Found]) -> RecallJobs:
         """Return the command to submit. If not all records fit, the store defers again. If even the
         deferred command does not fit, it is applied when its client repeats it."""
         deferred, current = self._deferred, self._current(results)
         is_complete = all(found.is_complete for found in results)
-        if not current and not is_complete:
+        if not self.can_use(results):
             return failed_recall(deferred, "the history is removing expired jobs: try again")
         missing = tuple(job_id for job_id in self.job_ids if is_complete and job_id not in current)
         records, room = list[Record](), RECALL_BYTES_MAX - len(pack((missing, deferred.command)))
@@ -56,7 +60,8 @@ class Recall:
 
     def _current(self, results: Sequence[Found]) -> dict[str, Record]:
         """Return the newest record of each job, unless it has expired or was replaced."""
-        records = sorted(record for found in results for record in found.records)
+        wanted = {*self.job_ids}
+        records = sorted(record for found in results for record in found.records if record.job_id in wanted)
         return {
             job_id: record
             for job_id, record in {record.job_id: record for record in records}.items()

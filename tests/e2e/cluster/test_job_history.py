@@ -11,6 +11,7 @@ import trio
 from quorker import NO_RETRY, App, JobFailed
 from quorker.admin.bulk import change_matches, deleted_search
 from quorker.admin.changes import DELETE, RESTORE
+from quorker.admin.restoring import restore_jobs
 from quorker.cli import main
 from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
@@ -94,6 +95,8 @@ async def test_member_that_cannot_copy_uses_the_only_copy_and_protects_it(tmp_pa
         new = await add_member(cluster, 2, tmp_path)
         await wait_until(lambda: "copying from" in new.job_history.archive.trouble, "the copy has failed")
         assert await new.submit(c.RequeueJob(ids[0]))
+        monkeypatch.setattr("quorker_core.history.archive.COPY_RECORDS", 4)
+        assert await found(new, [*ids[:10], "unknown"]) == ids[:10]
         with pytest.raises(Rejected, match="no other running member has copied"):
             await new.change_member(MemberChange(Action.REMOVE, 1))
 
@@ -211,12 +214,18 @@ async def run_on(node, operation):
     return await run_operation(operation, SimpleNamespace(request=partial(perform, node)))
 
 
-async def test_failing_history_is_not_mistaken_for_missing_jobs(tmp_path, monkeypatch):
+async def test_bulk_changes_reach_the_history_and_report_its_failures(tmp_path, monkeypatch):
     def fail(*_, **__):
         raise HistoryUnavailable("broken")
 
     async with local_cluster(tmp_path, 1) as cluster:
-        await fill(cluster)
+        ids = await fill(cluster)
+        monkeypatch.setattr("quorker_core.history.archive.COPY_RECORDS", 4)
+        assert await run_on(cluster[1], restore_jobs(ids[:10])) == ids[:10]
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster[1].replica, "has_space", False)
+            with pytest.raises(Rejected, match=r"not_recalled.*nearly full"):
+                await cluster[1].submit(c.DeleteJob(ids[10]))
         monkeypatch.setattr(Archive, "find", fail)
         for verb in (DELETE, RESTORE):
             with pytest.raises(Rejected, match=r"not_recalled.*broken"):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from pathlib import Path
@@ -60,7 +60,6 @@ class HistoryService:
         self._turn = trio.Lock()
         self._in_use = threading.Lock()  # held by the thread, which outlives a cancelled caller
         self._has_looked = self._is_closed = self._has_logged_bug = False
-        self._source: Client | None = None  # the member from which gaps are being filled
 
     @property
     def gaps(self) -> Ranges:
@@ -120,12 +119,11 @@ class HistoryService:
         if name == AT_MEMBER_QUERY:
             return await self._ask_member(args)
         if name == FIND_QUERY:
-            return await self._perform(partial(Archive.find, job_ids=_argument(args, "job_ids", _JOB_IDS)))
-        if self._source is not None and reads.plan(self._replica.store, name, args):
-            await self._copy_early(
-                self._source, [args["job_id"]] if "job_id" in args else args.get("job_ids")
-            )
+            return await self._find_here(_argument(args, "job_ids", _JOB_IDS))
         read = reads.plan(self._replica.store, name, args)
+        if read and self.gaps and (job_ids := [args["job_id"]] if "job_id" in args else args.get("job_ids")):
+            await self._copy_early(job_ids)
+            read = reads.plan(self._replica.store, name, args)
         if read is None:
             return from_memory()
         try:
@@ -165,15 +163,38 @@ class HistoryService:
         async with self._connect(address) as client:
             return (await client.query(name, args, consistency="linearizable")).value
 
-    async def _copy_early(self, source: Client, job_ids: Sequence[str] | None) -> None:
-        """While gaps are being filled, copy the jobs that a caller asks for ahead of the others."""
-        if job_ids:
-            with suppress(QuorkerError), trio.move_on_after(1):
-                await self._perform(partial(Archive.store, copy=(await _find_at(source, job_ids)).as_copy()))
+    async def _copy_early(self, job_ids: Sequence[str]) -> None:
+        """Copy the jobs that a caller asks for from the other members, if they are in a gap. Raises
+        `NotApplied` if a member that may have one of them does not answer."""
+        wanted = [job_id for job_id in job_ids if job_id not in self._replica.store.jobs]
+        wanted, failure = await self._collect(wanted, self._find_here), ""
+        for address in self._peers().values():
+            if not wanted or not self.gaps:
+                return
+            try:
+                async with self._connect(address) as client:
+                    wanted = await self._collect(wanted, partial(_find_at, client))
+            except QuorkerError as error:
+                failure = f"copying it from {address} failed: {error}"
+        if wanted and failure:
+            raise NotApplied(f"member {self._config.node_id} may lack job {wanted[0]}, and {failure}")
+
+    async def _collect(self, job_ids: list[str], find: Callable[[list[str]], Awaitable[Found]]) -> list[str]:
+        """Store the records that `find` has of these jobs, and return the jobs that have none."""
+        while job_ids:
+            found = await find(job_ids)
+            await self._perform(partial(Archive.store, copy=found.as_copy()))
+            job_ids = sorted({*job_ids} - {record.job_id for record in found.records})
+            if found.is_complete:
+                break
+        return job_ids
+
+    async def _find_here(self, job_ids: Sequence[str]) -> Found:
+        return await self._perform(partial(Archive.find, job_ids=job_ids))
 
     async def find(self, job_ids: Sequence[str]) -> list[Found]:
         """Return this member's records of these jobs, and those of the others if it has gaps."""
-        results = [await self._perform(partial(Archive.find, job_ids=job_ids))]
+        results = [await self._find_here(job_ids)]
         for address in self._peers().values() if self.gaps else ():
             async with self._connect(address) as client:
                 results.append(await _find_at(client, job_ids))
@@ -231,13 +252,11 @@ class HistoryService:
         if not self.gaps:
             return
         try:
-            async with self._connect(address) as self._source:
-                while await self._copy_part(self._source):
+            async with self._connect(address) as source:
+                while await self._copy_part(source):
                     self.archive.trouble = ""
         except Exception as error:  # noqa: BLE001  # no failure of the history may stop the member
             self.archive.trouble = f"copying from {address} failed: {error}"
-        finally:
-            self._source = None
 
     def _connect(self, address: str) -> AbstractAsyncContextManager[Client]:
         config = self._config

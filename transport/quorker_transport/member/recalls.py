@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 import trio
@@ -17,11 +18,12 @@ from quorker_core.jobs.commands.outcome import Deferred
 from quorker_core.member.replica import Replica
 from quorker_transport.member.job_history import HistoryService
 
+JOBS_AT_ONCE: Final = 64
 READ_SECONDS: Final = 4.0  # A client that waits for a reply does not renew its lease.
 
 
 class RecallService:
-    """Answers the deferred commands of this member's clients, in their order."""
+    """Answers the deferred commands of this member's clients."""
 
     def __init__(self, replica: Replica, history: HistoryService, wake: Callable[[], None]) -> None:
         self._replica = replica
@@ -41,27 +43,32 @@ class RecallService:
             await self._has_work.wait()
             self._has_work = trio.Event()
             while self._waiting:
-                await self._answer(next(iter(self._waiting.values())))
+                await self._answer_some()
 
-    async def _answer(self, deferred: Deferred) -> None:
-        """Answer one command. If the history fails, refuse all that wait, or their delays would add
-        up."""
-        recall, node = Recall(self._replica.store, deferred), self._replica.node_id
+    async def _answer_some(self) -> None:
+        """Answer the oldest commands with one read. If the history fails, refuse all that wait, or
+        their delays would add up."""
+        recalls, job_ids, node = list[Recall](), set[str](), self._replica.node_id
+        for deferred in islice(self._waiting.values(), JOBS_AT_ONCE):
+            if len(job_ids) < JOBS_AT_ONCE:
+                recalls.append(Recall(self._replica.store, deferred))
+                job_ids.update(recalls[-1].job_ids)
         try:
             with trio.fail_after(READ_SECONDS):
-                command = recall.command(await self._history.find(recall.job_ids))
+                results = await self._history.find(sorted(job_ids))
+            served = [each for each in recalls if each.can_use(results)] or recalls
+            commands = [each.command(results) for each in served]
         except Exception as error:  # noqa: BLE001  # no failure of the history may stop the member
             why = str(error) or f"the history of member {node} does not answer: try again"
-            for each in [*self._waiting.values()]:
-                self._submit(failed_recall(each, why))
-            return
+            commands = [failed_recall(each, why) for each in self._waiting.values()]
+        for command in commands:
+            self._submit(command)
+
+    def _submit(self, command: RecallJobs) -> None:
+        deferred, node = self._waiting.pop((command.session, command.sequence)), self._replica.node_id
         if command.records and not self._replica.has_space:
             why = f"no job can return from the history while the disk of member {node} is nearly full"
             command = failed_recall(deferred, f"{why}: free some space")
-        self._submit(command)
-
-    def _submit(self, command: RecallJobs) -> None:
-        del self._waiting[command.session, command.sequence]
         if self._replica.loading is None:  # Else the gaps are unknown, and the client has to repeat.
-            self._replica.submit(encode_group(0, 0, [(0, encode(command))]), self._replica.node_id)
+            self._replica.submit(encode_group(0, 0, [(0, encode(command))]), node)
             self._wake()

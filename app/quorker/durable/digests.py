@@ -77,7 +77,8 @@ def _model_text(model: Any, depth: int) -> str:
         if not field.exclude
     ]
     texts: dict[str, str] = {}
-    for name, value in dict(_without_defaults(named), **model.model_extra or {}).items():
+    extra: dict[str, Any] = model.model_extra or {}
+    for name, value in (_without_defaults(named) | extra).items():
         try:
             texts[name] = _text(value, depth + 1)
         except BadPayload:  # Only the model knows how to serialize this type.

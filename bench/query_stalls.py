@@ -18,6 +18,7 @@ from functools import partial
 from itertools import pairwise, product
 from typing import Any, Final
 
+from quorker.admin.reads import QUEUES_AT_A_TIME
 from quorker.client.operations import PAGE_ROWS
 from quorker.telemetry.member_metrics import counted_samples, queue_samples
 from quorker.telemetry.metrics import Registry
@@ -38,7 +39,7 @@ NOW_WT: Final = 1_767_225_600_000
 QUERIES: Final[list[tuple[str, dict[str, Any]]]] = [
     ("statistics", {}),
     ("health", {}),
-    ("queues", {"count": PAGE_ROWS, "first": 0}),
+    ("queues", {"count": QUEUES_AT_A_TIME, "first": 0}),
     *((name, {"count": PAGE_ROWS}) for name in ("tasks", "limits", "limit_rules", "tenants", "search_jobs")),
     ("enqueued_jobs", {"queue": "default", "count": PAGE_ROWS}),
     ("jobs_by_state", {"state": "Enqueued", "count": PAGE_ROWS}),

@@ -45,6 +45,7 @@ from quorker_transport.connection import Connection, Consistency, Status
 
 T = TypeVar("T")
 
+QUEUES_AT_A_TIME: Final = 50  # the longest wait of a queue with many tenants is costly to find
 STALE_MS: Final = 5_000
 STALE_ENTRIES: Final = 1_000
 _LABEL_FORMATS: Final = {"day": "%Y-%m-%d", "hour": "%Y-%m-%d-%H"}
@@ -214,7 +215,8 @@ def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operati
         of_workers = slots.get(row["name"], ())
         return QueueRow.of(row, workers=len(of_workers), slots=sum(of_workers))
 
-    return (yield from by_rank("queues", queue_of, limit, after, PAGE_ROWS // (first + 1), first=first))
+    at_a_time = min(QUEUES_AT_A_TIME, PAGE_ROWS // (first + 1))
+    return (yield from by_rank("queues", queue_of, limit, after, at_a_time, first=first))
 
 
 def workers(

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.queries.monitoring import waiting_since_wt
+from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
 from quorker_core.jobs.rules.capacity import (
     FAILED_EVICTED_RECENTLY,
     check_capacity,
@@ -34,6 +34,7 @@ LATE_MS: Final = 5 * 60_000
 SAMPLE_JOBS: Final = 32
 SUBJECTS_MAX: Final = 10
 QUEUES_CHECKED_MAX: Final = 500
+LINES_CHECKED_MAX: Final = 1000  # each priority and each tenant of a queue is a waiting line
 _REMEDIES: Final = {
     "jobs": "raise the limit with `quorker store set --max-jobs`",
     "bytes": "raise the limit with `quorker store set --max-mib` if all members have the memory",
@@ -70,9 +71,15 @@ class QueueRotation:
         self._last = ""
 
     def take(self, store: JobStore) -> list[Queue]:
-        """Return the reported queues and the next `QUEUES_CHECKED_MAX` queues in order of name."""
-        names = store.queues.names
-        turn = [name for (name,) in islice(chain(names.since((self._last,)), names), QUEUES_CHECKED_MAX)]
+        """Return the reported queues and the next `QUEUES_CHECKED_MAX` queues in order of name, or
+        fewer if they have many tenants or priorities."""
+        names, turn, lines = store.queues.names, list[str](), 0
+        for (name,) in islice(chain(names.since((self._last,)), names), QUEUES_CHECKED_MAX):
+            queue = store.queues[name]
+            turn.append(name)
+            lines += len(queue.levels) + min(len(queue.turns.lanes), LANES_EXAMINED_MAX)
+            if lines >= LINES_CHECKED_MAX:
+                break
         self._last = turn[-1] if turn else ""
         return [store.queues[name] for name in sorted({*self.reported, *turn}) if name in store.queues]
 

@@ -45,3 +45,17 @@ async def test_pages_hold_every_row_once(memory, read_page):
 def test_stale_member_says_why(leader, silent_ms, lag, why):
     status = SimpleNamespace(node_id=1, leader=leader, leader_contact_age_ms=silent_ms, lag=lag)
     assert reads.staleness(status) == (why and f"this answer may be out of date, because member 1 {why}")
+
+
+@pytest.mark.trio
+async def test_queues_are_read_a_few_at_a_time(memory, monkeypatch):
+    def record(name, args):
+        replies.append(query(name, args))
+        return replies[-1]
+
+    connection, replies = memory.connect(), []
+    await connection.submit(EnqueueJobs(tuple(NewJob("t", queue=f"q{n}") for n in range(120))))
+    query = connection.query_now
+    monkeypatch.setattr(connection, "query_now", record)
+    assert len(await run(connection, reads.queues())) == 120
+    assert max(map(len, replies)) == reads.QUEUES_AT_A_TIME

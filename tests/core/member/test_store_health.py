@@ -11,10 +11,12 @@ from quorker_core.jobs.commands.catalogue import (
     SetQueuePaused,
     SetRangeInHash,
 )
+from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.levels import RULES
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
+from quorker_core.member import store_health
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, QueueRotation, store_findings
 from tests.support.lone_store import LoneStore
@@ -111,3 +113,12 @@ def test_lowering_the_least_retention_frees_a_store_beyond_its_reserve(level):
     lone.advance(1)
     lone.open()
     assert keys(lone) == ([] if level == 5 else [("store_full", "bytes")])
+
+
+def test_queues_with_many_tenants_are_checked_in_shorter_turns(monkeypatch):
+    monkeypatch.setattr(store_health, "LINES_CHECKED_MAX", 30)
+    lone, rotation = LoneStore(), QueueRotation()
+    for queue in "abcdef":
+        lone.enqueue(*(NewJob("t", queue=queue, start=StartRules(tenant=f"t{n}")) for n in range(10)))
+    turns = ["".join(queue.name for queue in rotation.take(lone.store)) for _ in range(3)]
+    assert turns == ["abc", "cde", "aef"]

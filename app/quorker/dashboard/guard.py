@@ -127,8 +127,8 @@ class Guard:
                 return refused("You may look at the jobs, but not change them.", is_api)
             if path.startswith(ADMINISTERED_PATHS) and not may_administer(request):
                 return refused(
-                    "You may change jobs and queues, but not the members or the store limits, "
-                    "and you may not download backups.",
+                    "You may change jobs and queues, but not the members or the store limits. "
+                    "Only administrators may download backups.",
                     is_api,
                 )
         if not self._access.token or path == "/login" or path.startswith("/static/"):

@@ -42,7 +42,7 @@ class Bar:
 
     @property
     def has_label(self) -> bool:
-        return len(self.text) <= self.width * CHARS_PER_PERCENT
+        return len(self.text) + 2 <= self.width * CHARS_PER_PERCENT  # with a margin on each side
 
     @property
     def y(self) -> int:

@@ -219,8 +219,8 @@ def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
             return caller.observed(f"record {record.place}", "request")
         case Submit(ReleaseLock(resource)):
             return caller.observed(f"release lock {resource}", "request")
-        case TakeLock(wish):
-            return caller.observed(f"take lock {wish.resource}", "request")
+        case TakeLock(lock):
+            return caller.observed(f"take lock {lock.resource}", "request")
         case WaitFinished():
             return caller.observed("wait for a job", "request")
         case Submit(command):

@@ -243,16 +243,16 @@ function listenToControls() {
 
 // An address like page.html#v,order,dark,event=12,from=0.2,to=0.4 opens the page as somebody else saw it.
 function obeyAddress() {
-  const wishes = Object.fromEntries(location.hash.slice(1).split(",").filter(Boolean).map((wish) => wish.split("=")));
-  if ("dark" in wishes || "light" in wishes) setTheme("dark" in wishes);
-  if ("order" in wishes) changeScale();
-  if (wishes.from || wishes.to) {
-    view.from = Number(wishes.from || 0) * extentOf(view);
-    view.to = Number(wishes.to || 1) * extentOf(view);
+  const options = Object.fromEntries(location.hash.slice(1).split(",").filter(Boolean).map((option) => option.split("=")));
+  if ("dark" in options || "light" in options) setTheme("dark" in options);
+  if ("order" in options) changeScale();
+  if (options.from || options.to) {
+    view.from = Number(options.from || 0) * extentOf(view);
+    view.to = Number(options.to || 1) * extentOf(view);
   }
-  if ("v" in wishes) showViolation();
-  if (wishes.event) act.select(Math.min(story.count, Math.max(1, Number(wishes.event))) - 1, !wishes.from);
-  if (wishes.search) { $("search").value = decodeURIComponent(wishes.search); searchFor($("search").value); }
+  if ("v" in options) showViolation();
+  if (options.event) act.select(Math.min(story.count, Math.max(1, Number(options.event))) - 1, !options.from);
+  if (options.search) { $("search").value = decodeURIComponent(options.search); searchFor($("search").value); }
 }
 
 fit(view);

@@ -236,7 +236,7 @@ class Queues(dict[str, Queue], Table):
 
     def _untrack(self, job_id: str, position: int) -> None:
         entries = self.tracked.pop(job_id)
-        if len(entries) > 1 or entries[0].position != position:
+        if len(entries) != 1 or entries[0].position != position:
             self.tracked[job_id] = tuple([entry for entry in entries if entry.position != position])
 
     def remove_job(self, job: Job) -> int:

@@ -16,7 +16,7 @@ ROOT: Final = Path(__file__).parents[2]
 FEATURES: Final[dict[str, dict[str, str]]] = tomllib.loads((ROOT / "tests/features.toml").read_text())
 STARTS_THREE: Final = re.compile(
     r"free_addresses\(3\)|process_cluster\(|linked_cluster\(|run_real\(|recurring_kills\(|main\(\['demo'"
-    r"|\bMembers\(\w+, 3,|GrowingCluster\(|MixedCluster\(|'--nodes', '3'|local_cluster\((?!\w+, 1\b)"
+    r"|\b(Local)?Members\(\w+, 3,|GrowingCluster\(|MixedCluster\(|'--nodes', '3'|local_cluster\((?!\w+, 1\b)"
     r"|examples/celery_shop/demo.py"
 )
 """What starts three members: the helpers of tests that need more than one, and the demo."""

@@ -124,8 +124,8 @@ def _at_older_level(draw: Stream, case: Case, _: JobsKnobs) -> Case:
 
 
 def _in_small_store(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
-    limits = {"max_jobs": draw.log_uniform(3, 30), "max_locks": draw.between(1, 2)}
-    jobs = replace(jobs, least_retention_ms=draw.choice((0, 0, 200)), **limits)
+    max_jobs, max_locks = draw.log_uniform(3, 30), draw.between(1, 2)
+    jobs = replace(jobs, least_retention_ms=draw.choice((0, 0, 200)), max_jobs=max_jobs, max_locks=max_locks)
     return replace(
         case, jobs=jobs, ops=(*case.ops, *_draw_ops(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8))
     )

@@ -59,7 +59,11 @@ def ends() -> Iterator[tuple[str, str, int]]:
 def with_knob(section: str, name: str, value: int) -> Case:
     """A case with this value, and other values that fit it."""
     case = JOBS if section == "jobs" else BARE
-    beside = {"election_ms": {"heartbeat_ms": 1}, "heartbeat_ms": {"election_ms": 2 * value}}.get(name, {})
+    beside = {
+        "election_ms": {"heartbeat_ms": 1},
+        "heartbeat_ms": {"election_ms": 2 * value},
+        "max_inflight_bytes": {"max_append_bytes": 1},
+    }.get(name, {})
     on_files = name in ("segment_bytes", "reserve_bytes")
     changes: dict[str, Any] = {section: replace(getattr(case, section), **{name: value}, **beside)}
     case = replace(case, **changes)

@@ -422,6 +422,8 @@ class Client:
         while True:
             now = monotonic_ms()
             wait_ms = min(max(session.next_deadline() - now, TICK_MS_MIN), TICK_MS_MAX)
+            if 0 <= (lease_ms := session.lease_deadline_ms - now) < wait_ms:  # jobs must stop then
+                wait_ms = max(1, lease_ms)
             is_idle = session.state is SessionState.CLOSED and not self._is_waiting
             self._is_timer_paused = is_idle and now > self._received_ms + PAUSE_TIMER_MS
             seconds = (min(wait_ms, RETRY_TICK_MS) if session.has_unsent else wait_ms) / 1000
@@ -477,6 +479,9 @@ class Client:
                     self._on_refused(record)
                 case Unsupported(kind):
                     self._on_unsupported(kind)
+                case Notice() if grants and record.kind != "job":  # it may cancel one of them
+                    self._on_grants(grants)
+                    grants = self._on_notice(record)
                 case Notice():
                     grants += self._on_notice(record)
                 case RelayedBroadcast():
@@ -484,7 +489,13 @@ class Client:
                 case _:
                     raise ProtocolError(f"a member sent {type(record).__name__}, which answers nothing")
         if grants:
-            self.driver.on_grants(grants)
+            self._on_grants(grants)
+
+    def _on_grants(self, grants: list[JobGrant]) -> None:
+        session = self.driver.session
+        if session.lease_deadline_ms - session.now_ms < TICK_MS_MAX:  # the timer may sleep longer
+            self._rearmed.set()
+        self.driver.on_grants(grants)
 
     def _saw(self, index: int, *, is_read: bool = False) -> None:
         """Record an answer as of this log index. A member that is cut off still answers reads, so

@@ -246,8 +246,14 @@ class SessionDriver:
             self.worker.subscribe()
 
     def on_grants(self, grants: Iterable[JobGrant]) -> None:
-        if self.worker is not None:
+        """Pass jobs to the worker. After the local deadline or the end of the session, return them
+        instead, because another worker may run them already (guarantee T3)."""
+        if self.worker is None:
+            return
+        if self.session.state is _OPEN and monotonic_ms() < self.session.lease_deadline_ms:
             self.worker.on_grants(grants)
+        else:
+            self.worker.on_late_grants(grants)
 
     def on_cancel(self, token: int, reason: str) -> None:
         if self.worker is not None:
@@ -403,6 +409,10 @@ class JobReceiver:
             self._arrived.extend(started)
             if is_first:
                 self._notify()
+
+    def on_late_grants(self, grants: Iterable[JobGrant]) -> None:
+        for grant in reversed(self._worker.on_granted(grants)):  # so that they keep their order
+            self.release_nowait(grant)
 
     def on_cancel_notice(self, token: int, reason: str) -> None:
         if not self._worker.on_cancelled(token) or token in self._cancelled:

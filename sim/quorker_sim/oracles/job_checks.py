@@ -259,7 +259,9 @@ class JobOracles:
             for seq, wire in group.commands:
                 *answered, reply = next(replies)
                 if answered != [group.session, seq]:
-                    raise Violation("answers in order", f"{(group.session, seq)} is answered as {answered}")
+                    raise Violation(
+                        "answers in order", f"{seq} of session {group.session} is answered as {answered}"
+                    )
                 if not group.session and wire[0] in UPKEEP and self.late_ends is not None:
                     self.late_ends.on_maintenance(self._last[3])
                 is_applied = not reply[0] or reply[1] not in NOT_APPLIED

@@ -1,7 +1,7 @@
 """Explains an event by its causal past, reduced to what a person can read.
 
 The past of an event is its causes and what its process did before, back to the last restart. Of a
-long past, these are shown: the life of the job, token or session that the event names, the nearest
+long past, these are shown: the life of the job, lock or command that the event names, the nearest
 direct causes, what became of the things that they name, and troubles of processes and links. The
 others are counted.
 """
@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from quorker_sim.stories.story import NEMESIS, NOTHING, RUN, Event, Kind, Story
+from quorker_sim.stories.subjects import subjects_of
 
 EVENTS_MAX: Final = 100
 RARE: Final = frozenset(
@@ -37,7 +38,6 @@ OF_THINGS: Final = frozenset({Kind.VIOLATION, Kind.HOLD, Kind.LET_GO, Kind.DECIS
 ROUTINE: Final = frozenset({Kind.SEND, Kind.DELIVER, Kind.PERSIST, Kind.DURABLE, Kind.TIMER})
 """These kinds of events are shown only if they are direct causes."""
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # 000000000P002, 1048577; no member
-SUBJECT: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}")  # no term, index or guarantee
 NAMING: Final = 3  # so many of the last direct causes say what the event is about
 COMMON: Final = 40  # a name in more events says nothing
 DIRECT_PART: Final = 2  # direct causes take up to half of the lines
@@ -116,8 +116,12 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
 
 def _life_of_subject(story: Story, number: int, past: Sequence[int], limit: int) -> list[int]:
     """Return the first and the last events of `past` that name what event `number` names."""
-    names = set(SUBJECT.findall(story[number].text))
-    life = [each for each in past[:-1] if not names.isdisjoint(SUBJECT.findall(story[each].text))]
+    subjects = subjects_of(story[number].text)
+    life = [each for each in past[:-1] if subjects and subjects.search(story[each].text)]
+    if len(life) > limit:  # the log carries a command to each member and disk
+        life = [
+            each for each in life if story[each].kind not in ROUTINE or story[each].lane[0] == "c"
+        ] or life
     first = limit // 2
     return life if len(life) <= limit else life[:first] + life[len(life) - limit + first :]
 

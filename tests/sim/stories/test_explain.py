@@ -147,13 +147,26 @@ def test_impossible_explanation_says_why(number: int | None, limit: int, why: st
         list(explain(small(), number, limit))
 
 
-def test_life_of_the_named_job_is_shown_from_its_beginning() -> None:
+@pytest.mark.parametrize(
+    ("named", "asked", "other"),
+    [
+        ("000000000P002", "000000000P002", "000000000P003"),
+        ("c1 holds lock resource 1", "resource 1", "resource 10"),
+        (
+            "reply to 7 of session 1048577",
+            "session 1048577: KeepAlive 6, DeleteJob 7",
+            "session 1048577: DeleteJob 70",
+        ),
+        ("reply to 7 of session 1048577", "done to 7 of session 1048577", "done to 17 of session 1048577"),
+    ],
+)
+def test_life_of_the_named_job_lock_or_command_is_shown(named: str, asked: str, other: str) -> None:
     story = Story()
-    sent = story.enter("c1", Kind.SEND, "-> n1 enqueue 000000000P002")
+    sent = story.enter("c1", Kind.SEND, f"-> n1 {asked}")
     for _ in range(100):
-        last = story.enter("c1", Kind.OPERATION, "reads 000000000P002")
+        last = story.enter("c1", Kind.OPERATION, asked)
     for _ in range(100):
-        story.enter("c1", Kind.OPERATION, "reads 000000000P003")
-    shown, _ = chosen(story, story.violation("applied once [C2]", "000000000P002", ["c1"]), 20)
+        story.enter("c1", Kind.OPERATION, other)
+    shown, _ = chosen(story, story.violation("applied once [C2]", named, ["c1"]), 20)
     assert {sent, last} <= {*shown}
     assert len(shown) == 20

@@ -50,6 +50,12 @@ class WallClock(Protocol):
     def time_ns(self) -> int: ...
 
 
+class JobClock(Protocol):
+    """Measures the durations and deadlines of jobs in seconds, as the module `time` does."""
+
+    def monotonic(self) -> float: ...
+
+
 class Devices(Protocol):
     """Replaces the network, the disks and the threads of the operating system."""
 
@@ -80,6 +86,7 @@ class Machine:
     random: Random  # also for nonces, so that of the real machine is cryptographically secure
     instance: bytes  # tells this process from one that runs on a copy of its data directory
     devices: Devices | None = None  # None for those of the operating system
+    job_clock: JobClock = time
 
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from quorker.context import JobContext
 from quorker.worker.loops import ReusedScope
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_transport.machine import this_machine
 
 SHORT_SECONDS: Final = 0.1
 STREAK_MIN: Final = 16
@@ -113,7 +113,7 @@ class Backlog:
         """Take the next held jobs while they have the task and the timeout of this grant. The other
         slots keep their share of the held jobs."""
         held, taken = self.held, list[GrantedJob]()
-        if not self.slots or time.monotonic() >= self.release_at:
+        if not self.slots or this_machine().job_clock.monotonic() >= self.release_at:
             return taken
         count = min(count_max, self._share, len(held))
         while len(taken) < count and _is_similar(held[0].grant, grant):

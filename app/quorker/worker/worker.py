@@ -9,7 +9,6 @@ import difflib
 import logging
 import re
 import threading
-import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
@@ -59,6 +58,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Command, JobGrant
 from quorker_transport.connection import LENT_MAX, WorkerHandle
+from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.worker")
 
@@ -190,6 +190,7 @@ class Worker:
         self.counts = WorkerCounts()
         self._gateway = gateway
         self._app = app
+        self._clock = this_machine().job_clock
         self._tasks = app.tasks
         self._executor = executor
         self._job_logs = job_logs
@@ -286,7 +287,7 @@ class Worker:
                 self._accept(grants)
 
     def _accept(self, grants: Sequence[JobGrant]) -> None:
-        now, shutdown, make_context = time.monotonic(), self._shutdown, self._make_context
+        now, shutdown, make_context = self._clock.monotonic(), self._shutdown, self._make_context
         jobs = {grant.token: GrantedJob(grant, now, shutdown, make_context) for grant in grants}
         self._jobs |= jobs
         self._uses_sentry = sentry.active_sdk() is not None
@@ -317,8 +318,8 @@ class Worker:
 
     async def _release_when_overdue(self) -> None:
         while self._backlog.held:
-            await trio.sleep(max(0.0, self._backlog.release_at - time.monotonic()))
-            self._release_if_overdue(time.monotonic())
+            await trio.sleep(max(0.0, self._backlog.release_at - self._clock.monotonic()))
+            self._release_if_overdue(self._clock.monotonic())
         self._watches_held = False
 
     def _release_if_overdue(self, now: float) -> None:
@@ -352,7 +353,7 @@ class Worker:
                 await self._idle_runners.park()
 
     async def _run_startable_jobs(self, scope: ReusedScope, run: Run) -> None:
-        while (job := self._backlog.take(now := time.monotonic())) is not None:
+        while (job := self._backlog.take(now := self._clock.monotonic())) is not None:
             self._turn_ends = self._turn_ends or now + TURN_SECONDS
             name = job.grant.task
             task, chain = self._tasks.get(name), self._filters_for(name)
@@ -395,7 +396,7 @@ class Worker:
         """Make the attempt, decide its outcome, count it and report it."""
         grant = job.grant
         self.counts.started += 1
-        job.began = began = time.monotonic()
+        job.began = began = self._clock.monotonic()
         try:
             ended = None if task is None else await self._attempt(job, task, chain, scope, run)
             if task is not None and task.options.version and isinstance(ended, Done) and ended.report:
@@ -508,7 +509,7 @@ class Worker:
 
     def _count(self, job: GrantedJob, outcome: Outcome, began: float) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""
-        grant, counts, now, failure = job.grant, self.counts, time.monotonic(), None
+        grant, counts, now, failure = job.grant, self.counts, self._clock.monotonic(), None
         if isinstance(outcome, Succeed):
             counts.succeeded += 1
         elif isinstance(outcome, Fail):

@@ -25,7 +25,7 @@ from quorker_sim.world.trace import CHECKPOINT_EVENTS, Trace, What
 
 HASH_SEEDS: Final = ("0", "1", "4711")
 VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14")
-NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "trio", "simpy", "msgpack")
+NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "quorker", "trio", "simpy", "msgpack")
 CHILD: Final = "from quorker_sim.campaign.determinism import answer_stdin; answer_stdin()"
 UNRELATED_SEEDS: Final = 2  # run first in a child; they must change nothing
 PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, msgpack"

@@ -412,7 +412,8 @@ class Case:
     jobs: JobsKnobs | None = None
     steady: bool = False  # after the recovery, check that a leader stays while it can and goes when it must
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
-    real: bool = False  # run the real members and clients of the transport, with backup and restore
+    real: bool = False  # run the real members, clients and workers instead of their simulated twins
+    restores: bool = False  # with `real`: take backups, and restore one of them after the recovery
 
     @property
     def nodes(self) -> range:

@@ -120,7 +120,7 @@ FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000,
 UPGRADES: Final = Profile(
     "upgrades", (3, 3, 3, 5, 2, 1), (800, 2_000), 12, 40, 200_000, jobs=True, slower=2, upgrades=True
 )
-REAL: Final = Profile("real", (3, 3, 3, 3, 1, 5), (2_500, 4_500), 8, 60, 0, jobs=True, real=True)
+REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 0, jobs=True, real=True)
 PROFILES: Final = {
     profile.name: profile
     for profile in (

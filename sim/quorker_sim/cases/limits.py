@@ -59,6 +59,8 @@ def _problems(case: Case) -> Iterator[str]:
     yield from _of_small_limits(case)
     if case.real:
         yield from real_stack.problems(case)
+    elif case.restores:
+        yield "restores: only real members have backups; add real = true"
     checks: dict[str, Callable[[Any], Iterator[str]]] = {
         "clocks": _out_of_range,
         "plan": lambda fault: _of_fault(fault, case),

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from quorker_sim.cases.case import (
-    QUEUES,
     Case,
     DiskKnobs,
     Fault,
@@ -20,90 +19,136 @@ from quorker_sim.cases.case import (
     Target,
     by_time,
 )
-from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
+from quorker_sim.cases.data import slots_of
+from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
+from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
 
-K = FaultKind
+F, K = FaultKind, OpKind
 FAULTS: Final = (
-    K.CRASH, K.STOP, K.POWER_CUT, K.CLIENT_CRASH, K.ISOLATE, K.CLOG, K.DEAF, K.MUTE, K.LINK, K.SPLIT, K.BRIDGE,
-    K.CONNECTION_RESET, K.LINE_RESET, K.LINE_STALL, K.DISK_SLOW, K.FILE_FULL, K.WALL_JUMP, K.WALL_STEP,
+    F.CRASH, F.STOP, F.POWER_CUT, F.PAUSE, F.TRANSFER, F.CAMPAIGN, F.SNAPSHOT, F.ISOLATE, F.CLOG, F.DEAF, F.MUTE,
+    F.LINK, F.SPLIT, F.BRIDGE, F.RING, F.FLAPPING, F.SWIZZLE, F.THROTTLE, F.SLOW_PAIR, F.CONNECTION_RESET,
+    F.LINE_RESET, F.LINE_STALL, F.DISK_SLOW, F.FILE_FULL, F.FILE_ERROR, F.FSYNC_ERROR, F.CLOCK_RATE, F.WALL_JUMP,
+    F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE, F.CLOCK_WRONG_FOR_GOOD, F.CLIENT_CRASH, F.CLIENT_PAUSE,
+    F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP,
 )  # fmt: skip
-LIKELY: Final = (K.CRASH, K.POWER_CUT, K.ISOLATE, K.LINE_RESET, K.LINE_STALL, K.FILE_FULL)
-READS: Final = (OpKind.READ_LOCAL, OpKind.READ_LINEAR)
+LIKELY_FAULTS: Final = (F.CRASH, F.POWER_CUT, F.ISOLATE, F.LINE_RESET, F.LINE_STALL, F.FILE_FULL)
+LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
+FURTHER_OPS: Final = (
+    K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE, K.CHAIN, K.BRIEF, K.RESCHEDULE, K.EDIT, K.PAUSE_QUEUE, K.COLLECT,
+    K.LEASED_LOCK, K.RECUR, K.BATCH, K.LIMITED, K.JOURNAL, K.DIVIDE, K.PAUSE_SERVER, K.MEDLEY, K.CANCEL_LOCK,
+    K.ADMINISTER, K.TENANT, K.ORDERED, K.DEBOUNCE,
+)  # fmt: skip
+OPS: Final = (
+    *LIKELY_OPS, *FURTHER_OPS, K.JOIN, K.CALL_OFF, K.SET_RULE, K.PULL, K.CANCEL_FETCH, K.CONTRACT, K.OFFER, K.FETCH,
+    K.OWNED_LOCK, K.READ_JOB, K.STRANGE, K.SPREAD, K.MIX_UP,
+)  # fmt: skip
+SAME_MEMBERS: Final = "its members stay the same"
+REASONS: Final[dict[str, str]] = {
+    F.FILTER: "TCP cannot lose one kind of message",
+    **dict.fromkeys((F.DISK_STALL, F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),
+    **dict.fromkeys((F.UPGRADE, F.DOWNGRADE), "its members have one version"),
+    **dict.fromkeys(DAMAGE, "it has no operator who repairs a member with lost data"),
+    **dict.fromkeys((K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP, "spares"), SAME_MEMBERS),
+    "traps": "the real driver has no crash points",
+    "dead_in_calm": "its recovery restarts every member",
+    "durable_jobs": "its worker has no durable tasks",
+}
+SETTINGS: Final[dict[str, tuple[str, ...]]] = {
+    "raft": (),
+    "sizes": (),
+    "network": ("latency", "median_ns"),
+    "disk": ("latency", "median_ns", "files", "segment_bytes", "reserve_bytes"),
+    "machine": ("snapshot_every", "keep_entries"),
+    "jobs": ("clients", "colocated", "visitors", "ttl_ms", "slots", "work_ms", "supports", "durable_jobs"),
+}
+"""Lists by section the settings for which real processes do not use their own values."""
 ELECTION_MS: Final = 400  # of real members with the profile "fast"
 CALM_NS: Final = 30 * SECOND
 
 
 def problems(case: Case) -> Iterator[str]:
-    """Yield what the real stack cannot do in this case, each with its key and a remedy."""
+    """Yield what the real stack cannot do in this case, each with its key, reason and remedy."""
     if case.jobs is None:
         yield "real: real members have a job store; add [jobs]"
-    for name in ("spares", "traps", "dead_in_calm"):
-        if getattr(case, name):
-            yield f"{name}: the real stack does not support this; leave it or `real` out"
-    for number, fault in enumerate(case.plan):
-        if fault.kind not in FAULTS:
-            yield f"plan[{number}].kind: the real stack has no {fault.kind}; use one of {', '.join(FAULTS)}"
-    for number, op in enumerate(case.ops):
-        if op != _plain(op) or op.at_ns > case.chaos_ns:
-            yield (
-                f"ops[{number}]: the real stack cannot do this {op.kind}; use read-local, read-linear, "
-                "or enqueue with queue, priority and patience, during the chaos"
-            )
+    elif case.jobs.durable_jobs:
+        yield _refusal("jobs.durable_jobs", "durable_jobs")
+    yield from (_refusal(name, name) for name in ("spares", "traps", "dead_in_calm") if getattr(case, name))
+    for name, kinds in (("plan", FAULTS), ("ops", OPS)):
+        for number, item in enumerate(getattr(case, name)):
+            if item.kind not in kinds:
+                yield _refusal(f"{name}[{number}].kind", item.kind)
+    for key in unused_settings(case):
+        yield f"{key}: real processes and TCP do not have this setting; leave it out"
 
 
-def _plain(op: Op) -> Op:
-    """Return the most similar operation that the real stack has."""
-    if op.kind in READS:
-        return op
-    if op.kind is OpKind.READ:
-        return Op(op.at_ns, OpKind.READ_LINEAR, op.node)
-    return Op(
-        op.at_ns, OpKind.ENQUEUE, op.node, queue=op.queue, priority=op.priority, patience_ms=op.patience_ms
-    )
+def _refusal(key: str, what: str) -> str:
+    reason = REASONS.get(what, "only simulated processes can do that")
+    return f"{key}: the real stack cannot run {what}, because {reason}; leave it out, or run without `real`"
+
+
+def unused_settings(case: Case) -> Iterator[str]:
+    """Yield the keys of the settings that this case changes, and that the real stack lacks."""
+    for section in SETTINGS:
+        knobs, usable = getattr(case, section), _usable(case, section)
+        for slot in slots_of(knobs.__class__) if knobs else ():
+            if getattr(knobs, slot.attribute) != getattr(usable, slot.attribute):
+                yield f"{section}.{slot.key}"
+
+
+def _usable(case: Case, section: str) -> Any:
+    knobs = getattr(case, section)
+    return knobs and knobs.__class__(**{name: getattr(knobs, name) for name in SETTINGS[section]})
 
 
 def converted(case: Case) -> Case:
-    """Return the most similar case for the real stack. Times grow with the election timeout,
-    unsupported faults are left out, and unsupported operations become plain enqueues."""
+    """Return the case for the real stack, with all its faults and operations. Their times grow with
+    the election timeout, and `unused_settings` get their defaults. `problems` may remain."""
     if case.real:
         return case
-    jobs, factor = case.jobs or JobsKnobs(), max(1, ELECTION_MS // case.raft.election_ms)
-    plan = tuple(
-        replace(fault, at_ns=fault.at_ns * factor, for_ns=fault.for_ns * factor)
-        for fault in case.plan
-        if fault.kind in FAULTS and max(fault.node, fault.peer) <= case.voters
+    factor, ops = max(1, ELECTION_MS // case.raft.election_ms), case.ops
+    sections = {section: _usable(case, section) for section in SETTINGS}
+    if case.jobs is None:
+        sections["jobs"] = JobsKnobs(clients=case.voters + 1, colocated=case.voters, slots=8, work_ms=0)
+        ops = tuple(_of_client(op, case.voters + 1) for op in ops)
+    return replace(
+        case,
+        chaos_ns=case.chaos_ns * factor,
+        calm_ns=max(CALM_NS, case.calm_ns),
+        events_max=case.events_max * factor,
+        plan=tuple(
+            replace(each, at_ns=each.at_ns * factor, for_ns=each.for_ns * factor) for each in case.plan
+        ),
+        ops=tuple(replace(op, at_ns=op.at_ns + min(op.at_ns, case.chaos_ns) * (factor - 1)) for op in ops),
+        real=True,
+        **sections,
     )
-    ops = tuple(
-        replace(_plain(op), at_ns=op.at_ns * factor, node=(op.node - 1) % jobs.clients + 1)
-        for op in case.ops
-        if op.at_ns < case.chaos_ns
-    )
-    real = Case(
-        case.seed, case.voters, chaos_ns=case.chaos_ns * factor, calm_ns=max(CALM_NS, case.calm_ns),
-        network=case.network, disk=case.disk, machine=case.machine, clocks=case.clocks, plan=plan, ops=ops, jobs=jobs, real=True,
-    )  # fmt: skip
-    return without_idle_faults(real)
+
+
+def _of_client(op: Op, remote: int) -> Op:
+    """Return an operation of a bare member as one of the client in its process. The `remote` client
+    gets the operations of the leader."""
+    kind = {K.PROPOSE: K.SEND, K.READ: K.READ_LINEAR}.get(op.kind, op.kind)
+    return replace(op, kind=kind, node=op.node or remote)
 
 
 def drawn(case: Case, faults_max: int, ops_max: int) -> Case:
     """Return a case for the real stack with the seed, the size and the duration of `case`."""
-    draw = Stream(case.seed, "real stack")
+    draw, machine = Stream(case.seed, "real stack"), case.machine
+    slots, work_ms = draw.choice(((2, 2), (2, 20), (8, 60), (16, 400)))
     jobs = JobsKnobs(
-        clients=draw.between(2, 3),
-        colocated=draw.between(0, 1),
-        slots=draw.choice((8, 64)),
-        work_ms=draw.choice((0, 60, 600)),
+        clients=draw.choice((2, 2, 3)), colocated=draw.between(0, 1), slots=slots, work_ms=work_ms
     )
-    ops: list[Op] = []
-    while len(ops) < ops_max:
-        op = Op(draw.between(0, case.chaos_ns), draw.choice(READS), draw.between(1, jobs.clients))
-        if draw.below(3):
-            op = replace(
-                op, kind=OpKind.ENQUEUE, queue=draw.choice(QUEUES), patience_ms=draw.choice((30, 300, 10_000))
-            )
-        ops += [op] * (1 if op.kind in READS else draw.choice((1, 1, 4)))
+    kinds = (*LIKELY_OPS, *draw.sample(FURTHER_OPS, 3))
+
+    def op_of(kind: OpKind) -> Op:
+        at_ns = draw.between(case.chaos_ns // 8, case.chaos_ns)
+        return op_from_number(at_ns, kind, draw.between(1, jobs.clients), draw.below(1 << 16))
+
+    ops = [op_of(draw.choice(kinds)) for _ in range(ops_max)]
+    if slots == 2 and draw.below(2):  # a backlog of short jobs makes workers prefetch
+        ops.append(replace(op_of(K.SEND), at_ns=case.chaos_ns // 3, count=48))
     real = Case(
         case.seed,
         case.voters,
@@ -112,19 +157,20 @@ def drawn(case: Case, faults_max: int, ops_max: int) -> Case:
         network=NetworkKnobs(latency=case.network.latency, median_ns=case.network.median_ns),
         disk=DiskKnobs(case.disk.latency, case.disk.median_ns, files=True),
         machine=MachineKnobs(
-            case.machine.snapshot_every and max(20, case.machine.snapshot_every), case.machine.keep_entries
+            machine.snapshot_every and max(20, machine.snapshot_every), machine.keep_entries
         ),
         clocks=tuple(replace(clock, rate_ppm=clock.rate_ppm // 4) for clock in case.clocks),
         plan=by_time(_fault(draw, case) for _ in range(draw.between(2, faults_max))),
         ops=by_time(ops),
         jobs=jobs,
         real=True,
+        restores=not draw.below(3),
     )
     return without_idle_faults(real)
 
 
 def _fault(draw: Stream, case: Case) -> Fault:
-    kind = draw.choice(FAULTS + 2 * LIKELY)
+    kind = draw.choice(FAULTS + 4 * LIKELY_FAULTS)
     at_ns, for_ns = draw.between(case.chaos_ns // 6, case.chaos_ns - 1), draw.log_uniform(150, 2_400) * MS
     target = draw.choice((Target.LEADER, Target.FOLLOWER, Target.ANY))
     return Fault(at_ns, kind, for_ns, target, draw.choice(case.nodes), draw.between(*rule_of(kind).bounds))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pkgutil import resolve_name
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -16,6 +17,7 @@ CLIENT: Final = "quorker_transport.client.client.Client"
 ENQUEUES: Final = "quorker_transport.client.coalescing.Enqueues"
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
 SESSION: Final = "quorker_transport.client.session_driver.SessionDriver"
+WORKER: Final = "quorker.worker.worker.Worker"
 DRIVER: Final = "quorker_transport.member.driver.Driver"
 
 LOST: Final = "acknowledged is not lost [J1]"
@@ -52,6 +54,14 @@ def _lose_without_subscribing(on_lost: Any, driver: Any, reason: str) -> None:
         on_lost(driver, reason)
 
 
+def _succeed_in_silence(_: Any, __: Any) -> Any:
+    return resolve_name("quorker.worker.children.Done")(b"")
+
+
+def _keep_last_success(worker: Any) -> None:
+    del worker._successes[:-1]
+
+
 # fmt: off
 REAL_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
@@ -69,9 +79,13 @@ REAL_STACK: Final = (
     bug("real-client-ignores-a-restore", "After a restore, reads wait for a log index of the former cluster.",
         instead(CLIENT, "_forget_former_cluster", always(None)), oracles=("liveness",), case=real),
     bug("real-worker-outlives-its-lease", "A worker keeps running its jobs when its lease ends.",
-        instead(RECEIVER, "on_lost", always(None)), oracles=("no overlap [T3]",), budget=60, case=real),
+        instead(WORKER, "on_cancel", always(None)), oracles=("no overlap [T3]",), budget=60, case=real),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
+    bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",
+        instead("quorker.worker.worker", "_timed_out", _succeed_in_silence), oracles=("reports are true",), case=real),
+    bug("real-worker-loses-prefetched-results", "Of the successes that wait to share a report, only the last is sent.",
+        before(WORKER, "_send_successes", _keep_last_success), oracles=("liveness",), budget=60, case=real),
     bug("real-backup-is-stale", "A backup copies whatever the connected member has applied.",
         around(CLIENT, "copy_store", lambda copy, client: copy(client, consistency="local")),
         oracles=(LOST,), budget=60, case=real),

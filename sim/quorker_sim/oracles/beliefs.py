@@ -11,7 +11,7 @@ from typing import Protocol
 
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import Kind
-from quorker_sim.world.world import World
+from quorker_sim.world.trace import Trace
 
 
 class Believer(Protocol):
@@ -19,8 +19,20 @@ class Believer(Protocol):
     not read its clock since."""
 
     id: int
-    paused: bool
-    waking: bool
+
+    @property
+    def paused(self) -> bool: ...
+    @property
+    def waking(self) -> bool: ...
+
+
+class Surroundings(Protocol):
+    """Provides the true time and the records of a run, on simpy or on the real stack."""
+
+    trace: Trace
+
+    def now_ns(self) -> int: ...
+    def note(self, what: str) -> None: ...
 
 
 @dataclass(slots=True)
@@ -33,7 +45,7 @@ class Belief:
 class Beliefs:
     """Tracks which process believes that it holds which job or lock, in true time."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Surroundings) -> None:
         self._world = world
         self._held: dict[str, dict[int, Belief]] = {}
         self._revoked: set[int] = set()
@@ -61,7 +73,7 @@ class Beliefs:
                     f"c{holder.id} holds {what} by {token}, c{other.holder.id} has held it by {other.token} "
                     f"since {other.since_ns} ns",
                 )
-        others[token] = Belief(holder, token, self._world.kernel.now)
+        others[token] = Belief(holder, token, self._world.now_ns())
         story = self._world.trace.story
         if story is not None:
             story.add(f"c{holder.id}", Kind.HOLD, f"holds {what} by {token}", what=what, token=token)

@@ -61,6 +61,7 @@ ORACLES: Final[dict[str, str]] = {
     "applied once [C2]": "a command applies once and is answered alike each time",
     "witness [C1]": "every answer equals that of the reference model",
     "answers have a place [C1]": "every answered command was applied",
+    "reports are true": "a real worker reports a success only for a task that has returned",
     "real time [C1]": "a command takes effect after everything answered before it was sent",
     "linearizable read [C4]": "it sees everything answered before it was sent",
     "reads never go back [C4]": "a session never reads an older state than it has seen",

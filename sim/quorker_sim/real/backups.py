@@ -15,8 +15,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.member.backup import BackupEncoder, Origin, read_backup
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.real.deployment import DATA_DIR, SECRET, Deployment
-from quorker_sim.real.devices import Process
+from quorker_sim.real.deployment import DATA_DIR, Deployment
+from quorker_sim.real.devices import SECRET, Process
 from quorker_sim.stories.story import Kind
 from quorker_transport.client.client import open_client
 from quorker_transport.clock import wall_ms
@@ -31,7 +31,7 @@ class Backup:
     """Holds a backup file, and the jobs that were acknowledged before it was requested."""
 
     content: bytes
-    acknowledged: dict[bytes, str]
+    acknowledged: list[str]
 
     def read(self) -> tuple[Origin, JobStore]:
         return read_backup(lambda size, offset: self.content[offset : offset + size], "backup")
@@ -46,7 +46,7 @@ async def take_backups(deployment: Deployment, backups: list[Backup], process: P
             backup = await _take(deployment)
             _, store = backup.read()
             site.tell(process.name, Kind.OPERATION, f"has a backup as of {store.applied_index}")
-            deployment.application.ledger.check(f"the backup of {process.name}", store, backup.acknowledged)
+            deployment.checks.check_holds(f"the backup of {process.name}", store, backup.acknowledged)
             backups.append(backup)
 
 
@@ -54,7 +54,7 @@ async def _take(deployment: Deployment) -> Backup:
     addresses = [*deployment.addresses.values()]
     async with open_client(addresses, secret=SECRET, observer=True, default_timeout=PAUSE_SECONDS) as client:
         encoder = BackupEncoder(Origin((await client.status()).cluster_id, wall_ms()))
-        acknowledged = dict(deployment.application.ledger.acknowledged)
+        acknowledged = deployment.checks.lasting_jobs()
         chunks = [encoder.chunk(answer.value) async for answer in client.copy_store()]
     return Backup(b"".join([encoder.header, *chunks, encoder.footer()]), acknowledged)
 
@@ -63,8 +63,7 @@ def restore_cluster(deployment: Deployment, backup: Backup) -> None:
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
     site, addresses = deployment.site, deployment.addresses
     deployment.kill(*deployment.members)
-    deployment.is_restored = True
-    deployment.application.ledger.on_restored(backup.acknowledged)
+    deployment.checks.is_restored = True
     for node in addresses:
         origin, store = backup.read()
         if node == min(addresses):
@@ -85,3 +84,4 @@ def restore_cluster(deployment: Deployment, backup: Backup) -> None:
         with running_on(process.machine):
             write_first_state(DATA_DIR, identity, addresses, store, settings)
         process.kill("is restored, and loses power")
+    deployment.start(*deployment.members)

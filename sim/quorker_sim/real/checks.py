@@ -2,32 +2,53 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable
+from typing import Final
 
-from quorker_core.jobs.commands.batch import decode_entry
+from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.member.replica import Replica
+from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
-from quorker_sim.model.reference_model import ReferenceModel
-from quorker_sim.model.state import LOST_MAX
-from quorker_sim.oracles.checks import FIRST, Violation
+from quorker_sim.oracles.beliefs import Beliefs, Believer
+from quorker_sim.oracles.checks import FIRST, Oracles, Violation
+from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.lease_gaps import fastest_ppm
 from quorker_sim.oracles.store_invariants import check_store
 from quorker_sim.real.devices import Site
+from quorker_sim.stories.story import Kind
+from quorker_sim.stories.words import entry_words
+
+LOST: Final = "acknowledged is not lost [J1]"
 
 
-class LogChecks:
-    """Checks that all members commit the same log, and that the reference model agrees with it."""
+class Checks:
+    """Checks that all members commit the same log, and passes that log to the oracles of jobs.
+
+    The reference model cannot begin at a backup, so the log of a restored cluster is not judged.
+    """
 
     def __init__(self, site: Site) -> None:
-        self.committed: dict[int, Entry] = {}
+        self.raft = Oracles({})
+        self.raft.note = site.note
+        self.jobs = JobOracles(self.raft, fastest_ppm(site.case))
+        self.jobs.judges_time = False  # it learns of an entry at its commit, not at its creation
+        self.beliefs = Beliefs(site)
+        self.jobs.on_revoked = self.beliefs.revoke
+        if site.trace.story is not None:
+            self.jobs.on_event = site.trace.story.decide
+        self.created_at: dict[str, int] = {}  # the log index of each job
+        self.returned: set[str] = set()  # the jobs whose task has returned
+        self.is_restored = False
+        assert self.jobs.model is not None
+        self._model = self.jobs.model.state
         self._site = site
-        self._leaders: dict[int, int] = {}
         self._seen: dict[int, int] = {}  # the commit index of each member
         self._store = JobStore()
         self._chains: dict[int, bytes] = {}
-        self._model = ReferenceModel(lambda what: site.sometimes.update([what]), LOST_MAX)
+        self._token_max = 0  # before a restore
 
     def observe(self, replica: Replica) -> None:
         """Look at a member before it sends or writes, and so before it can discard entries."""
@@ -38,7 +59,7 @@ class LogChecks:
 
     def _check(self, replica: Replica) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store
-        if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
+        if replica.is_leader and (other := self.raft.leaders.setdefault(raft.term, node)) != node:
             raise Violation("election safety", f"n{other} and n{node} both lead term {raft.term}")
         if self._chains.setdefault(store.applied_index, store.chain) != store.chain:
             raise Violation(
@@ -47,56 +68,57 @@ class LogChecks:
         first = max(self._seen.get(node, FIRST) + 1, raft.log.first_index)
         self._seen[node] = raft.commit_index
         for entry in raft.log.entries(first, raft.commit_index + 1) if first <= raft.commit_index else ():
-            if entry.index not in self.committed:
-                self._on_committed(entry)
-            elif entry != self.committed[entry.index]:
+            if entry.index == self.raft.commit_index + 1:
+                self._on_committed(node, entry)
+            elif entry != self.raft.committed[entry.index - FIRST - 1]:
                 raise Violation("state-machine safety", f"n{node} commits another entry at {entry.index}")
 
-    def _on_committed(self, entry: Entry) -> None:
-        self.committed[entry.index] = entry
+    def _on_committed(self, node: int, entry: Entry) -> None:
+        self.raft.committed.append(entry)
+        if self._site.trace.story is not None:
+            self._site.tell(f"n{node}", Kind.NOTE, f"commits {entry_words(entry) or entry.index}")
         if level := level_in(entry):
             self._store.raise_level(entry.index, level)
-            self._model.on_raise(entry.index, level)
-            return
-        batch = batch_in(entry)
-        result = self._store.apply(entry.index, batch)
-        if batch:
-            self._model.on_entry(entry.index, decode_entry(batch), result, entry.term)
+        elif batch := batch_in(entry):
+            self.jobs.on_made(Persist(0, entries=(entry,)), self._site.now_ns())
+            self.jobs.on_applied(node, entry.index, self._store.apply(entry.index, batch))
+            for job_id in self._model.touched:
+                self.created_at.setdefault(job_id, entry.index)
+                self._check_success(job_id)
 
+    def _check_success(self, job_id: str) -> None:
+        job = self._model.jobs.get(job_id)
+        if (
+            job
+            and job.state == SUCCEEDED
+            and job_id not in self.returned
+            and job_id not in self._model.foreign
+        ):
+            raise Violation("reports are true", f"{job_id} has succeeded, but its task never returned")
 
-class Ledger:
-    """Records what clients were told and what workers run. Its arguments identify each job."""
-
-    def __init__(self) -> None:
-        self.acknowledged: dict[bytes, str] = {}  # the ids of jobs
-        self.refused: set[bytes] = set()
-        self._started: set[int] = set()
-        self._token_floor = 0
-
-    def on_started(self, lane: str, job_id: str, token: int) -> None:
-        if token <= self._token_floor:
+    def on_started(self, holder: Believer, grant: JobGrant) -> None:
+        if not self.is_restored:
+            self._token_max = max(self._token_max, grant.token)
+        elif grant.token <= self._token_max:
             raise Violation(
-                "tokens grow [C6]", f"{lane} gets {token} after a restore, and {self._token_floor} was used"
+                "tokens grow [C6]",
+                f"c{holder.id} gets {grant.token} after a restore, and {self._token_max} was used",
             )
-        if token in self._started:
-            raise Violation("started once", f"{lane} starts {job_id} by {token} again")
-        self._started.add(token)
+        self.beliefs.hold(grant.job_id, grant.token, holder)
 
-    def on_restored(self, acknowledged: Mapping[bytes, str]) -> None:
-        """Expect only the jobs that were acknowledged before the backup, and only new tokens."""
-        self.acknowledged = dict(acknowledged)
-        self._token_floor = max(self._started, default=0)
+    def lasting_jobs(self) -> list[str]:
+        """Return the ids of the acknowledged jobs that no time to live removes during a run."""
+        orders = self.jobs.orders.values()
+        lasting = (each for each in orders if each.fate == "acknowledged" and not (each.brief or each.shared))
+        return [job_id for order in lasting for job_id in order.ids]
 
-    def check(self, where: str, store: JobStore, acknowledged: Mapping[bytes, str]) -> None:
-        """Check that a store has the acknowledged jobs, no refused job, and no job twice."""
-        for args, job_id in acknowledged.items():
-            if job_id not in store.jobs or store.jobs[job_id].spec.args != args:
-                raise Violation("acknowledged is not lost [J1]", f"{where} lacks {args.decode()} as {job_id}")
-        for args, count in Counter(job.spec.args for job in store.jobs.values()).items():
-            if args in self.refused:
-                raise Violation("honest refusal [C3]", f"{where} has {args.decode()}, which was refused")
-            if count > 1:
-                raise Violation("applied once [C2]", f"{where} has {args.decode()} {count} times")
+    def check_holds(self, where: str, store: JobStore, job_ids: Iterable[str]) -> None:
+        """Check that a backup or a restored store has these jobs."""
+        for job_id in job_ids:
+            if job_id not in store.jobs and job_id not in self._model.foreign:
+                raise Violation(LOST, f"{where} lacks {job_id}")
+
+    def check_invariants(self, where: str, store: JobStore) -> None:
         try:
             check_store(store)
         except AssertionError as error:

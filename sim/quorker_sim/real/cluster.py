@@ -1,34 +1,29 @@
-"""Leads a run of the real stack through its phases, in a deterministic trio loop."""
+"""Leads a run of the real stack through its phases."""
 
 from __future__ import annotations
 
-import logging
-import sys
-from collections.abc import Generator
-from contextlib import ExitStack, contextmanager
 from functools import partial
-from random import Random
 from typing import Final
-from unittest.mock import patch
 
 import trio
-from trio.testing import MockClock
 
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
-from quorker_sim.cases.case import Case, Op, OpKind
+from quorker_core.jobs.commands.catalogue import Command, RemoveRecurring, SetQueuePaused, SetServerPaused
+from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import Case, Op, OpKind, by_time
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.real import faults
-from quorker_sim.real.application import Caller
 from quorker_sim.real.backups import Backup, restore_cluster, take_backups
+from quorker_sim.real.client import RealClient
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Process, Site
+from quorker_sim.real.faults import Strike
+from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.stories.story import RUN, Kind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.trace import Trace
-from quorker_transport.machine import running_on, this_machine
 
 POLL_SECONDS: Final = 0.07
+PATIENCE_MS: Final = 1_000
 
 
 class RealCluster:
@@ -36,25 +31,18 @@ class RealCluster:
 
     def __init__(self, case: Case, trace: Trace) -> None:
         assert case.jobs is not None, "real members have a job store"
-        self._clock = MockClock(autojump_threshold=0)
-        self.site = Site(case, trace, self._clock)
+        self.site = Site(case, trace, JumpingClock())
         self.deployment = Deployment(self.site, case.jobs)
-        self._application = self.deployment.application
+        self.checks = self.deployment.checks
         self._clients = range(1, case.jobs.clients + 1)
         self._operator = Process(self.site, Computer(f"c{case.jobs.clients + 1}"))
         self._backups: list[Backup] = []
-        self._served: set[int] = set()  # the clients that have enqueued a job in this recovery
+        self._served: set[RealClient] = set()  # those that have enqueued a job in this recovery
         if trace.story is not None:
-            trace.story.now = self.site.now_ns
+            trace.story.now = self.site.run_ns
 
     def run(self) -> None:
-        with _isolated(self.site):
-            try:
-                trio.run(self._main, clock=self._clock)
-            except BaseExceptionGroup as group:
-                if group.subgroup(KeyboardInterrupt):
-                    raise KeyboardInterrupt from None
-                raise
+        run_loop(self.site, self._main)
 
     async def _main(self) -> None:
         site = self.site
@@ -64,108 +52,122 @@ class RealCluster:
                     await self._phases()
             except Exception as error:  # noqa: BLE001  # reported as a violation
                 site.fail(error)
-            site.is_over = True
-            self.deployment.kill(*self.deployment.processes)
-            self._operator.kill()
+            finally:
+                site.end()
+                self.deployment.kill(*self.deployment.processes)
+                self._operator.kill()
 
     async def _phases(self) -> None:
-        case, deployment = self.site.case, self.deployment
+        case, deployment, checks = self.site.case, self.deployment, self.checks
         deployment.start(*deployment.computers)
-        self._operator.start(partial(take_backups, deployment, self._backups))
-        async with trio.open_nursery() as chaos:
-            for fault in case.plan:
-                chaos.start_soon(faults.perform, deployment, fault)
-            for op in case.ops:
-                chaos.start_soon(self._ask, op)
-            await trio.sleep(case.chaos_ns / SECOND)
-            chaos.cancel_scope.cancel()
-        await self._recover("all faults end")
-        restore_cluster(deployment, Stream(case.seed, "restore").choice(self._backups))
-        await self._recover("the cluster is restored from a backup")
+        if case.restores:
+            self._operator.start(partial(take_backups, deployment, self._backups))
+        async with trio.open_nursery() as operations:
+            operations.start_soon(self._ask_all)
+            await self._chaos()
+        store = await self._recover("all faults end")
+        checks.jobs.compare(store)
+        checks.jobs.scan(store)
+        if case.restores:
+            backup = Stream(case.seed, "restore").choice(self._backups)
+            restore_cluster(deployment, backup)
+            store = await self._recover("the cluster is restored from a backup")
+            checks.check_holds("the restored cluster", store, backup.acknowledged)
 
-    async def _ask(self, op: Op) -> None:
-        await trio.sleep_until(op.at_ns / SECOND)
-        if caller := self._application.caller(op.node):
-            with running_on(caller.process.machine):
-                caller.tasks.start_soon(self._application.perform, caller, op)
+    async def _chaos(self) -> None:
+        async with trio.open_nursery() as faults:
+            for fault in self.site.case.plan:
+                faults.start_soon(Strike(self.deployment, fault).perform)
+            await trio.sleep(self.site.case.chaos_ns / SECOND)
+            faults.cancel_scope.cancel()
+        self.site.is_calm = True
 
-    async def _recover(self, text: str) -> None:
-        """Wait until each client is served and all jobs have succeeded, and check the stores."""
-        site, deployment, ledger = self.site, self.deployment, self._application.ledger
+    async def _ask_all(self) -> None:
+        for op in by_time(self.site.case.ops):
+            if op.at_ns > self.site.now_ns():
+                await trio.sleep_until(op.at_ns / SECOND)
+            if client := self.deployment.clients.get(op.node):
+                client.perform(op)
+
+    async def _recover(self, text: str) -> JobStore:
+        """Wait until each client is served and all jobs have ended. Return the store, which must be
+        the same at all members."""
+        site, deployment = self.site, self.deployment
         site.tell(RUN, Kind.PHASE, text)
         deadline_ns = site.now_ns() + site.case.calm_ns
         self._served.clear()
-        async with trio.open_nursery() as probes:
-            for number in self._clients:
-                probes.start_soon(self._probe, number)
-            while missing := self._missing():
-                if site.now_ns() > deadline_ns:
-                    raise Violation("liveness", f"{text}, but {missing}")
-                deployment.start(*deployment.computers)
-                await trio.sleep(POLL_SECONDS)
-            stores = {name: node.replica.store for name, node in deployment.nodes.items()}
-            if len({store.digest() for store in stores.values()}) > 1:
-                raise Violation("replicas are equal [C5]", f"the stores of {', '.join(stores)} differ")
-            for name, store in stores.items():
-                ledger.check(name, store, ledger.acknowledged)
-
-    async def _probe(self, number: int) -> None:
-        while number not in self._served:
+        self._set_wall_clocks()
+        while missing := self._owed_to_clients() or self._owed_by_members():
+            if site.now_ns() > deadline_ns:
+                raise Violation("liveness", f"{text}, but {missing}")
             await trio.sleep(POLL_SECONDS)
-            if caller := self._application.caller(number):
-                await self._enqueue_as(number, caller)
+        stores = {node.node_id: node.replica.store for node in deployment.nodes.values()}
+        if len({store.digest() for store in stores.values()}) > 1:
+            raise Violation("replicas are equal [C5]", f"the stores of {', '.join(deployment.nodes)} differ")
+        deployment.processes["n1"].on_io()
+        self.checks.check_invariants("n1", stores[1])
+        return stores[1]
 
-    async def _enqueue_as(self, number: int, caller: Caller) -> None:
-        before = caller.last_job
-        with running_on(caller.process.machine):
-            if await self._application.perform(caller, Op(0, OpKind.ENQUEUE, number)):
-                self._served.add(number)
-            elif self.deployment.is_restored and caller.last_job != before:  # no fault explains it
-                raise Violation("liveness", f"{caller.process.name} cannot read its job {caller.last_job}")
+    def _set_wall_clocks(self) -> None:
+        """Set all wall clocks to the latest time that a job waits for, so that all jobs end."""
+        now, clocks = self.site.now_ns(), [each.clock for each in self.deployment.computers.values()]
+        latest = max(self.checks.jobs.latest_due_wt, *(clock.wall_ms(now) for clock in clocks))
+        for clock in clocks:
+            clock.jump_wall(latest - clock.wall_ms(now))
 
-    def _missing(self) -> str:
-        """Return what does not work yet, or "" if the cluster has recovered."""
+    def _owed_to_clients(self) -> str:
+        """Let each client enqueue and read a job. Return what does not work yet, or ""."""
+        missing = ""
+        for number in self._clients:
+            client = self.deployment.clients.get(number)
+            if client is None or not client.is_running:
+                missing = f"c{number} does not start"
+            elif client.open_calls:
+                missing = f"a call of c{number} does not end"
+            elif client not in self._served:
+                missing = f"c{number} cannot enqueue and read a job"
+                client.call(partial(self._probe, client))
+        return missing or ("no backup ends" if self.site.case.restores and not self._operator.is_dead else "")
+
+    async def _probe(self, client: RealClient) -> None:
+        if client.declares_tasks:  # jobs may wait for a worker with their task
+            client.subscribe()
+        order = client.enqueue(Op(0, OpKind.SEND, client.id))
+        while order.fate == "asked":  # noqa: ASYNC110  # an order has no event
+            await trio.sleep(POLL_SECONDS / 2)
+        if order.fate != "acknowledged":
+            return
+        if await client.read("state", client.known_jobs[-1], linearizable=False):
+            self._served.add(client)
+        elif self.checks.is_restored:  # no fault explains it
+            raise Violation("liveness", f"c{client.id} cannot read its job {client.known_jobs[-1]}")
+
+    def _owed_by_members(self) -> str:
+        """Return the first thing that the cluster still has to do, or ""."""
         nodes, leader = self.deployment.nodes, self.deployment.leader
         if leader is None:
             return "no member leads"
-        for number in self._clients:
-            if number not in self._served:
-                return f"c{number} cannot enqueue and read a job"
-        if self._application.open_calls or not self._operator.is_dead:
-            return "a call or a backup does not end"
-        for job_id, job in leader.replica.store.jobs.items():
-            if job.state != SUCCEEDED:
-                return f"{job_id} stays {job.state}"
+        store = leader.replica.store
+        if commands := _winding_up(store):
+            for command in commands:
+                self.deployment.clients[1].submit(command, PATIENCE_MS)
+            return f"{commands[0]} has no effect"
+        if unfinished := self.checks.jobs.unfinished(store):
+            return f"the jobs {unfinished[:5]} do not end"
+        for session in store.sessions.values():
+            for resource in (*session.locks.values(), *session.waits.values()):
+                return f"lock {resource} stays with session {session.id}"
         for name in self.deployment.members:
-            if (
-                name not in nodes
-                or nodes[name].replica.store.applied_index != leader.replica.store.applied_index
-            ):
+            raft = nodes[name].replica.raft if name in nodes else None
+            if raft is None or raft.rejoining or raft.applied_index != leader.replica.raft.commit_index:
                 return f"{name} does not catch up"
         return ""
 
 
-class _StoryHandler(logging.Handler):
-    """Adds the log records of simulated processes to the story."""
-
-    def emit(self, record: logging.LogRecord) -> None:
-        process = this_machine().devices
-        if isinstance(process, Process) and not process.is_dead:
-            process.site.tell(process.name, Kind.NOTE, f"logs: {record.getMessage()}")
-
-
-@contextmanager
-def _isolated(site: Site) -> Generator[None]:
-    """Seed trio's scheduler with the switch that it has for Hypothesis, and capture the log."""
-    logger = logging.getLogger("quorker")
-    with ExitStack() as undo:
-        undo.enter_context(
-            patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(site.case.seed))
-        )
-        undo.enter_context(patch.multiple(logger, handlers=[_StoryHandler()], propagate=False))
-        undo.callback(logger.setLevel, logger.level)
-        undo.callback(
-            sys.setswitchinterval, sys.getswitchinterval()
-        )  # members change it as they load snapshots
-        logger.setLevel(logging.INFO)
-        yield
+def _winding_up(store: JobStore) -> list[Command]:
+    """Return the commands after which the jobs can run out."""
+    return [
+        *map(RemoveRecurring, store.recurring),
+        *(SetQueuePaused(queue.name, paused=False) for queue in store.queues.values() if queue.paused),
+        *(SetServerPaused(name, paused=False) for name in store.paused_workers),
+    ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -10,18 +11,17 @@ import trio
 
 from quorker_sim.cases.case import ClockKnobs, JobsKnobs
 from quorker_sim.history.fake import FakeDatabase
-from quorker_sim.real.application import Application
-from quorker_sim.real.checks import LogChecks
-from quorker_sim.real.devices import Computer, Process, Site
+from quorker_sim.real.checks import Checks
+from quorker_sim.real.client import RealClient
+from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
-from quorker_transport.client.client import open_client
+from quorker_transport.client.client import Client, open_client
 from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 from quorker_transport.member.node import Node
 from quorker_transport.member.start import open_node
 
 DATA_DIR: Final = Path("simulated")
-SECRET: Final = b"the secret of every simulated cluster"
 CALL_SECONDS: Final = 4.0
 
 
@@ -32,9 +32,8 @@ class Deployment:
     def __init__(self, site: Site, knobs: JobsKnobs) -> None:
         case = site.case
         self.site = site
-        self.application = Application(site, knobs)
-        self.log = LogChecks(site)
-        self.is_restored = False
+        self.checks = Checks(site)
+        self.clients: dict[int, RealClient] = {}
         self.addresses = {node: f"127.0.0.1:{node}" for node in case.nodes}
         self.members = [f"n{node}" for node in case.nodes]
         self._colocated = min(knobs.colocated, knobs.clients, case.voters)
@@ -62,9 +61,15 @@ class Deployment:
     def start(self, *names: str) -> None:
         """Start a process on each of these computers that has none."""
         for name in names:
-            if name not in self.processes or self.processes[name].is_dead:
+            if not self.site.is_over and (name not in self.processes or self.processes[name].is_dead):
                 process = self.processes[name] = Process(self.site, self.computers[name])
                 process.start(partial(self._member if name in self.members else self._client, int(name[1:])))
+                process.at_end.append(partial(self.site.nursery.start_soon, self._supervise, process))
+
+    async def _supervise(self, process: Process) -> None:
+        if process.restart_seconds is not None:
+            await trio.sleep(process.restart_seconds)
+            self.start(process.name)
 
     def kill(self, *names: str) -> None:
         for name in names:
@@ -88,24 +93,25 @@ class Deployment:
             keep_entries=case.machine.keep_entries,
             supports=self._knobs.supports,
             history_database=FakeDatabase(),  # runs end before a job is moved there
+            observe=lambda: nullcontext(partial(self._observe, process)),
         )
-        async with open_node(config) as node, trio.open_nursery() as tasks:
+        async with open_node(config) as node:
             self._nodes[process] = node
-            if not self.is_restored:  # the reference model cannot begin at a backup
-                process.on_io = partial(self.log.observe, node.replica)
-            if number <= self._colocated:
-                tasks.start_soon(self.application.serve, number, process, node)
-            await self._tell_roles(process, node)
+            process.spawn(partial(self._tell_roles, process, node))
+            await (
+                self._serve(number, process, node) if number <= self._colocated else process.stopping.wait()
+            )
+
+    def _observe(self, process: Process, node: Node) -> None:
+        process.at_end.append(partial(setattr, node, "faulted", "killed"))  # or it would try to hand over
+        if not self.checks.is_restored:
+            process.on_io = partial(self.checks.observe, node.replica)
 
     async def _tell_roles(self, process: Process, node: Node) -> None:
-        try:
-            while True:
-                role, term = node.replica.raft.role.value, node.replica.raft.term
-                self.site.tell(process.name, Kind.ROLE, f"is {role} in term {term}", role=role, term=term)
-                await node.driver.changed.wait()
-        finally:
-            if process.is_dead:
-                node.faulted = "killed"  # or it would wait in vain to hand over
+        while True:
+            role, term = node.replica.raft.role.value, node.replica.raft.term
+            self.site.tell(process.name, Kind.ROLE, f"is {role} in term {term}", role=role, term=term)
+            await node.driver.changed.wait()
 
     async def _client(self, number: int, process: Process) -> None:
         async with open_client(
@@ -115,6 +121,14 @@ class Deployment:
             default_timeout=CALL_SECONDS,
             session_ttl=self._knobs.ttl_ms / 1000,
             wait=False,
-            follows_leader=number % 3 == 0,
+            follows_leader=number == self._knobs.clients and self.site.case.seed % 2 == 0,
         ) as client:
-            await self.application.serve(number, process, client)
+            await self._serve(number, process, client)
+
+    async def _serve(self, number: int, process: Process, cluster: Client | Node) -> None:
+        """Run a client until it has shut down. It has its own task, so that a dead member does not
+        keep running while its worker unwinds."""
+        if not process.is_dead:
+            client = self.clients[number] = RealClient(number, process, cluster, self.checks)
+            process.spawn(client.serve)
+            await client.ended.wait()

@@ -5,16 +5,18 @@ from __future__ import annotations
 import errno
 import math
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 from zlib import crc32
 
 import outcome
 import trio
 
+from quorker_core.errors import StorageFailed
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
@@ -28,6 +30,8 @@ from quorker_transport.machine import Machine, running_on
 from quorker_transport.network.stream import ConnectionLost
 
 T = TypeVar("T")
+Link: TypeAlias = tuple[str, str]  # the names of a sender and a receiver
+SECRET: Final = b"the secret of every simulated cluster"
 UPTIME_MS: Final = 1_000_000  # no real monotonic clock begins at 0
 RETRANSMIT_SECONDS: Final = 0.1
 PARTIAL_WRITES: Final = 0.05  # the share of writes of which the kernel takes only a part
@@ -40,17 +44,29 @@ class Site:
     def __init__(self, case: Case, trace: Trace, clock: trio.abc.Clock) -> None:
         self.case = case
         self.trace = trace
+        self.clock = clock
         self.seconds = clock.current_time
         self.nursery: trio.Nursery
         self.listeners: dict[int, Port] = {}
-        self.cuts = Counter[tuple[str, str]]()  # how many faults hold the bytes of each direction
+        self.cuts = Counter[Link]()  # how many faults hold the bytes of each direction
+        self.delays: dict[Link, tuple[float, float]] = {}  # seconds for each packet and each byte
+        self.frozen: set[Process] = set()
         self.sometimes = Counter[str]()
         self.violation: Violation | None = None
-        self.is_over = False
+        self.is_calm = self.is_over = False
+        self._ended_ns = 0
         self.course = trio.CancelScope()  # of the phases
 
     def now_ns(self) -> int:
         return round(self.seconds() * SECOND)
+
+    def run_ns(self) -> int:
+        """Return the time of the run, which stands still while dead processes unwind after it."""
+        return self._ended_ns if self.is_over else self.now_ns()
+
+    def note(self, what: str) -> None:
+        """Record a rare situation, for coverage."""
+        self.sometimes[what] += 1
 
     def tell(self, lane: str, kind: Kind, text: str, cause: int = NOTHING, **details: Any) -> int:
         """Add an event to the story, if there is one, and return its number."""
@@ -68,7 +84,10 @@ class Site:
         else:
             self.violation = Violation("exception", f"{type(error).__name__}: {error}")
             self.violation.__cause__ = error
-        self.is_over = True
+        self.end()
+
+    def end(self) -> None:
+        self._ended_ns, self.is_over = self.run_ns(), True
         self.course.cancel()
 
 
@@ -110,32 +129,73 @@ class Process:
         computer.starts += 1
         self.site, self.computer, self.name = site, computer, computer.name
         self.draw = Random(key(site.case.seed, "devices", self.name, computer.starts))
-        self.is_dead = False
-        self.scope = trio.CancelScope()
+        self.is_dead = self.has_disk_error = False
+        self.stopping = trio.Event()
+        self.restart_seconds: float | None = None  # after its end, unless a fault restarts it
+        self.resumed_at = -math.inf
+        self.at_end: list[Callable[[], None]] = []
         self.sockets: list[Socket] = []
         self.files = Directory(computer.image)
         self.files.before = self._before_file_call
         self.on_io: Callable[[], None] = lambda: None
-        self.on_sync: Callable[[], None] = lambda: None
+        self.before_call: dict[str, Callable[[], None]] = {}  # once, by the name of a file operation
         self._last_disk_call = trio.Event()
         self._last_disk_call.set()
+        self._read_at, self._reading_ns = -1.0, 0  # the clock is read many times at each instant
         random = Random(self.draw.getrandbits(64))
         self.machine = Machine(
-            self._monotonic_ns, self, site.seconds, random, random.randbytes(INSTANCE_BYTES), self
+            self._monotonic_ns, self, site.seconds, random, random.randbytes(INSTANCE_BYTES), self, self
         )
 
-    def start(self, main: Callable[[Process], Coroutine[Any, Any, None]]) -> None:
-        self.site.tell(self.name, Kind.START, "starts", term=0)
-        self.site.nursery.start_soon(self._run, main)
-
-    async def _run(self, main: Callable[[Process], Coroutine[Any, Any, None]]) -> None:
-        try:
-            with running_on(self.machine), self.scope:
+    def start(self, main: Callable[[Process], Awaitable[None]]) -> None:
+        async def run_and_end() -> None:
+            try:
                 await main(self)
+            except StorageFailed:
+                if not self.has_disk_error:
+                    raise
+            self.kill("ends")
+
+        self.site.tell(self.name, Kind.START, "starts", term=0)
+        self.spawn(run_and_end)
+
+    def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run `work` in a task that is cancelled at the end of this process."""
+
+        async def run() -> None:
+            if not self.is_dead:
+                with running_on(self.machine), self.judging(), trio.CancelScope() as scope:
+                    self.at_end.append(scope.cancel)
+                    await work()
+
+        self.site.nursery.start_soon(run)
+
+    @contextmanager
+    def judging(self) -> Generator[None]:
+        """Make an error of the block the verdict of the run, unless this process is dead."""
+        try:
+            yield
         except Exception as error:  # noqa: BLE001  # reported as a violation
             if not self.is_dead:
                 self.site.fail(error)
-        self.kill("ends")
+
+    def stop(self, restart_seconds: float) -> None:
+        """Ask the process to shut down, as SIGTERM does."""
+        self.restart_seconds = restart_seconds
+        self.stopping.set()
+
+    def freeze(self) -> None:
+        if not self.is_dead:
+            self.site.tell(self.name, Kind.PAUSE, "is frozen")
+            self.site.frozen.add(self)
+
+    def resume(self) -> None:
+        if self in self.site.frozen:
+            self.site.frozen.remove(self)
+            self.resumed_at = self.site.seconds()
+            self.site.nursery.start_soon(trio.lowlevel.checkpoint)  # or the clock would jump first
+            if not self.is_dead:
+                self.site.tell(self.name, Kind.RESUME, "resumes")
 
     def kill(self, text: str = "loses power") -> None:
         """End the process at once. Each unsynced sector keeps any of its versions."""
@@ -146,7 +206,9 @@ class Process:
         self.computer.image = self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
         for socket in [*self.sockets]:
             socket.close()
-        self.scope.cancel()
+        self.resume()
+        for act in self.at_end:
+            act()
 
     def latency(self, knobs: NetworkKnobs | DiskKnobs) -> float:
         """Draw the seconds that a packet or a disk call takes."""
@@ -155,13 +217,19 @@ class Process:
     def _before_file_call(self, operation: str, _: str) -> None:
         if not self.is_dead:
             self.on_io()
-            if operation == "fdatasync":
-                self.on_sync()
+            if strike := self.before_call.pop(operation, None):
+                strike()
 
     # ------------------------------------------------------------------ what the real code calls
 
     def _monotonic_ns(self) -> int:
-        return (UPTIME_MS + self.computer.clock.monotonic_ms(self.site.now_ns())) * MS
+        if (now := self.site.seconds()) != self._read_at:
+            self._read_at = now
+            self._reading_ns = (UPTIME_MS + self.computer.clock.monotonic_ms(self.site.now_ns())) * MS
+        return self._reading_ns
+
+    def monotonic(self) -> float:
+        return self.site.seconds()  # the worker sleeps until such times, and trio has one clock
 
     def time_ns(self) -> int:
         return self.computer.clock.wall_ms(self.site.now_ns()) * MS
@@ -245,7 +313,8 @@ class Socket(trio.abc.Stream):
         self.other: Socket
         self._site = process.site
         self._inbox = deque[tuple[float, bytes, int]]()  # when due, what, and the event that sent it
-        self._arrival = trio.lowlevel.ParkingLot()
+        self._waiting = trio.CancelScope()  # of the receiver; its deadline is the next arrival
+        self._busy_until = 0.0
         self._is_closed = False
         process.sockets.append(self)
 
@@ -254,12 +323,16 @@ class Socket(trio.abc.Stream):
         if not self._is_closed:
             self._is_closed = True
             self.process.sockets.remove(self)
-            self._arrival.unpark_all()
+            self._waiting.cancel()
             self.other.arrive(b"", NOTHING)
 
     def arrive(self, data: bytes, sent: int) -> None:
-        self._inbox.append((self._site.seconds() + self.process.latency(self._site.case.network), data, sent))
-        self._arrival.unpark_all()
+        site = self._site
+        delay, per_byte = site.delays.get((self.other.process.name, self.process.name), (0, 0))
+        self._busy_until = max(self._busy_until, site.seconds()) + per_byte * len(data)
+        self._inbox.append((self._busy_until + delay + self.process.latency(site.case.network), data, sent))
+        if len(self._inbox) == 1:
+            self._waiting.deadline = self._inbox[0][0]
 
     def encode(self, data: bytes) -> bytes:
         return data
@@ -303,12 +376,9 @@ class Socket(trio.abc.Stream):
         while not self._is_readable():
             if self._is_closed:
                 raise ConnectionLost("connection reset")
-            if not self._inbox:
-                await self._arrival.park()
-            elif self._inbox[0][0] > self._site.seconds():
-                await trio.sleep_until(self._inbox[0][0])
-            else:
-                await trio.sleep(RETRANSMIT_SECONDS)
+            now, due = self._site.seconds(), self._inbox[0][0] if self._inbox else math.inf
+            with trio.CancelScope(deadline=due if due > now else now + RETRANSMIT_SECONDS) as self._waiting:
+                await trio.sleep_forever()
         return self.read_some()
 
     def release(self) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import errno
+from collections.abc import Generator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import permutations
 from typing import Final
@@ -12,114 +14,246 @@ import trio
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.nemesis import OF_NO_MEMBER
+from quorker_sim.faults.network import unseen
 from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.devices import Link, Process
 from quorker_sim.stories.story import NEMESIS, Kind
+from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.randomness import MILLION, Stream
 
 K = FaultKind
 SYNC_WAIT_SECONDS: Final = 0.05
+RESTART_SECONDS: Final = 0.1  # of a member whose disk has failed
+OF_CLIENTS: Final = (K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP)
 
 
-async def perform(deployment: Deployment, fault: Fault) -> None:
-    """Start the fault at its time, and end it after its duration or when cancelled."""
-    site = deployment.site
-    await trio.sleep_until(fault.at_ns / SECOND)
-    name = _target(deployment, fault)
-    node = 0 if fault.kind in OF_NO_MEMBER else int(name[1:])
-    text = f"{fault.kind} on {name}" if node else str(fault.kind)
-    began = site.tell(
-        NEMESIS,
-        Kind.FAULT,
-        f"{text} for {fault.for_ns / MS:.3f} ms",
-        fault=str(fault.kind),
-        node=node,
-        for_ns=fault.for_ns,
-    )
-    site.sometimes[f"fault {fault.kind}"] += 1
-    if fault.kind in (K.CRASH, K.POWER_CUT, K.CLIENT_CRASH):
-        end = await _crash(deployment, name, deployment.members if fault.kind is K.POWER_CUT else [name])
-    else:
-        end = _strike(deployment, name, fault)
-    try:
-        await trio.sleep(fault.for_ns / SECOND)
-    finally:
-        site.tell(NEMESIS, Kind.FAULT_END, f"{text} ends", began, began=began)
-        end()
+class Strike:
+    """Performs one fault. The method that is named after its kind starts it, and leaves in `_undo`
+    what ends it. A method that still runs at the end of the fault is cancelled."""
 
+    _process: Process  # the target
 
-def _target(deployment: Deployment, fault: Fault) -> str:
-    if fault.kind is K.CLIENT_CRASH:
-        return deployment.hosts_of_clients[(fault.node - 1) % len(deployment.hosts_of_clients)]
-    leader = deployment.leader
-    if leader is not None and fault.target is Target.LEADER:
-        return f"n{leader.node_id}"
-    if leader is not None and fault.target is Target.FOLLOWER and leader.node_id == fault.node:
-        return deployment.members[fault.node % len(deployment.members)]
-    return f"n{fault.node}"
+    def __init__(self, deployment: Deployment, fault: Fault) -> None:
+        self._deployment, self._site, self._members = deployment, deployment.site, deployment.members
+        self._fault = fault
+        self._draw = Stream(self._site.case.seed, "fault", fault.kind, fault.at_ns, fault.amount)
+        self._undo = ExitStack()
 
+    async def perform(self) -> None:
+        """Start the fault at its time, and end it after its duration or when cancelled."""
+        site, fault = self._site, self._fault
+        await trio.sleep_until(fault.at_ns / SECOND)
+        name = self._target()
+        self._process = self._deployment.processes[name]
+        node = 0 if fault.kind in OF_NO_MEMBER else int(name[1:])
+        text = f"{fault.kind} on {name}" if node or fault.kind in OF_CLIENTS else str(fault.kind)
+        lasting = f"{text} for {fault.for_ns / MS:.3f} ms"
+        began = site.tell(NEMESIS, Kind.FAULT, lasting, fault=str(fault.kind), node=node, for_ns=fault.for_ns)
+        site.note(f"fault {fault.kind}")
+        with self._undo, trio.move_on_after(fault.for_ns / SECOND):
+            self._undo.callback(site.tell, NEMESIS, Kind.FAULT_END, f"{text} ends", began, began=began)
+            await getattr(self, fault.kind.name.lower())()
+            await trio.sleep_forever()
 
-async def _crash(deployment: Deployment, target: str, victims: list[str]) -> Callable[[], object]:
-    """Cut the power between the target's next write and its fsync, or soon if it writes nothing."""
-    process = deployment.processes[target]
-    process.on_sync = partial(deployment.kill, *victims)
-    try:
-        await trio.sleep(SYNC_WAIT_SECONDS)
-    finally:
-        deployment.kill(*victims)
-    return partial(deployment.start, *victims)
+    def _target(self) -> str:
+        fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients
+        if fault.kind in OF_CLIENTS:
+            later = hosts[fault.node % len(hosts) :]
+            return next((name for name in later if name not in self._members), hosts[-1])
+        if leader is not None and fault.target is Target.LEADER:
+            return f"n{leader.node_id}"
+        if leader is not None and fault.target is Target.FOLLOWER and leader.node_id == fault.node:
+            return self._members[fault.node % len(self._members)]
+        return f"n{fault.node}"
 
+    # ------------------------------------------------------------------ processes
 
-def _strike(deployment: Deployment, name: str, fault: Fault) -> Callable[[], object]:
-    """Start a fault, and return the function that ends it."""
-    site, process, computer = deployment.site, deployment.processes[name], deployment.computers[name]
-    match fault.kind:
-        case K.STOP:
-            process.scope.cancel()
-            return partial(deployment.start, name)
-        case K.FILE_FULL:
-            if name in deployment.nodes:  # a member rightly refuses to start on a full disk
-                process.files.capacity = process.files.used_bytes + fault.amount
-            return partial(setattr, process.files, "capacity", UNLIMITED)
-        case K.DISK_SLOW:
-            computer.disk_slowness = fault.amount
-            return partial(setattr, computer, "disk_slowness", 1)
-        case K.WALL_JUMP | K.WALL_STEP:
-            computer.clock.jump_wall(fault.amount)
-        case K.CONNECTION_RESET | K.LINE_RESET:
-            of_members = fault.kind is K.CONNECTION_RESET
-            for socket in [
-                each
-                for each in process.sockets
-                if (each.other.process.name in deployment.members) == of_members
-            ]:
+    async def crash(self) -> None:
+        await self._cut_power([self._process.name])
+
+    async def power_cut(self) -> None:
+        await self._cut_power(self._members)
+
+    async def _cut_power(self, names: Sequence[str]) -> None:
+        """Strike between the target's next write and its fsync, or soon if it writes nothing."""
+        kill = self._process.before_call["fdatasync"] = partial(self._deployment.kill, *names)
+        self._undo.callback(self._deployment.start, *names)
+        try:
+            await trio.sleep(SYNC_WAIT_SECONDS)
+        finally:
+            kill()
+
+    async def stop(self) -> None:
+        self._process.stop(min(self._fault.for_ns, self._site.case.chaos_ns - self._fault.at_ns) / SECOND)
+
+    async def pause(self) -> None:
+        self._process.freeze()
+        self._undo.callback(self._process.resume)
+
+    async def transfer(self) -> None:
+        addressed = self._deployment.nodes.get(f"n{self._fault.amount % (len(self._members) + 1)}")
+        if node := addressed or self._deployment.leader:
+            node.replica.transfer(int(self._process.name[1:]))
+            node.wake()
+
+    async def campaign(self) -> None:
+        if node := self._deployment.nodes.get(self._process.name):
+            node.replica.campaign()
+            node.wake()
+
+    async def snapshot(self) -> None:
+        if node := self._deployment.nodes.get(self._process.name):
+            node.replica.request_snapshot()
+            node.wake()
+
+    client_crash, client_pause = crash, pause
+
+    # ------------------------------------------------------------------ disks
+
+    async def disk_slow(self) -> None:
+        self._process.computer.disk_slowness = self._fault.amount
+        self._undo.callback(setattr, self._process.computer, "disk_slowness", 1)
+
+    async def file_full(self) -> None:
+        files = self._process.files
+        if self._process.name in self._deployment.nodes:  # a member refuses to start on a full disk
+            files.capacity = files.used_bytes + self._fault.amount
+            self._undo.callback(setattr, files, "capacity", UNLIMITED)
+
+    async def fsync_error(self) -> None:
+        self._fail_next("fdatasync")
+
+    async def file_error(self) -> None:
+        self._fail_next("pwrite")
+
+    def _fail_next(self, operation: str) -> None:
+        def fail() -> None:
+            if not self._site.is_calm:
+                self._process.has_disk_error, self._process.restart_seconds = True, RESTART_SECONDS
+                raise OSError(errno.EIO, "Input/output error")
+
+        self._process.before_call[operation] = fail
+
+    # ------------------------------------------------------------------ clocks
+
+    async def clock_rate(self) -> None:
+        self._process.computer.clock.set_rate(self._site.now_ns(), self._fault.amount)
+
+    async def wall_jump(self) -> None:
+        self._process.computer.clock.jump_wall(self._fault.amount)
+
+    async def clock_wrong_for_good(self) -> None:
+        for name in self._members if self._fault.target is Target.ALL else [self._process.name]:
+            self._undo.enter_context(self._wall_ahead(name))
+
+    async def wall_strobe(self) -> None:
+        while True:
+            with self._wall_ahead(self._process.name):
+                await trio.sleep(self._draw.between(1, 40) / 1000)
+            await trio.sleep(self._draw.between(1, 40) / 1000)
+
+    @contextmanager
+    def _wall_ahead(self, name: str) -> Generator[None]:
+        clock = self._deployment.computers[name].clock
+        clock.jump_wall(self._fault.amount)
+        try:
+            yield
+        finally:
+            clock.jump_wall(-self._fault.amount)
+
+    async def wall_slew(self) -> None:
+        clock, now_ns = self._process.computer.clock, self._site.now_ns
+        clock.set_wall_rate(
+            now_ns(), STOPPED_PPM if self._fault.kind is K.WALL_FREEZE else self._fault.amount
+        )
+        self._undo.callback(lambda: clock.set_wall_rate(now_ns(), 0))
+
+    client_clock_rate, wall_freeze = clock_rate, wall_slew
+    client_wall_jump = wall_step = wall_jump
+
+    # ------------------------------------------------------------------ the network
+
+    async def isolate(self) -> None:
+        await self._cut(self._around(self._process.name))
+
+    async def deaf(self) -> None:
+        await self._cut([(other, self._process.name) for other in self._members])
+
+    async def mute(self) -> None:
+        await self._cut([(self._process.name, other) for other in self._members])
+
+    async def link(self) -> None:
+        await self._cut([self._pair()])
+
+    async def split(self) -> None:
+        await self._cut(self._across())
+
+    async def bridge(self) -> None:
+        await self._cut([link for link in self._across() if self._process.name not in link])
+
+    async def ring(self) -> None:
+        order = self._draw.sample(self._site.case.nodes, len(self._members))
+        await self._cut([(f"n{one}", f"n{other}") for one, other in unseen(order)])
+
+    async def line_stall(self) -> None:
+        name = self._process.name
+        clients = [each for each in self._deployment.computers if each not in self._members]
+        await self._cut([link for client in clients for link in ((name, client), (client, name))])
+
+    async def flapping(self) -> None:
+        seconds = max(1, self._fault.amount) / 1000
+        while True:
+            with trio.move_on_after(seconds):
+                await self._cut(self._around(self._target()))
+            await trio.sleep(seconds)
+
+    async def swizzle(self) -> None:
+        async def clog_for_a_while(name: str) -> None:
+            half_ms = max(1, self._fault.for_ns // MS // 2)
+            with trio.move_on_after((half_ms + self._draw.below(half_ms)) / 1000):
+                await trio.sleep(self._draw.below(half_ms) / 1000)
+                await self._cut(self._around(name))
+
+        async with trio.open_nursery() as clogs:
+            for name in self._draw.sample(self._members, (len(self._members) + 1) // 2):
+                clogs.start_soon(clog_for_a_while, name)
+
+    async def throttle(self) -> None:
+        for link in self._around(self._process.name):
+            self._slow_down(link, 0, 1 / max(1, self._fault.amount))
+
+    async def slow_pair(self) -> None:
+        for link in (self._pair(), self._pair()[::-1]):
+            self._slow_down(link, self._fault.amount / MILLION, 0)
+
+    async def connection_reset(self) -> None:
+        of_members = self._fault.kind is K.CONNECTION_RESET
+        for socket in [*self._process.sockets]:
+            if (socket.other.process.name in self._members) == of_members:
                 socket.close()
                 socket.other.close()
-        case _:
-            links = _links(deployment, name, fault)
-            site.cuts.update(links)
-            return partial(site.cuts.subtract, links)
-    return lambda: None
 
+    clog, line_reset = isolate, connection_reset
 
-def _links(deployment: Deployment, name: str, fault: Fault) -> list[tuple[str, str]]:
-    """Return the pairs of sender and receiver between which this fault holds all bytes."""
-    members = deployment.members
-    links = [*permutations(members, 2)]
-    across = [
-        (one, other)
-        for one, other in links
-        if (fault.amount >> int(one[1:]) ^ fault.amount >> int(other[1:])) & 1
-    ]
-    around = [link for link in links if name in link]
-    return {
-        K.ISOLATE: around,
-        K.CLOG: around,
-        K.DEAF: [(other, name) for other in members],
-        K.MUTE: [(name, other) for other in members],
-        K.LINK: [(name, f"n{fault.peer or fault.amount % len(members) + 1}")],
-        K.SPLIT: across,
-        K.BRIDGE: [link for link in across if name not in link],
-        K.LINE_STALL: [
-            link for link in permutations(deployment.computers, 2) if name in link and link not in links
-        ],
-    }[fault.kind]
+    async def _cut(self, links: list[Link]) -> None:
+        """Hold back all bytes on these links until cancelled."""
+        self._site.cuts.update(links)
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._site.cuts.subtract(links)
+
+    def _slow_down(self, link: Link, seconds: float, seconds_per_byte: float) -> None:
+        self._site.delays[link] = seconds, seconds_per_byte
+        self._undo.callback(self._site.delays.pop, link, None)
+
+    def _pair(self) -> Link:
+        return self._process.name, f"n{self._fault.peer or self._fault.amount % len(self._members) + 1}"
+
+    def _around(self, name: str) -> list[Link]:
+        return [link for link in permutations(self._members, 2) if name in link]
+
+    def _across(self) -> list[Link]:
+        sides, pairs = self._fault.amount, permutations(self._site.case.nodes, 2)
+        return [(f"n{one}", f"n{other}") for one, other in pairs if (sides >> one ^ sides >> other) & 1]

@@ -137,11 +137,11 @@ def _run_real(case: Case, trace: Trace) -> Report:
     with collection_paused():
         cluster = RealCluster(case, trace)
         cluster.run()
-    site, committed = cluster.site, len(cluster.deployment.log.committed)
+    site, committed = cluster.site, len(cluster.checks.raft.committed)
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
         trace.story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
-    return Report(case, trace.digest(), violation, trace.events, site.now_ns(), committed, sometimes)
+    return Report(case, trace.digest(), violation, trace.events, site.run_ns(), committed, sometimes)
 
 
 @contextmanager

@@ -63,6 +63,9 @@ class World:
     def _note_duplicate(self, name: int) -> None:
         self.note(f"duplicate of {kind_of(name)}")
 
+    def now_ns(self) -> int:
+        return self.kernel.now
+
     def note(self, what: str) -> None:
         """Records a rare situation, for coverage."""
         self.sometimes[what] = self.sometimes.get(what, 0) + 1

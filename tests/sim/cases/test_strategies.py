@@ -83,7 +83,18 @@ def test_planted_bug_shrinks_to_a_readable_case(monkeypatch: pytest.MonkeyPatch)
 
 GROUPS: Final = {"raft", "network", "disk", "machine", "sizes"}
 FLAGS: Final = {"dead_in_calm", "thorough", "steady", "spares", "voters", "jobs"}
-OTHERS: Final = {"seed", "chaos_ns", "calm_ns", "events_max", "plan", "traps", "ops", "clocks", "real"}
+OTHERS: Final = {
+    "seed",
+    "chaos_ns",
+    "calm_ns",
+    "events_max",
+    "plan",
+    "traps",
+    "ops",
+    "clocks",
+    "real",
+    "restores",
+}
 T = TypeVar("T")
 
 

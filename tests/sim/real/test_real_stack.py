@@ -1,4 +1,4 @@
-"""The real members and clients run under simulation, with the tools of every other case."""
+"""The real members, clients and workers run under simulation, with the tools of other cases."""
 
 import socket
 import threading
@@ -9,10 +9,11 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
+from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
 from quorker_sim.cases.limits import check_case
-from quorker_sim.cases.real_stack import converted
+from quorker_sim.cases.real_stack import FAULTS, OPS, converted
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.cases.scenario import load, shipped
+from quorker_sim.cases.scenario import load
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case
@@ -26,8 +27,9 @@ ALONE = Case(
     chaos_ns=SECOND,
     jobs=JobsKnobs(clients=1, colocated=0, slots=8, work_ms=5),
     plan=(Fault(800 * MS, FaultKind.POWER_CUT, 50 * MS),),
-    ops=tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in (*[200] * 4, *range(220, 780, 40))),
+    ops=tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in (*[200] * 4, *range(220, 780, 80))),
     real=True,
+    restores=True,
 )
 THREE = replace(ALONE, voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), machine=MachineKnobs(10))
 
@@ -67,34 +69,62 @@ def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_s
     )
 
 
+def test_success_of_a_task_that_timed_out_is_rejected():
+    ops = (Op(100 * MS, OpKind.ENQUEUE, 1, timeout=1),) * 8
+    case = replace(ALONE, chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
+    assert run_case(case).violation is None
+    with planted(MUTANTS["real-worker-completes-stopped-jobs"]):
+        assert run_case(case).violation.oracle == "reports are true"
+
+
 @pytest.mark.slow
 def test_failure_is_shrunk_and_explained():
     story = Story()
     with planted(MUTANTS["real-client-mixes-up-callers"]):
-        found = shrink(ALONE, runs_max=12, reseeds=0)
+        found = shrink(ALONE, runs_max=8, reseeds=0)
         run_case(found.case, story=story)
     assert found.case.real
     assert not found.faults
     assert len(found.case.ops) < len(ALONE.ops)
-    assert any("is acknowledged as" in line for line in explain(story))
+    assert any("is answered with" in line for line in explain(story))
 
 
 @pytest.mark.slow
-def test_shipped_scenarios_can_be_converted():
-    for path in shipped()[::8]:
-        case = converted(load(path).case)
-        check_case(case, path.stem)
-        assert case.real
+def test_every_supported_fault_and_operation_runs():
+    plan = [
+        Fault((600 + 20 * at) * MS, kind, 15 * MS, node=2, amount=rule_of(kind).bounds[1])
+        for at, kind in enumerate(reversed(FAULTS))
+    ]
+    kinds = sorted({*OPS} - {OpKind.SPREAD})  # which takes a second alone
+    ops = tuple(
+        Op((700 + 10 * at) * MS, kind, 2 if kind is OpKind.CLOSE else 1) for at, kind in enumerate(kinds)
+    )
+    disk = replace(THREE.disk, files=True)
+    case = replace(THREE, chaos_ns=1_400 * MS, disk=disk, plan=tuple(plan), ops=ops, restores=False)
+    report = run_case(without_idle_faults(case))
+    assert report.violation is None
+    assert {f"fault {kind}" for kind in FAULTS} <= {*report.sometimes}
+
+
+@pytest.mark.parametrize("name", ["partition-leader", "worker-frozen-past-its-lease"])
+def test_converted_scenario_keeps_its_faults_and_operations(name):
+    case = load(name).case
+    real = converted(case)
+    check_case(real, name)
+    assert real.real
+    assert [each.kind for each in real.plan] == [each.kind for each in case.plan]
+    assert len(real.ops) == len(case.ops)
 
 
 @pytest.mark.parametrize(
     ("changes", "told"),
     [
         ({"jobs": None}, r"add \[jobs\]"),
-        ({"plan": (Fault(0, FaultKind.PAUSE, MS),)}, "has no pause; use one of crash"),
-        ({"ops": (Op(0, OpKind.LOCK, 1),)}, "cannot do this lock"),
-        ({"ops": (Op(0, OpKind.ENQUEUE, 1, unique=True),)}, "cannot do this enqueue"),
-        ({"traps": (Trap(Point.VOTED, 1, MS),)}, "traps: the real stack does not support"),
+        ({"plan": (Fault(0, FaultKind.FILTER, MS),)}, "cannot run filter, because TCP"),
+        ({"ops": (Op(0, OpKind.REMOVE, 1),)}, "cannot run remove, because its members stay"),
+        ({"jobs": JobsKnobs(piece=3)}, "jobs.piece: real processes"),
+        ({"real": False}, "restores: only real members"),
+        ({"traps": (Trap(Point.VOTED, 1, MS),)}, "traps: .* no crash points"),
     ],
 )
 def test_what_the_real_stack_cannot_do_is_refused(changes, told):

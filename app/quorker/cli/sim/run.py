@@ -31,7 +31,7 @@ from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
-from quorker_sim.cases.real_stack import converted
+from quorker_sim.cases.real_stack import converted, unused_settings
 from quorker_sim.cases.scenario import Expect, Scenario, judge, load, shipped, unreached
 from quorker_sim.mutants import matrix
 from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named
@@ -47,7 +47,7 @@ def run(
     file: Annotated[str, option("A scenario file, or the name of a shipped scenario.")],
     *,
     seed: Annotated[int | None, option("Run only this seed.")] = None,
-    real: Annotated[bool, option("Convert it for the real members and clients.", negative="")] = False,
+    real: Annotated[bool, option("Run it on the real members, clients and workers.", negative="")] = False,
     mutant: Bug = "",
     trace: Trace = False,
     output: Output = "table",
@@ -77,15 +77,15 @@ def run(
 
 
 def _for_real_stack(scenario: Scenario) -> Scenario:
-    """Convert a scenario, and say what is lost. The result must keep all guarantees."""
+    """Convert a scenario, and say what changes. Raises `InvalidInput` if it cannot run so."""
     case, real = scenario.case, converted(scenario.case)
     if case.real:
         return scenario
     check_case(real, scenario.name)
-    faults = len(case.plan) + len(case.traps)
+    unused = ", ".join(unused_settings(case))
     print_note(
-        f"the real stack runs {len(real.plan)} of the {faults} faults and traps, with its own timeouts, "
-        "and with plain enqueues and reads as operations"
+        f"on the real stack, the chaos takes {real.chaos_ns // case.chaos_ns} times as long, and each run must pass"
+        + (f"; these settings do not apply: {unused}" if unused else "")
     )
     return replace(scenario, case=real, expect=Expect(), sometimes=())
 

@@ -1,0 +1,85 @@
+"""Runs trio deterministically: with a seeded scheduler, and a clock that never waits."""
+
+from __future__ import annotations
+
+import logging
+import math
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from random import Random
+from unittest.mock import patch
+
+import trio
+from trio.lowlevel import Task
+
+from quorker_sim.real.devices import Process, Site
+from quorker_sim.stories.story import Kind
+from quorker_transport.machine import this_machine
+
+
+class JumpingClock(trio.abc.Clock):
+    """Jumps to the next deadline when trio is about to sleep. `trio.testing.MockClock` needs a
+    second turn of the loop for each jump."""
+
+    def __init__(self) -> None:
+        self._now = 0.0
+
+    def start_clock(self) -> None:
+        """Do nothing, because each run has its own clock."""
+
+    def current_time(self) -> float:
+        return self._now
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        if deadline == math.inf:
+            return deadline
+        self._now = max(self._now, deadline)
+        return 0
+
+
+class Scheduler:
+    """Orders the tasks that are ready to run, and holds back those of frozen processes."""
+
+    def __init__(self, site: Site) -> None:
+        self._frozen = site.frozen
+        self._draw = Random(site.case.seed)
+        self._held: list[Task] = []
+
+    def shuffle(self, batch: list[Task]) -> None:
+        if self._frozen or self._held:
+            ready, self._held = self._held + batch, []
+            batch.clear()
+            for task in ready:
+                is_frozen = task.context.run(this_machine).devices in self._frozen
+                (self._held if is_frozen else batch).append(task)
+        if len(batch) > 1:
+            self._draw.shuffle(batch)
+
+
+class _StoryHandler(logging.Handler):
+    """Adds the log records of simulated processes to the story."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        process = this_machine().devices
+        if isinstance(process, Process) and not process.is_dead:
+            process.site.tell(process.name, Kind.NOTE, f"logs: {record.getMessage()}")
+
+
+def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
+    """Run `main` and capture the log. The scheduler uses trio's switch for Hypothesis."""
+    logger = logging.getLogger("quorker")
+    with (
+        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Scheduler(site)),
+        patch.multiple(logger, handlers=[_StoryHandler()], propagate=False),
+        ExitStack() as undo,
+    ):
+        undo.callback(logger.setLevel, logger.level)
+        undo.callback(sys.setswitchinterval, sys.getswitchinterval())  # loading a snapshot changes it
+        logger.setLevel(logging.INFO)
+        try:
+            trio.run(main, clock=site.clock)
+        except BaseExceptionGroup as group:
+            if group.subgroup(KeyboardInterrupt):
+                raise KeyboardInterrupt from None
+            raise

@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AbstractContextManager, asynccontextmanager, closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
@@ -93,7 +94,7 @@ def copy_of(record: Record, number: int) -> Record:
     )
 
 
-def fill(data: Path, jobs: int) -> None:
+def fill(data: Path, jobs: int, **limits: int) -> None:
     """Make a data directory with this many jobs in its history. With 0, the history is off."""
     store = JobStore(level=NEWEST)
     originals = first_records(store)
@@ -102,6 +103,7 @@ def fill(data: Path, jobs: int) -> None:
     store.history.last, store.order, store.applied_index = jobs, 2 * FIRST, 2 * FIRST >> 16
     if not jobs:
         store.history.max_bytes = 0
+    store.limits = replace(store.limits, **limits)
     write_directory(data, "bench", 1, {}, store)
     with closing(SqliteDatabase(data / FILE)) as database:
         archive = Archive(database)
@@ -169,8 +171,8 @@ async def measure_reads(client: Client, jobs: int) -> None:
     )
 
 
-def member_on(data: Path, *options: str) -> AbstractContextManager[psutil.Process]:
-    return running("node", "--data", str(data), "--cluster", "bench", "--listen", "127.0.0.1:0", *options)
+def member_on(data: Path) -> AbstractContextManager[psutil.Process]:
+    return running("node", "--data", str(data), "--cluster", "bench", "--listen", "127.0.0.1:0")
 
 
 class Served(NamedTuple):
@@ -179,12 +181,12 @@ class Served(NamedTuple):
 
 
 @asynccontextmanager
-async def serving(data: Path, *options: str) -> AsyncGenerator[Served]:
+async def serving(data: Path) -> AsyncGenerator[Served]:
     """Run a member and a worker, and fill the member's memory with finished jobs."""
     worker = "worker", "history:app", "--address", f"unix:{data}", "--workers", "200"
-    with member_on(data, *options) as member, running(*worker):
+    with member_on(data) as member, running(*worker):
         async with open_client([f"unix:{data}"], default_timeout=120) as client:
-            await run_jobs(client, FULL_JOBS, 500)
+            await run_jobs(client, FULL_JOBS + 500, 500)
             yield Served(client, member)
 
 
@@ -227,9 +229,10 @@ async def measure(folder: Path, stored: int, jobs: int) -> None:
     data = folder / "on"
     async with serving(data) as served:
         async with (
-            serving(folder / "full", "--max-jobs", str(FULL_JOBS)) as full,
+            serving(folder / "full") as full,
             serving(folder / "growing") as growing,
         ):
+            assert (await full.client.query("state_count", {"state": "Succeeded"})).value <= FULL_JOBS
             await compare_throughput(
                 {"history": served, "no history, full store": full, "no history, growing store": growing},
                 jobs,
@@ -260,7 +263,7 @@ def main() -> None:
         fill(on, options.stored)
         size, seconds = (on / FILE).stat().st_size, time.process_time() - began
         print(f"{options.stored:,} jobs written in bulk: {size >> 20} MiB, {seconds:.1f} s of CPU")
-        fill(Path(folder, "full"), 0)
+        fill(Path(folder, "full"), 0, max_jobs=FULL_JOBS)
         fill(Path(folder, "growing"), 0)
         trio.run(measure, Path(folder), options.stored, options.jobs)
 

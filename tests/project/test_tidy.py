@@ -165,7 +165,7 @@ REAL_WORLD = {
     "uuid",
 }
 AROUND_RUNS = {
-    "campaign/determinism.py", "campaign/fuzz.py", "mutants/matrix.py",
+    "campaign/determinism.py", "campaign/fuzz.py", "mutants/matrix.py", "score/measure.py",
 }  # fmt: skip
 """They start, time and store runs; no run depends on them."""
 

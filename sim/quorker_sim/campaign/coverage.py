@@ -93,6 +93,11 @@ ALL_AT_ONCE: Final = {
     "limited job started after a whole batch": "callbacks and limits in one job",
     "delayed job under a limit started by the next leader": "delays, limits and a new leader in one job",
 }
+AIMED_AT: Final = {
+    "aimed at a job that has just ended": "a client changes or refers to a job right after its end",
+    "aimed at a job whose time is nearly up": "it does so right before a due time, a timeout or an expiry",
+    "aimed at a job that an uncommitted entry names": "it does so while another change is being replicated",
+}
 WITH_CHURN: Final = {
     "leader left the configuration": "a leader commits the change that removes itself",
     "crashed while joint": "a member dies between two configurations",
@@ -132,6 +137,7 @@ SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]
     (WITH_STEPS, lambda profile: profile.durable_jobs > 0),
     (IN_BURSTS, lambda profile: profile.bursts),
     (ALL_AT_ONCE, lambda profile: profile.mixed),
+    (AIMED_AT, lambda profile: profile.aimed_ops_max > 0),
     (WITH_CHURN, lambda profile: profile.churn_ppm > 0),
     (WITH_NEW_MEMBERS, lambda profile: profile.jobs and profile.churn_ppm == MILLION),
     (WITHOUT_CHURN, lambda profile: profile.churn_ppm < MILLION),

@@ -15,7 +15,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field
 from hashlib import blake2b
 from itertools import count
@@ -30,6 +30,7 @@ from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import code_hash, replay_line, seed_line
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.score.functions import function_probe
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -66,7 +67,7 @@ class Failure:
 @dataclass(slots=True)
 class Totals:
     """Holds the results of all or part of a campaign. `sometimes` counts the runs that reached each
-    rare situation."""
+    rare situation. `functions` names the core functions that ran, if the plan watches them."""
 
     runs: int = 0
     events: int = 0
@@ -75,6 +76,7 @@ class Totals:
     sometimes: Counter[str] = field(default_factory=Counter[str])
     failures: list[Failure] = field(default_factory=list[Failure])
     done: list[Chunk] = field(default_factory=list[Chunk])
+    functions: list[str] = field(default_factory=list[str])
 
     def add(self, part: Totals) -> None:
         self.runs += part.runs
@@ -84,6 +86,7 @@ class Totals:
         self.sometimes.update(part.sometimes)
         self.failures += part.failures
         self.done += part.done
+        self.functions = sorted({*self.functions, *part.functions})
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +100,7 @@ class Plan:
     seconds: float | None = None
     jobs: int = 1
     keep_going: bool = False
+    watches_functions: bool = False
 
 
 OnChunk: TypeAlias = Callable[[Totals, Totals], None]
@@ -135,9 +139,7 @@ class Campaign:
 
     def _run_and_take(self, chunk: Chunk) -> None:
         with _interrupts_wait(once=True) as came:
-            part = run_chunk(
-                chunk, keep_going=self._plan.keep_going, is_stopped=lambda: bool(came) or self._is_late()
-            )
+            part = _run_planned(chunk, self._plan, lambda: bool(came) or self._is_late())
             self._take(part)
 
     def _run_in_processes(self) -> None:
@@ -167,7 +169,7 @@ class Campaign:
 
     def _submit(self, pool: ProcessPoolExecutor, waiting: set[Future[Totals]]) -> None:
         while len(waiting) < AHEAD * self._plan.jobs and (chunk := next(self._chunks, None)):
-            waiting.add(pool.submit(_run_unless_stopped, chunk, keep_going=self._plan.keep_going))
+            waiting.add(pool.submit(_run_unless_stopped, chunk, self._plan))
 
     def _take(self, part: Totals) -> None:
         """Add the results of a chunk to the totals. Ctrl-C cannot interrupt this halfway."""
@@ -219,6 +221,13 @@ def _rest_of(chunk: Chunk, spans: Iterable[range]) -> Iterator[Chunk]:
         if first < (until := min(span.start, end)):
             yield Chunk(chunk.profile, first, until - first)
         first = max(first, span.stop)
+
+
+def _run_planned(chunk: Chunk, plan: Plan, is_stopped: Callable[[], bool]) -> Totals:
+    with function_probe().watching() if plan.watches_functions else nullcontext(()) as called:
+        part = run_chunk(chunk, keep_going=plan.keep_going, is_stopped=is_stopped)
+    part.functions = sorted(called)
+    return part
 
 
 def run_chunk(
@@ -276,8 +285,8 @@ def _begin(stop: Event) -> None:
     _stops.append(stop)
 
 
-def _run_unless_stopped(chunk: Chunk, *, keep_going: bool) -> Totals:
-    return run_chunk(chunk, keep_going=keep_going, is_stopped=_stops[0].is_set)
+def _run_unless_stopped(chunk: Chunk, plan: Plan) -> Totals:
+    return _run_planned(chunk, plan, _stops[0].is_set)
 
 
 @contextmanager

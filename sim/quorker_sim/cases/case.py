@@ -212,6 +212,10 @@ class OpKind(StrEnum):
     ORDERED = "ordered"  # enqueue jobs of one ordered key; needs level 5
     DEBOUNCE = "debounce"  # enqueue a debounced job three times; needs level 5
     SET_RULE = "set-rule"  # change the rule of a tenant or a limit for a while; needs level 5
+    BULK = "bulk"  # enqueue jobs that ask for nothing but a task, in one command
+    BLEND = "blend"  # enqueue jobs with a random combination of options; needs level 5
+    AIM = "aim"  # act on a job that has just ended, is nearly due, or is named in an uncommitted entry
+    SURVEY = "survey"  # ask a member all kinds of queries
     MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
 
 

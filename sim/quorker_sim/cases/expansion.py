@@ -31,6 +31,7 @@ from quorker_sim.cases.expansion_bursts import in_bursts
 from quorker_sim.cases.expansion_clients import (
     OF_LEADERS,
     using_level_5,
+    with_aimed_operations,
     with_durable_jobs,
     with_every_operation,
     with_more_operations,
@@ -75,6 +76,7 @@ class Profile:
     bursts: bool = False  # clients ask in bursts
     tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
     durable_jobs: int = 0
+    aimed_ops_max: int = 0  # blended jobs and surveys; twice as many operations are chosen from the state
     real: bool = False  # the real members and clients run
     drawn_as: str = ""  # its name when tests picked their seeds
 
@@ -112,8 +114,20 @@ EVERYTHING: Final = replace(
     faults_max=12,
     mixed=True,
     tenant_ops_max=2,
+    aimed_ops_max=3,
 )
 TENANTS: Final = replace(JOBS, name="tenants", faults_max=8, bursts=False, tenant_ops_max=12)
+AIMED: Final = replace(
+    JOBS,
+    name="aimed",
+    sizes=(1, 1, 1, 3),
+    faults_max=4,
+    ops_max=60,
+    mixed=True,
+    tenant_ops_max=3,
+    aimed_ops_max=10,
+)
+"""Most of these runs have one member, so that their time goes into the rules of the job store."""
 STEPS: Final = replace(JOBS, name="steps", faults_max=8, ops_max=8, bursts=False, durable_jobs=6)
 PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)  # as real clusters are
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
@@ -134,6 +148,7 @@ PROFILES: Final = {
         DAMAGED_JOBS,
         EVERYTHING,
         TENANTS,
+        AIMED,
         STEPS,
         PACED,
         FILES,
@@ -202,6 +217,8 @@ def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
         case = using_level_5(case, always_administers=profile.mixed)
     if profile.tenant_ops_max:
         case = with_tenants(case, profile.tenant_ops_max)
+    if profile.aimed_ops_max:
+        case = with_aimed_operations(case, profile.aimed_ops_max)
     if profile.durable_jobs:
         case = with_durable_jobs(case, profile.durable_jobs)
     case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))

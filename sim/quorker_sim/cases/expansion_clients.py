@@ -210,3 +210,19 @@ def with_tenants(case: Case, each_max: int) -> Case:
     for kind in (K.TENANT, K.ORDERED, K.DEBOUNCE, K.SET_RULE):
         case = _with_ops(case, _draw_ops(draw, case, (kind,), draw.between(1, each_max)))
     return case
+
+
+def with_aimed_operations(case: Case, each_max: int) -> Case:
+    """Return the case with bulk enqueues, blended jobs, aimed operations and surveys. Some seeds
+    get a store that fills up halfway through the run."""
+    draw = Stream(case.seed, "aimed")
+    for kind, most in (
+        (K.BULK, 2),
+        (K.BLEND, each_max),
+        (K.AIM, 2 * each_max),
+        (K.SURVEY, each_max // 2 + 1),
+        (K.COLLECT, 2 * each_max),
+        (K.CONTRACT, each_max // 2),
+    ):
+        case = _with_ops(case, _draw_ops(draw, case, (kind, kind), draw.between(most // 2, most)))
+    return _with_jobs(case, max_jobs=draw.between(40, 100)) if draw.chance(250_000) else case

@@ -38,6 +38,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "poison": (20, FLAG),  # no seed draws so high a number
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},
+    K.BULK: {"count": (0, range(2, 10)), "queue": (3, QUEUES)},
     K.LOCK: {"resource": (0, range(2)), "wait": (1, FLAG), "hold_ms": (2, range(1, 257))},
     K.LEASED_LOCK: {
         "resource": (0, range(2)),

@@ -21,6 +21,7 @@ from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_core.worker import Worker
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
+from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
 from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
@@ -97,6 +98,7 @@ class SimClient(OrderingClient):
             JobRequests(self, world.case),
             StorageApiRequests(self, world.case),
             TenantRequests(self, world.case),
+            AimedRequests(self, world.case),
         )
         self._world = world
         self._knobs = world.case.jobs or JobsKnobs()

@@ -146,6 +146,10 @@ class ForgetfulFileSystem:
         self._appear(path, file)
         return self._handle(path, file)
 
+    @property
+    def open_paths(self) -> list[str]:
+        return [path for path, _ in self._handles.values()]
+
     def close(self, handle: int) -> None:
         self._handles.pop(handle, None)  # garbage collection may close it after the crash
 

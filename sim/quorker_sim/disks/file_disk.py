@@ -34,6 +34,7 @@ SEAL_AFTER_NS: Final = 50 * MS
 FULL_PAUSE_NS: Final = 5 * MS  # before a write without space is retried
 CHUNK_BYTES: Final = 700  # of a snapshot
 LOW_SEGMENTS: Final = 2  # with less space the disk is low
+OPEN_FILES_MAX: Final = 4  # two state slots, the current segment and the next
 SERVED: Final = "corruption is never served"
 REDUNDANT: Final = "redundant copies are used"
 CLUSTER_ID: Final = b"a simulated one."
@@ -502,6 +503,15 @@ class FileDisk(LogDisk):
         self._attempt(lambda: storage.compact(keep_from))
         if self.storage is storage:
             self.trouble.calls_left = None
+            self._check_files()
+
+    def _check_files(self) -> None:
+        """Check that the last two snapshots are kept, and that the storage leaks no open files."""
+        missing = sorted({*map(snapshot_path, self._acknowledged.last_two)} - self.fs.image().keys())
+        if missing and not self.damaged:
+            raise Violation(REDUNDANT, f"{self._name} has removed {missing}")
+        if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
+            raise Violation("bounded memory [L6]", f"{self._name} keeps {self.fs.open_paths} open")
 
     def _attempt(self, act: Callable[[], Any]) -> bool:
         """Call `act`, and return whether it succeeded. Any storage failure other than a full disk

@@ -314,6 +314,12 @@ class ReferenceModel(ModelCommands):
         self._agree("limits", actual, expected)
         late = {job.id: job.start_by for job in state.jobs.values() if job.start_by}
         self._agree("what may be too late", store.start_by, late)
+        lines: dict[str, list[str]] = {}
+        for _, job_id in sorted(
+            (job.in_line_since, job.id) for job in state.jobs.values() if job.in_line_since
+        ):
+            lines.setdefault(state.rules_of(job_id).key, []).append(job_id)
+        self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
 
 
 def brief(reply: Any) -> Any:

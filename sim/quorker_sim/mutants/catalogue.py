@@ -7,6 +7,7 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.mutants import (
+    aimed,
     bursts,
     disks,
     drivers,
@@ -42,6 +43,7 @@ AREAS: Final = {
     "batches": jobs.BATCHES,
     "starts": jobs.STARTS,
     "tenants": tenants.FAIRNESS,
+    "aimed": aimed.BUSY_CLIENTS,
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
     "steps": steps.DURABLE_JOBS,

@@ -28,6 +28,7 @@ from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.oracles.absent import AbsentSessions
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
+from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.bounds import ByteLimitedStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.expiry import expire_all
@@ -104,6 +105,7 @@ class JobOracles:
         self.compares_entries = False
         self.store = JobStore()
         self.store.history.assume_empty()
+        self._raised_order = 0  # Jobs from before the last raise have other weights.
         self._outcomes: dict[int, ApplyResult] = {}
         self._digests: dict[int, bytes] = {}
         self._snapshots: dict[int, bytes] = {}
@@ -140,6 +142,10 @@ class JobOracles:
     def check_byte_limit(self) -> None:
         """Check the store's byte limit, instead of comparing the store with the model."""
         self.model, self.store, self.compares_entries = None, ByteLimitedStore(), True
+
+    def proposed(self) -> bytes:
+        """Return the bytes of the entries that are written but not committed."""
+        return b"".join(entry.data for entry in self._raft.uncommitted())
 
     # ------------------------------------------------------------------ members
 
@@ -213,6 +219,13 @@ class JobOracles:
             self._replay_to(entry.index)
             if self.model is not None:
                 self.model.compare_touched(self.store)
+            self._check_bookkeeping([*outcome.finished, *(self.model.state.touched if self.model else ())])
+
+    def _check_bookkeeping(self, job_ids: list[str]) -> None:
+        check_deadline(self.store)
+        for job in map(self.store.jobs.get, dict.fromkeys(job_ids)):
+            if job is not None and job.created > self._raised_order:
+                check_size(job, self.store.jobs.weights)
 
     def _replay_to(self, index: int) -> None:
         """Apply the committed entries up to `index` to `store`."""
@@ -221,6 +234,7 @@ class JobOracles:
                 self.store.apply(entry.index, batch)
             elif level := level_in(entry):
                 self.store.raise_level(entry.index, level)
+                self._raised_order = self.store.order
 
     def _pass_raises(self, index: int) -> None:
         """Tell the model and the schedule checks about level raises between the last checked entry

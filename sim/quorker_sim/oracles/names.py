@@ -108,6 +108,7 @@ ORACLES: Final[dict[str, str]] = {
     "no step after a mismatch [W7]": "a run whose call differs from its step record starts no step",
     "raised when all support it": "a leader raises the level only if it is connected to all members, and all support it",
     "builds apply what they get": "no member gets a log, an entry or a snapshot of a level that it does not support",
+    "queries match the records": "each query answers what a scan of the store's records finds",
     "store invariant": "the store's derived data matches its records",
     "bounded memory [L6]": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
     "bounded work between snapshots": "a snapshot begins when the log has grown enough, and not earlier without need",

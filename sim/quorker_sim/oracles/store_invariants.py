@@ -146,12 +146,17 @@ def _of_object(record: Any) -> dict[str, Any]:
     return {name: _contents(getattr(record, name)) for name in names if name not in NOT_COMPARED}
 
 
+def _with_head(rows: Any) -> list[Any]:
+    """Return sorted rows, after the cached first one."""
+    return [*rows] if rows.head is None else [rows.head, *rows]
+
+
 FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     dict: _of_dict,
-    OrderedRows: list,
+    OrderedRows: _with_head,
     Timers: list,
     Timeline: list,
-    Retention: list,
+    Retention: _with_head,
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
     JobIndex: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
     **dict.fromkeys((JobStore, Limiters, Limiter, LimitQueue, Queue, Session, Shares, Lock), _of_object),

@@ -414,6 +414,9 @@ class JobsRecovery:
         silent = [node.id for node in members if node.raft is not None and node.raft.rejoining is not None]
         if silent:
             return f"members {silent} still rejoin"
+        owing = [node.id for node in members if node.owes_an_answer]
+        if owing and self._cluster.jobs.compares_entries:  # Other runs must end when they always did.
+            return f"answers to callers that wait at {owing}"
         for node in members:
             weigh_at_rest(node.id, node.replica)
             self._cluster.jobs.on_state(node.id, node.replica.store.applied_index, node.replica.store)

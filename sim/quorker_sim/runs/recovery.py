@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.clients.workload import Workload
+from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.runs.node import SimNode
 from quorker_sim.world.host import leader_of
@@ -73,6 +74,9 @@ class RaftRecovery:
             named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
             members = [node for node in self._nodes.values() if node.id in named]
             self.done = self._all_read(members) and self._all_committed(members) and self._converged(members)
+            for node in members:
+                if self.done and node is not leader:
+                    check_pipelining(leader.raft, node.id)
         if self.done:
             self._world.kernel.stop()
         else:

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.disk_trouble import SLOW_WRITE_MS
@@ -32,6 +33,7 @@ from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.late_ends import Leadership
 from quorker_sim.oracles.memory import LogShare, weigh
+from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.runs.membership import address_of
 from quorker_sim.stories.story import Kind
 from quorker_sim.stories.words import Forwarded
@@ -83,6 +85,7 @@ class ReplicaNode(Host):
         self.colocated: list[ColocatedClient] = []  # clients that live in this process
         self._told = self._settled = self._compared_index = 0
         self._saving = False
+        self._waits: list[Wait] = []
         self._requested: SnapshotMeta | None = None  # the last snapshot that a fault asked for
         self._snapshot_failures = Stream(world.case.seed, "failed snapshots", node_id)
         self._bounds: LogBounds
@@ -257,6 +260,7 @@ class ReplicaNode(Host):
     def forget(self) -> None:
         self._reign = None
         self._known_cuts.clear()
+        self._waits.clear()
         self._log_share = LogShare(self.world.case.machine.keep_entries)
         if self._saving:
             self._saving = False
@@ -405,17 +409,32 @@ class ReplicaNode(Host):
 
     def on_query(self, connection: SimConnection, query: SimQuery) -> None:
         """Answer a client's query once the state is new enough."""
+        answer = self._survey if query.name == SURVEY else self._answer
 
         def begin() -> None:
             floor = self.world.oracles.commit_index if query.linearizable else 0
             wait = Wait(query.min_index, is_linearizable=query.linearizable)
-            wait.done = lambda: self._answer(connection, query, floor)
             if self.replica.store_index < floor:
                 self.world.note("read through a member that is behind")
-            if self.member.waits.begin(wait):
-                wait.done()
+            self._begin_wait(wait, lambda: answer(connection, query, floor))
 
         self._do(begin)
+
+    def _begin_wait(self, wait: Wait, then: Callable[[], None]) -> None:
+        def done() -> None:
+            self._waits.remove(wait)
+            then()
+
+        wait.done = done
+        self._waits.append(wait)
+        if self.member.waits.begin(wait):
+            done()
+
+    @property
+    def owes_an_answer(self) -> bool:
+        """Return whether a caller still waits for a read, or for a job that has ended."""
+        jobs = self.replica.store.jobs
+        return any(not wait.job_id or jobs.state_of(wait.job_id) in ENDED for wait in self._waits)
 
     def _answer(self, connection: SimConnection, query: SimQuery, floor: int) -> None:
         now_ns = self.world.kernel.now
@@ -426,6 +445,18 @@ class ReplicaNode(Host):
         if age_ms != UNKNOWN:
             self.world.note("answer told its age")
         connection.to_client(connection.client.on_answer, query.number, index, value)
+
+    def _survey(self, connection: SimConnection, query: SimQuery, floor: int) -> None:
+        """Check all kinds of queries, and begin to wait for the ends of the newest jobs."""
+        world, store, index = self.world, self.replica.store, self.replica.store_index
+        world.oracles.on_read(self.id, index, floor)
+        survey = Survey(store, Stream(world.case.seed, "survey", query.about))
+        survey.check(self.jobs.model)
+        self.jobs.check_invariants(self.id, store)
+        world.trace.record(world.kernel.now, What.OPERATION, self.id, index, survey.checksum)
+        for job_id in sorted(store.jobs)[-3:]:
+            self._begin_wait(Wait(job_id=job_id), ignore)
+        connection.to_client(connection.client.on_answer, query.number, index, None)
 
     def on_disconnected(self, connection: SimConnection) -> None:
         if self.raft is not None:

@@ -19,6 +19,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import NEMESIS, Kind
@@ -389,6 +390,8 @@ class Host(ABC):
         self._view = now
         if broken:
             raise Violation("invariant", f"n{self.id}: {'; '.join(broken)}")
+        if raft.role is e.Role.LEADER:
+            check_windows(raft)
 
     def reaches(self, point: Point) -> bool:
         """Count a visit to this crash point, and return whether a trap crashed the member there."""
@@ -474,6 +477,9 @@ class Host(ABC):
         self.reads.pop(effect.context, None)
 
     def _config_changed(self, effect: e.ConfigChanged) -> None:
+        raft = self.raft
+        if raft is not None and raft.role is e.Role.LEADER and self.id not in raft.configuration.voters:
+            raise Violation("leader is a voter", f"n{self.id} still leads {raft.conf_state}")
         self.world.elections.on_config(self.id, effect.conf_state)
         self.record_event(Kind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
 

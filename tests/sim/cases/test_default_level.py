@@ -11,7 +11,7 @@ import pytest
 from quorker_core.jobs.levels import NEWEST, RULES
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.data import RAW, to_table
-from quorker_sim.cases.expansion import JOBS, PROFILES, UPGRADES, expand
+from quorker_sim.cases.expansion import AIMED, JOBS, PROFILES, UPGRADES, expand
 from quorker_sim.cases.replay import PREFIX, case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, load, parse, shipped
 from quorker_sim.mutants.catalogue import MUTANTS
@@ -30,9 +30,9 @@ def test_stores_of_tests_are_at_the_newest_level():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
-def test_profile_runs_the_newest_level_and_two_profiles_run_the_older_ones_too(profile):
+def test_profile_runs_the_newest_level_and_three_profiles_run_the_older_ones_too(profile):
     levels = {expand(seed, profile).jobs.supports for seed in range(40)}
-    assert levels == (set(RULES) if profile in (JOBS, UPGRADES) else {NEWEST})
+    assert levels == (set(RULES) if profile in (JOBS, AIMED, UPGRADES) else {NEWEST})
 
 
 @pytest.mark.slow

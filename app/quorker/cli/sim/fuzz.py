@@ -31,6 +31,7 @@ from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
+from quorker_sim.score.functions import EXCUSES, function_probe
 
 SEEDS: Final = 1000  # of each profile, when neither --seeds nor --time is given
 LINE_EVERY_S: Final = 10.0
@@ -56,6 +57,9 @@ class FuzzOptions:
     require_coverage: Annotated[
         bool, option("Fail if a situation worth testing never came up.", negative="")
     ] = False
+    require_functions: Annotated[
+        bool, option("Fail if a function of the core never ran and is not excused.", negative="")
+    ] = False
 
     def plan(self) -> Plan:
         """Return the plan of the campaign. Raises `InvalidInput`."""
@@ -71,7 +75,8 @@ class FuzzOptions:
             raise InvalidInput("--time is 0: nothing would run")
         seeds = SEEDS if self.seeds is None and self.time is None else self.seeds
         jobs = self.jobs or min(JOBS_MAX, os.cpu_count() or 1)
-        return Plan(profiles, seeds, checked_seed(self.start, "--start"), self.time, jobs, self.keep_going)
+        start = checked_seed(self.start, "--start")
+        return Plan(profiles, seeds, start, self.time, jobs, self.keep_going, self.require_functions)
 
     def begin(self) -> Totals:
         """Return the totals of earlier runs. Raises `InvalidInput` if results cannot be written."""
@@ -88,7 +93,7 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     """Run many seeds and look for broken guarantees. Ctrl-C stops after the current runs.
 
     Exit code 1 means a broken guarantee, or, with --require-coverage, that a situation worth
-    testing never came up.
+    testing never came up, or, with --require-functions, that a function of the core never ran.
     """
     plan = options.plan()
     totals = options.begin()
@@ -103,15 +108,18 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     if not totals.runs and not interrupted:
         raise InvalidInput(f"--time was over after {options.time:g} s, before the first run: give more")
     missing = never_seen(plan.profiles, totals.sometimes)
+    unused = function_probe().unexcused(totals.functions) if plan.watches_functions else None
     if output != "table":
-        print_json(_document(plan, totals, missing), output)
+        print_json(_document(plan, totals, missing) | {"never_ran": unused}, output)
     else:
         _print(totals, missing, keeper.files)
+        if unused is not None:
+            _print_functions(totals, unused)
     for path, error in keeper.unwritten.items():
         print_note(f"cannot write {path}: {error.strerror}")
     if interrupted:
         return EXIT_INTERRUPTED
-    is_wrong = totals.failures or keeper.unwritten or (missing and options.require_coverage)
+    is_wrong = totals.failures or keeper.unwritten or unused or (missing and options.require_coverage)
     return EXIT_REFUSED if is_wrong else EXIT_OK
 
 
@@ -206,3 +214,12 @@ def _print(totals: Totals, missing: dict[str, str], files: Sequence[Path]) -> No
         print(f"  {replay_line(expand(failure.seed, PROFILES[failure.profile]))}")
     for path in files:
         print(f"written: {path}")
+
+
+def _print_functions(totals: Totals, unused: Sequence[str]) -> None:
+    ran, total = len(totals.functions), len(function_probe().names)
+    for name in unused:
+        print(f"never ran: {name}")
+    print(f"{ran} of {total} functions of the core ran, and {total - ran - len(unused)} more are excused.")
+    if unused:
+        print(f"Run more profiles or seeds, extend the simulator, or give a reason in {EXCUSES}.")

@@ -1,0 +1,75 @@
+"""Checks bookkeeping whose mistakes change no reply, but waste memory, time or throughput.
+
+* The size of a job, which the store updates step by step, is the sum of its parts.
+* The store has maintenance to propose exactly when its next deadline has come.
+* A leader pipelines its appends to each follower that has caught up, and counts their bytes.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Any
+
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.tables.table import Weights
+from quorker_core.raft.core import Raft
+from quorker_core.raft.progress import REPLICATE
+from quorker_sim.oracles.checks import Violation
+
+
+def check_size(job: Job, weights: Weights) -> None:
+    """Check the size of a job that has counted with the same weights since its creation."""
+    spec = job.spec
+    texts: list[object] = [
+        spec.args,
+        spec.unique_key,
+        *spec.tags,
+        job.result,
+        spec.start and spec.start.tenant,
+    ]
+    texts += [text for pair in (*spec.headers, *job.parameters) for text in pair]
+    for record in job.history:
+        texts += [record.reason, *(value for _, value in record.data)]
+    size = (
+        weights.job
+        + weights.state * len(job.history)
+        + weights.header * len(spec.headers)
+        + weights.tag * len(spec.tags)
+        + weights.parameter * len(job.parameters)
+        + weights.link * bool(spec.parent_id or spec.batch_id or spec.start)
+        + sum(len(text) for text in texts if isinstance(text, (str, bytes)))
+    )
+    if job.size != size:
+        raise Violation("store invariant", f"{job.id} counts as {job.size} bytes, but its parts are {size}")
+
+
+def check_deadline(store: JobStore) -> None:
+    """Check that a leader would neither sleep through due maintenance nor wake up for none."""
+    commands = store.due(store.lt, store.wt)
+    lt, wt = store.next_due()
+    if bool(commands) != ((lt is not None and lt <= store.lt) or (wt is not None and wt <= store.wt)):
+        now = f"at log time {store.lt} and wall time {store.wt}"
+        raise Violation("store invariant", f"{now}, {commands} are due, but the deadlines are {lt} and {wt}")
+
+
+def check_pipelining(leader: Raft, follower: int) -> None:
+    """Check a follower that has received new entries since all faults ended."""
+    known = leader.progress[follower]
+    if known.match_index == leader.last_index and (known.state is not REPLICATE or len(known.inflight)):
+        state = f"{known.state}, with {len(known.inflight)} appends in flight"
+        raise Violation("invariant", f"n{follower} has acknowledged everything, but its progress is {state}")
+
+
+def check_windows(raft: Raft) -> None:
+    """Check the bytes that a leader counts as in flight against its log."""
+    for follower, known in raft.progress.items():
+        window: Any = known.inflight
+        counts = [(window.bytes, sum(size for _, size in window._sent))]
+        counts += [
+            (size, sum(len(entry.data) for entry in raft.log.entries(before + 1, last + 1)))
+            for (before, _), (last, size) in pairwise(window._sent)
+            if before >= raft.first_index
+        ]
+        if any(counted != sent for counted, sent in counts):
+            raise Violation("invariant", f"the counted and the sent bytes for n{follower} differ: {counts}")

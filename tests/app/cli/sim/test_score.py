@@ -1,0 +1,48 @@
+"""`quorker sim score`, and `quorker sim fuzz --require-functions`."""
+
+import fnmatch
+import json
+
+import pytest
+
+from quorker.cli import main
+from quorker_sim.score.functions import excuses, function_probe
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_mutants_of_the_real_core_are_found(capsys):
+    options = "--only raft/persistence.py --sample 4 --profile short --seeds 1 --runs 1 --jobs 1 -o json"
+    assert main(["sim", "score", *options.split()]) == 0
+    document = json.loads(capsys.readouterr().out)
+    assert len(document["mutants"]) == sum(document["verdicts"].values()) == 4
+    assert document["shares"]["changed a run"]["detected"] > 0
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ("--sample 0", "--sample is 0"),
+        ("--runs 0", "--runs is 0"),
+        ("--profile none", "--profile 'none' does not exist"),
+        ("--only raft/log.py,nowhere", "--only 'nowhere' matches no mutant"),
+    ],
+)
+def test_bad_option_is_refused(capsys, options, text):
+    assert main(["sim", "score", *options.split()]) == 2
+    assert text in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_campaign_fails_for_functions_that_never_ran_and_have_no_excuse(capsys, tmp_path):
+    options = ["--seeds", "1", "--jobs", "1", "--require-functions", "--failures", str(tmp_path)]
+    assert main(["sim", "fuzz", *options]) == 1
+    lines = capsys.readouterr().out.splitlines()
+    missing = [line.removeprefix("never ran: ") for line in lines if line.startswith("never ran: ")]
+    assert "jobs/store.py:JobStore.apply" in missing
+    assert "raft/log.py:RaftLog.term_at" not in missing
+    assert function_probe().unexcused(function_probe().names) == []
+    for pattern, reason in excuses().items():
+        assert reason.endswith(".")
+        assert fnmatch.filter(function_probe().names, pattern), f"{pattern} excuses no function"
+        assert not fnmatch.filter(missing, pattern)

@@ -1,0 +1,36 @@
+"""Ordinary runs notice mistakes that change no reply."""
+
+import pytest
+
+from quorker_core.disk.snapshot_files import SnapshotStore
+from quorker_core.jobs.rules import transitions
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.reads import Waits
+from quorker_core.raft import membership, replication
+from quorker_core.raft.progress import Progress
+from quorker_sim.cases.expansion import AIMED, CHURN, FILES, SHORT, expand
+from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.mutants.mutant import always, around, bug, instead, planted
+from quorker_sim.runs.cluster import run_case
+
+BUGS = {
+    "but its parts are": (AIMED, instead(transitions, "_spec_bytes", always(0))),
+    "but the deadlines are": (AIMED, instead(JobStore, "next_due", always((0, None)))),
+    "callers that wait": (AIMED, instead(Waits, "on_finished", always(None))),
+    "has acknowledged everything": (SHORT, instead(Progress, "become_replicate", always(None))),
+    "the counted and the sent bytes": (SHORT, instead(replication, "payload_bytes", always(0))),
+    "still leads": (CHURN, instead(membership, "_may_lead", always(True))),
+    "] open": (FILES, instead(ForgetfulFileSystem, "close", always(None))),
+    "has removed": (
+        FILES,
+        around(SnapshotStore, "drop_older", lambda drop, store, kept: drop(store, kept[-1:] * 2)),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("text", BUGS)
+def test_mistake_is_reported(text):
+    profile, change = BUGS[text]
+    with planted(bug(text, "", change)):
+        assert any(text in str(run_case(expand(seed, profile)).violation) for seed in range(40))

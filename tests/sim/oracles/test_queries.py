@@ -1,0 +1,35 @@
+"""A survey accepts the answers of a store, and rejects wrong ones."""
+
+import pytest
+
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.queries.catalogue import QUERIES
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.queries import Having, Survey, difference
+from quorker_sim.world.randomness import Stream
+from tests.support.lone_store import LoneStore
+
+
+@pytest.mark.parametrize(
+    ("name", "wrong"),
+    [
+        ("state_count", 2),
+        ("job_details", None),
+        ("jobs_by_tag", {"rows": [], "total": 0, "next": None}),
+        ("search_jobs", {"rows": [{"id": "another"}], "next": None, "by": "created"}),
+    ],
+)
+def test_wrong_answer_is_rejected(monkeypatch, name, wrong):
+    lone = LoneStore(careful=False)
+    lone.entry((0, EnqueueJobs((NewJob("task", tags=("red",)),))))
+    Survey(lone.store, Stream(1)).check(None)
+    monkeypatch.setitem(QUERIES, name, QUERIES[name]._replace(answer=lambda *_: wrong))
+    with pytest.raises(Violation, match=f"queries match the records.*{name}"):
+        Survey(lone.store, Stream(1)).check(None)
+
+
+def test_difference_names_the_field():
+    assert difference([{"id": 1, "more": 2}], (Having(id=1),)) == ""
+    assert difference([{"id": 1}], [Having(id=2)]) == "[0]['id'] is 1, must be 2"
+    assert difference({}, Having(id=None))
+    assert difference([1, 2], [1])

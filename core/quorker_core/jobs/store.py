@@ -279,7 +279,7 @@ class JobStore(Tables):
         if not reply[0]:
             self.session, self._missing = session, frozenset(recall.missing)
             reply = self._perform(seq, decode_command(recall.command)) if recall.command else DEFERRED
-            self.session, self._missing = None, frozenset()
+            self.session, self._missing = None, frozenset[str]()
         if reply is not DEFERRED:
             session.replies[seq] = reply
             self.outcome.replies.append((session.id, seq, reply))

@@ -414,6 +414,36 @@ def overloaded(seed: int) -> Case:
     )
 
 
+def repeating(seed: int) -> Case:
+    """Return a case like `overloaded`, with impatient clients, so that members refuse the
+    second copy of a request whose first copy they have accepted."""
+    case = replace(overloaded(seed), chaos_ns=1_200 * MS, plan=(), ops=())
+    draw = Stream(seed, "repeating")
+    ops = [replace(op, patience_ms=draw.between(20, 90)) for op in _enqueued(draw, _times(case, 600, 15))]
+    return _changed(case, ops=tuple(ops), disk=DiskKnobs(median_ns=30 * MS), jobs={"retransmit_ms": 15})
+
+
+def unanswered(seed: int) -> Case:
+    """Return a case in which all connections stall for about the length of a lease, while slow
+    disks delay both the clients' last requests and the expiry of their sessions."""
+    draw, case = Stream(seed, "unanswered"), cut_off(seed)
+    plan: list[Fault] = []
+    ops: list[Op] = []
+    for at_ns in _times(case, 1_000, 2_400):
+        for_ns = draw.between(900, 1_300) * MS
+        last_requests = _enqueued(draw, range(at_ns - 200 * MS, at_ns, 20 * MS))
+        ops += [replace(op, patience_ms=5_000) for op in last_requests]
+        plan += [Fault(at_ns, FaultKind.LINE_STALL, for_ns, node=node) for node in (1, 2, 3)]
+        plan.append(Fault(at_ns + for_ns - MS, FaultKind.LINE_RESET, MS, Target.FOLLOWER))
+    return _changed(
+        case,
+        plan=tuple(plan),
+        ops=tuple(ops),
+        disk=DiskKnobs(median_ns=25 * MS),
+        jobs={"colocated": 0, "stuck_ms": 2_000},
+    )
+
+
 def _enqueued(draw: Stream, times: range) -> list[Op]:
     return [op_from_number(at_ns, OpKind.ENQUEUE, draw.between(1, 4), draw.below(1 << 16)) for at_ns in times]
 

@@ -346,7 +346,7 @@ CLIENT: Final = (
         oracles=DISHONEST, budget=40, case=cases.busy),
     bug("one-refusal-speaks-for-all-copies", "One refusal counts for all copies of a request.",
         around(ClientSession, "on_refused", _refuse_all_copies),
-        oracles=DISHONEST, budget=40, case=cases.busy),
+        oracles=DISHONEST, budget=40, case=cases.repeating),
     bug("lost-sessions-deny-everything", "Unanswered requests of a lost session are reported as not applied.",
         instead(client_session, "Unknown", NotApplied),
         oracles=DISHONEST, budget=40, case=cases.cut_off, known="Hangfire.Raft during a loss of quorum"),
@@ -356,7 +356,7 @@ CLIENT: Final = (
         known="Hangfire.Raft: a retry has a command id of its own"),
     bug("new-sessions-repeat-what-is-unknown", "A new session repeats unanswered requests of the last one.",
         instead(ClientSession, "on_lost", _repeat_unknown),
-        oracles=ONCE, budget=400, case=cases.cut_off, known="Kafka producers before transactions"),
+        oracles=ONCE, budget=40, case=cases.unanswered, known="Kafka producers before transactions"),
     bug("unseen-answers-are-acknowledged", "The client acknowledges answers that are still under way.",
         after(ClientSession, "_forget", lambda session, _:
             setattr(session, "_answered_below", max([session._answered_below, *session._outstanding]))),

@@ -394,7 +394,7 @@ SESSIONS: Final = (
         oracles=TOO_SHORT, case=cases.cut_off),
     bug("expiry-is-not-checked-again", "A session that was renewed after its end was proposed ends anyway.",
         instead(COMMAND_HANDLERS, c.ExpireSessions.OP, _expire_unchecked),
-        oracles=TOO_SHORT, budget=1_000, case=cases.cut_off,
+        oracles=TOO_SHORT, budget=60, case=cases.unanswered,
         known="Hangfire.Raft: a reclaim that is decided before and not checked again"),
     bug("repeats-do-not-renew", "Only commands that are new renew their session.",
         around(JobStore, "_apply_session_commands", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),

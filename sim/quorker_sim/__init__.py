@@ -17,7 +17,7 @@ plants known bugs in the core to show that the oracles find them.
 `campaign` runs thousands of seeds and shrinks a failing case to a few faults. `stories` runs a case
 again while it records the cause of each event, to explain or draw a failure.
 
-`real` runs a case on the real members and clients of `quorker_transport` instead.
+`real` runs a case on the real members, clients and workers instead.
 """
 
 from __future__ import annotations

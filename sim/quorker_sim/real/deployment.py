@@ -64,7 +64,10 @@ class Deployment:
             if not self.site.is_over and (name not in self.processes or self.processes[name].is_dead):
                 process = self.processes[name] = Process(self.site, self.computers[name])
                 process.start(partial(self._member if name in self.members else self._client, int(name[1:])))
-                process.at_end.append(partial(self.site.nursery.start_soon, self._supervise, process))
+                process.at_end.append(partial(self._on_ended, process))
+
+    def _on_ended(self, process: Process) -> None:
+        self.site.nursery.start_soon(self._supervise, process)
 
     async def _supervise(self, process: Process) -> None:
         if process.restart_seconds is not None:

@@ -224,7 +224,8 @@ class Strike:
             self._slow_down(link, 0, 1 / max(1, self._fault.amount))
 
     async def slow_pair(self) -> None:
-        for link in (self._pair(), self._pair()[::-1]):
+        one, other = self._pair()
+        for link in ((one, other), (other, one)):
             self._slow_down(link, self._fault.amount / MILLION, 0)
 
     async def connection_reset(self) -> None:

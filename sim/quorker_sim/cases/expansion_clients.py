@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
 from quorker_sim.cases.expansion_faults import with_plan
@@ -59,7 +59,7 @@ def _with_ops(case: Case, more: Sequence[Op]) -> Case:
     return replace(case, ops=by_time((*case.ops, *more)))
 
 
-def _with_jobs(case: Case, **knobs: int) -> Case:
+def _with_jobs(case: Case, **knobs: Any) -> Case:
     assert case.jobs is not None
     return replace(case, jobs=replace(case.jobs, **knobs))
 

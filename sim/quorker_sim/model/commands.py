@@ -24,7 +24,7 @@ from quorker_sim.model.batches import (
 from quorker_sim.model.collections import ModelCollections
 from quorker_sim.model.control import JOB_CHANGES, cancel_batch
 from quorker_sim.model.dispatch import give_slots, grant_job, take_next, what_forbids
-from quorker_sim.model.eviction import evict_for, fits
+from quorker_sim.model.eviction import evict_for, evict_surplus, fits
 from quorker_sim.model.leases import complete, end_session, fail, postpone, release, report_refusal
 from quorker_sim.model.lifecycle import decide, enter, make_available
 from quorker_sim.model.limits import is_at_limit
@@ -44,6 +44,9 @@ from quorker_sim.model.strange import MALFORMED
 from quorker_sim.oracles.checks import Violation
 
 ANY_ANSWER: Final = "witness [C1]"
+GROWING_CALLS: Final = (
+    c.SetJobParameter, c.AddToQueue, c.AddToSet, c.AddRangeToSet, c.InsertToList, c.SetRangeInHash, c.AnnounceServer,
+)  # fmt: skip
 FULL: Final = (1, "store_full")
 WHOLE: Final = "batches are whole [J19]"
 TOKENS: Final = "tokens grow [C6]"
@@ -163,6 +166,8 @@ class ModelCommands:
         is_full = created > 0 and self._is_full(created, needed)
         if created and not is_full:
             evict_for(self.state, created, needed)
+        elif not created and any(isinstance(op, GROWING_CALLS) for op in ops):
+            evict_surplus(self.state, needed)
         return is_full
 
     def _operate(self, op: Any, actual: Any) -> Any:
@@ -473,6 +478,8 @@ class ModelCommands:
         return self._report(command, lambda job: release(self.state, job))
 
     def _write_job_log(self, command: c.WriteJournal) -> Reply:
+        if not report_refusal(self.state, command.job_id, command.token) and not evict_surplus(self.state):
+            return (*FULL, "")
         return self._report(command, lambda job: job_logs.write(job, command))
 
     # ------------------------------------------------------------------ recurring jobs
@@ -491,6 +498,8 @@ class ModelCommands:
     def _set_recurring(self, command: c.SetRecurring) -> Reply:
         if bool(command.cron) == bool(command.every_ms):
             return (1, "bad_schedule", "")
+        if not self.recurring.is_declared(command) and self._is_full(0, ()):
+            return (*FULL, "")
         return (0, self.recurring.declare(command, self.state.index, self.state.wt))
 
     def _trigger_recurring(self, command: c.TriggerRecurring) -> Reply:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
+from quorker_sim.model.eviction import evict_surplus
 from quorker_sim.model.leases import revive, withdraw
 from quorker_sim.model.lifecycle import decide, enqueue, enter, schedule_in
 from quorker_sim.model.state import ENDED, RELEASES, WAITING, ModelBatch, ModelJob, ModelState
@@ -139,6 +140,8 @@ def _edit(state: ModelState, command: c.EditJob) -> Reply:
     editable = WAITING + FAILURES if state.level >= 5 else WAITING
     if job.state not in editable or any(lent.job_id == job.id for lent in state.fetched.values()):
         return (1, "wrong_state", "")
+    if len(command.args) > len(job.spec.args) and not evict_surplus(state, (job.id,)):
+        return (1, "store_full", "")
     job.spec = job.spec._replace(args=command.args)
     return (0, None)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection
+from operator import length_hint
 from typing import Any, Final
 
 from quorker_sim.model.batches import record_evicted_member
@@ -107,6 +108,15 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
         if _goes_last(state, job):
             state.on_failed_evicted()
         drop(state, job.id)
+
+
+def evict_surplus(state: ModelState, needed: Collection[str] = ()) -> bool:
+    """Return whether a record may grow. A store that holds more jobs than its limit, because they
+    used the reserve, must first evict down to that limit."""
+    may_grow = fits(state, 0, needed, actual=length_hint(state.evicted) > 0)
+    if may_grow:
+        evict_for(state, 0, needed)
+    return may_grow
 
 
 def check_no_more_evicted(state: ModelState) -> None:

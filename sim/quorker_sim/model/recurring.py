@@ -55,10 +55,14 @@ class ModelRecurring:
         self.follows_clock = False
         self.entries: dict[str, ModelEntry] = {}
 
+    def is_declared(self, command: c.SetRecurring) -> bool:
+        entry = self.entries.get(command.recurring_id)
+        return entry is not None and c.encode(entry.declared)[1:] == c.encode(command)[1:] and not entry.error
+
     def declare(self, command: c.SetRecurring, index: int, wt: int) -> bool:
         name = command.recurring_id
         entry = self.entries.get(name, ModelEntry(command, wt))
-        if entry.revision and c.encode(entry.declared)[1:] == c.encode(command)[1:] and not entry.error:
+        if self.is_declared(command):
             return False
         slots = entry.slots if command.cron else {}
         self.entries[name] = replace(

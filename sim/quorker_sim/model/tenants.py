@@ -39,7 +39,8 @@ def note_new_job(state: ModelState, job: ModelJob) -> None:
 
 
 def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
-    """Return the refusal of jobs beyond a quota. Their unique keys must differ from each other."""
+    """Return the refusal of jobs beyond a quota. Jobs with one unique key must be alike."""
+    jobs = [*{job.unique_key or position: job for position, job in enumerate(jobs)}.values()]
     new = Counter(
         job.start.tenant for job in jobs if job.start and job.start.tenant and not holder_for(state, job)
     )

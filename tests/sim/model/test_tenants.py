@@ -56,3 +56,10 @@ def test_start_against_a_rule_is_rejected():
 @pytest.mark.parametrize("seed", range(6))
 def test_runs_with_tenants_break_no_promise(seed):
     assert run_case(expand(seed, TENANTS)).violation is None
+
+
+def test_jobs_with_one_unique_key_count_once_against_a_quota():
+    pair = Pair()
+    pair.do(c.SetRule("tenant", "a", waiting_max=1))
+    first, second = pair.jobs(2, unique_key="key", start=c.StartRules(tenant="a"))
+    assert first == second

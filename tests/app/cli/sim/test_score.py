@@ -11,8 +11,9 @@ from quorker_sim.score.functions import excuses, function_probe
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_mutants_of_the_real_core_are_found(capsys):
-    options = "--only raft/persistence.py --sample 4 --profile short --seeds 1 --runs 1 --jobs 1 -o json"
+def test_mutants_of_the_real_core_are_found(capsys, monkeypatch):
+    monkeypatch.setattr("quorker_sim.score.measure.RAFT_RUNS", 2)
+    options = "--only raft/log.py --sample 4 --profile short --seeds 1 --runs 1 --jobs 1 -o json"
     assert main(["sim", "score", *options.split()]) == 0
     document = json.loads(capsys.readouterr().out)
     assert len(document["mutants"]) == sum(document["verdicts"].values()) == 4

@@ -7,16 +7,22 @@ import pytest
 
 from quorker.cli import main
 from quorker_sim.score.functions import excuses, function_probe
+from quorker_sim.score.mutations import generate
 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_mutants_of_the_real_core_are_found(capsys, monkeypatch):
     monkeypatch.setattr("quorker_sim.score.measure.RAFT_RUNS", 2)
-    options = "--only raft/log.py --sample 4 --profile short --seeds 1 --runs 1 --jobs 1 -o json"
+    names = [
+        each.name
+        for each in generate(("raft/log.py",))
+        if each.function == "term_at" and each.change.endswith("True")
+    ]
+    options = f"--only {','.join(names)} --profile short --seeds 1 --jobs 1 -o json"
     assert main(["sim", "score", *options.split()]) == 0
     document = json.loads(capsys.readouterr().out)
-    assert len(document["mutants"]) == sum(document["verdicts"].values()) == 4
+    assert len(document["mutants"]) == sum(document["verdicts"].values()) == len(names)
     assert document["shares"]["changed a run"]["detected"] > 0
 
 

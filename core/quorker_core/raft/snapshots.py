@@ -85,6 +85,7 @@ def _restore(raft: RaftState, snapshot: SnapshotMeta) -> bool:
         raft.effects.append(Truncated(committed + 1, last))
     raft.log.restart_after(snapshot)
     raft.commit_index = raft.applying_index = raft.config_index = snapshot.index
+    raft.applying_bytes = 0  # `applied` cannot subtract entries that are no longer in the log
     raft.snapshot = raft.installing = snapshot
     raft.wants_snapshot = False
     raft.use_members(members, snapshot.index)

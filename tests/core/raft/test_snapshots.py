@@ -11,6 +11,7 @@ from quorker_core.raft.messages import (
     AppendEntries,
     AppendResponse,
     ConfState,
+    Entry,
     InstallSnapshot,
     SnapshotMeta,
 )
@@ -363,3 +364,22 @@ def test_only_applied_entries_are_trimmed() -> None:
     raft.propose([b"new"], 1)
     raft.trim(raft.last_index + 1)
     assert raft.log.entry(raft.last_index) is not None
+
+
+@pytest.mark.parametrize("reports", [(2, 9), (9,)])
+def test_entries_that_a_snapshot_overtakes_do_not_use_up_the_limit_of_applies(reports) -> None:
+    raft = member(term=2, max_committed_bytes_per_apply=100)
+
+    def persisted():
+        raft.persisted(of_kind(raft.drain(), Persist)[-1].seq)
+        return raft.drain()
+
+    raft.step(AppendEntries(2, 1, 2, 1, 1, (Entry(2, 2, bytes(100)),), 2))
+    assert of_kind(persisted(), Apply)
+    offer(raft)
+    assert of_kind(persisted(), InstallState)
+    for index in reports:
+        raft.applied(index)
+    following = (Entry(2, 10, b"x"),)
+    raft.step(AppendEntries(2, 1, 2, 9, 2, following, 10))
+    assert of_kind(persisted(), Apply) == [Apply(following)]

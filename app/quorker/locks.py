@@ -118,7 +118,7 @@ class Lock:
             raise
 
         def why_lost() -> str:
-            return "its connection was closed" if hold.is_ended else gateway.why_lost(name, held)
+            return hold.why_lost or gateway.why_lost(name, held)
 
         def release() -> Operation[str]:
             holding.run_there(hold.release.set)

@@ -216,6 +216,30 @@ async def test_lost_lock_hides_no_error_of_the_block(app: App, tmp_path: Path) -
 
 
 @pytest.mark.trio
+async def test_lost_lock_is_released_after_its_block_if_the_session_survives(memory, app):
+    other, connection, said = App("other"), memory.connect(ttl_ms=10_000), []
+
+    async def hold_through_an_outage():
+        async with app.lock("a", on_lost=said.append) as held:
+            connection.cut()
+            memory.advance(9_000)
+            await until(lambda: said)
+            connection.heal()
+            await waiting_for(app, "a")
+            with pytest.raises(LockTimeout):
+                await fence_of_next(other, timeout=0)
+            assert held.is_lost
+
+    async with (
+        attach(app, connection, WorkerSettings(0, None)),
+        attach(other, memory.connect(), WorkerSettings(0, None)),
+    ):
+        with pytest.raises(LockLost, match="could not be renewed in time"):
+            await hold_through_an_outage()
+        assert await fence_of_next(other, timeout=0)
+
+
+@pytest.mark.trio
 async def test_holder_learns_of_the_loss_before_the_next_holder(memory: MemoryStore, app: App) -> None:
     """The test stops the store's clock between the end of the lease and the end of the session."""
     other = App("other")

@@ -64,18 +64,19 @@ class Hold:
         self.granted: concurrent.futures.Future[Held] = concurrent.futures.Future()
         self.release = trio.Event()
         self._on_lost = on_lost
-        self.is_ended = False
+        self.why_lost = ""
 
     def on_ended(self, ended: concurrent.futures.Future[str]) -> None:
         """Record that the event loop no longer watches the lock, and pass any error to a caller
         that still waits for the lock."""
-        self.is_ended = True
+        self.why_lost = self.why_lost or "its connection was closed"
         if self.granted.done() or ended.cancelled():
             self.granted.cancel()
         elif (error := ended.exception()) is not None:
             self.granted.set_exception(error)
 
     def notify_lost(self, reason: str) -> None:
+        self.why_lost = reason
         if self._on_lost is not None:
             notify_lost(self._on_lost, self.request.resource, reason)
 
@@ -89,8 +90,11 @@ def notify_lost(on_lost: OnLost, resource: str, reason: str) -> None:
 
 
 async def hold_lock(connection: Connection, hold: Hold) -> str:
-    """Hold a lock until `hold.release` is set or the lock is lost. Return why it was lost, or "".
-    Cancelling this call releases the lock."""
+    """Hold a lock until `hold.release` is set. Return why it was lost before that, or "".
+    Cancelling this call releases the lock.
+
+    A lost lock is released too: a session that was renewed late may survive, and would keep it.
+    """
     resource = hold.request.resource
     held = await take_lock(connection, hold.request)
     try:
@@ -99,6 +103,8 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
             reason = await _until_lost(connection, held, hold.release)
             if reason:
                 hold.notify_lost(reason)
+                await hold.release.wait()
+                submit_release(connection, resource, held.token)
                 return reason
     except trio.Cancelled:
         await release_lock(connection, resource, held.token, RELEASE_SECONDS)
@@ -260,5 +266,5 @@ async def release_lock(connection: Connection, resource: str, number: int, secon
 
 
 def submit_release(connection: Connection, resource: str, number: int) -> None:
-    """Release a lock without waiting for the reply, because a lost lock needs no release."""
+    """Release a lock without waiting for the reply. The session repeats the request until it ends."""
     connection.submit_nowait(ReleaseLock(resource, number), lambda value, error: None)

@@ -255,3 +255,25 @@ async def test_token_of_a_lock_can_be_a_precondition(
         with pytest.raises(Rejected, match="precondition_failed"):
             await transaction.commit()
     assert await storage.get_counter("a") == 0
+
+
+async def no_leader(*args, **options):
+    raise NotApplied("no leader")
+
+
+async def test_release_that_times_out_is_repeated_by_the_session(storage, other, monkeypatch):
+    lock = await storage.acquire_distributed_lock("jobs", 0)
+    with monkeypatch.context() as outage:
+        outage.setattr(type(storage.connection), "submit", no_leader)
+        await lock.release()
+    async with await other.acquire_distributed_lock("jobs", 5) as second:
+        assert second.token > lock.token
+
+
+async def test_wait_that_fails_leaves_the_queue_of_the_lock(storage, other, monkeypatch):
+    async with await storage.acquire_distributed_lock("jobs", 0):
+        with monkeypatch.context() as outage:
+            outage.setattr(type(other.connection), "query", no_leader)
+            with pytest.raises(NotApplied, match="no leader"):
+                await other.acquire_distributed_lock("jobs", 60)
+    assert (await storage.connection.query("lock", {"resource": "jobs"})).value is None

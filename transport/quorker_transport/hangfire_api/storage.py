@@ -157,7 +157,7 @@ class StorageConnection:
         try:
             await trio.lowlevel.checkpoint_if_cancelled()
             token = number if kind == "granted" else await self._wait_lock(resource, number, deadline)
-        except trio.Cancelled:
+        except BaseException:
             await release_lock(self.connection, resource, number)
             raise
         return DistributedLock(self.connection, resource, token)
@@ -173,15 +173,13 @@ class StorageConnection:
 
     async def _wait_lock(self, resource: str, ticket: int, deadline: float) -> int:
         with trio.CancelScope(deadline=deadline):
-            while ticket:
+            while True:
                 answer = await self.connection.query("lock_ticket", {"resource": resource, "ticket": ticket})
                 if answer.value["token"]:
                     return int(answer.value["token"])
                 if not answer.value["waiting"]:
                     break
                 await self._wait_change(answer.applied_index)
-        if ticket:
-            await release_lock(self.connection, resource, ticket)
         raise DistributedLockTimeout(resource)
 
     async def try_lock(self, resource: str, owner: str, lease_ms: int) -> int:

@@ -10,7 +10,7 @@ from typing import Any, Self, TypeAlias
 
 import trio
 
-from quorker_core.errors import NotApplied, OperationError
+from quorker_core.errors import NotApplied, OperationError, Rejected
 from quorker_core.jobs.commands.catalogue import (
     AckFetched,
     AddJobState,
@@ -135,12 +135,16 @@ Acquire: TypeAlias = Callable[[str, float], Awaitable[DistributedLock]]
 
 
 async def release_lock(connection: Connection, resource: str, token: int) -> None:
-    """Release a lock, or stop waiting for it. Ignores errors: the session expires."""
+    """Release a lock, or stop waiting for it. If there is no reply in time, the session keeps
+    trying, because it can survive an outage and would then keep the lock."""
+    command = ReleaseLock(resource, token)
     with trio.CancelScope(shield=True):
         try:
-            await connection.submit(ReleaseLock(resource, token))
-        except OperationError:
+            await connection.submit(command)
+        except Rejected:
             return
+        except OperationError:
+            connection.submit_nowait(command, lambda value, error: None)
 
 
 class WriteTransaction:

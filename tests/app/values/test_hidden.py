@@ -11,6 +11,7 @@ from quorker.admin.enqueueing import JobRequest, new_job
 from quorker.cli import main
 from quorker.values.hidden import SHOWN, shown_values
 from quorker_core.errors import InvalidInput
+from quorker_jepsen_like.waiting import until
 
 SECRET = "s3cret-token"
 
@@ -63,6 +64,7 @@ def test_recurring_jobs_hide_them_too(tmp_path, capsys):
         pass
 
     with app.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
+        until(app.schedules.list, "the declared recurring job")
         for command in ("ls", "show sync", "ls -o json"):
             assert main(["cron", *command.split(), "--address", node.address]) == 0
             printed = capsys.readouterr().out

@@ -190,6 +190,7 @@ def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
     member.do(c.SignalJob(flow, "name", b"unread"))
     before = [member.query(name, job_id=flow) for name in ("job_steps", "job_signals")]
     member.do(c.DeleteJobs((flow, child)))
+    before[0]["abandoned"] = [child]
     member.move_all()
     assert not member.store.steps
     assert child not in member.store.jobs

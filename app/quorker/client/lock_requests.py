@@ -266,5 +266,5 @@ async def release_lock(connection: Connection, resource: str, number: int, secon
 
 
 def submit_release(connection: Connection, resource: str, number: int) -> None:
-    """Release a lock without waiting for the reply. The session repeats the request until it ends."""
+    """Release a lock without waiting for the reply. The session retries by itself."""
     connection.submit_nowait(ReleaseLock(resource, number), lambda value, error: None)

@@ -39,14 +39,23 @@ class JumpingClock(trio.abc.Clock):
 
 
 class Scheduler:
-    """Orders the tasks that are ready to run, and holds back those of frozen processes."""
+    """Orders the tasks that are ready to run, and holds back those of frozen processes.
+
+    It replaces trio's random generator, which the loops of other threads use too. Those must keep
+    working, and must not draw the numbers of the run.
+    """
 
     def __init__(self, site: Site) -> None:
+        others = Random(0)
+        self.random, self.uniform = others.random, others.uniform
+        self._clock = site.clock
         self._frozen = site.frozen
         self._draw = Random(site.case.seed)
         self._held: list[Task] = []
 
     def shuffle(self, batch: list[Task]) -> None:
+        if trio.lowlevel.current_clock() is not self._clock:
+            return
         if self._frozen or self._held:
             ready, self._held = self._held + batch, []
             batch.clear()

@@ -2,9 +2,11 @@
 
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
+import trio
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaign.shrink import shrink
@@ -47,6 +49,28 @@ def test_run_repeats_from_its_token_without_a_real_connection_thread_or_file(mon
     assert run_case(case_of(token_of(THREE))[0]) == report
     assert "the cluster is restored from a backup" in page_of(story, "real", "")
     assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.slow
+def test_run_is_the_same_beside_a_trio_loop_in_another_thread():
+    expected, stop = run_case(ALONE), threading.Event()
+
+    async def two_tasks():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.sleep, 0)
+            nursery.start_soon(trio.sleep, 0)
+
+    def run_loops():
+        while not stop.wait(0.001):
+            trio.run(two_tasks)
+
+    with ThreadPoolExecutor() as pool:
+        other = pool.submit(run_loops)
+        try:
+            assert run_case(ALONE) == expected
+        finally:
+            stop.set()
+        other.result()
 
 
 @pytest.mark.slow

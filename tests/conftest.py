@@ -85,3 +85,12 @@ def _forget_temporary_modules(tmp_path_factory: pytest.TempPathFactory) -> Itera
     for name in sys.modules.keys() - before:
         if str(getattr(sys.modules[name], "__dict__", {}).get("__file__")).startswith(temporary):
             del sys.modules[name]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _close_broker_clients() -> Iterator[None]:
+    """The clients of Celery and Dramatiq live as long as their process. They would keep dialling
+    the ports of later tests, and write warnings into their logs."""
+    yield
+    if clients := sys.modules.get("quorker.contrib.broker.client"):
+        clients._close_all()

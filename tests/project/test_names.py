@@ -51,6 +51,9 @@ EXAMPLES = {
     "queue_name",  # of Django
     "url_prefix",  # of Flask
     "dsn",  # of Sentry
+    "stale",  # of the HTTP API
+    "member",  # of the HTTP API
+    "filename",  # of Content-Disposition
     "worker_prefetch_multiplier",  # of Celery
     "on_message",  # of Celery
     "task_protocol",  # of Celery

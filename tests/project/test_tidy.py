@@ -138,7 +138,7 @@ CORE_ALLOWED = {
     "__future__", "abc", "array", "base64", "bisect", "collections", "contextlib", "contextvars", "copy",
     "dataclasses", "datetime", "enum", "fnmatch",
     "functools", "hashlib", "heapq", "hmac", "inspect", "itertools", "math", "operator", "re", "shlex", "string", "struct", "typing",
-    "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
+    "weakref", "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
 }  # fmt: skip
 
 
@@ -154,7 +154,6 @@ def test_core_does_no_io() -> None:
 
 REAL_WORLD = {
     "asyncio",
-    "datetime",
     "multiprocessing",
     "os",
     "secrets",
@@ -164,6 +163,9 @@ REAL_WORLD = {
     "trio",
     "uuid",
 }
+REAL_CALLS = re.compile(
+    r"(?<![\w.])random\.(?!Random\b)\w+|\bRandom\(\)|\bdate(?:time)?\.(?:now|utcnow|today)\b"
+)
 AROUND_RUNS = {
     "campaign/determinism.py", "campaign/fuzz.py", "mutants/matrix.py", "score/measure.py",
 }  # fmt: skip
@@ -181,9 +183,7 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
             modules.discard("trio")  # it runs in virtual time there, with a seeded scheduler
         if name not in AROUND_RUNS:
             found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
-        found += [
-            f"{name}: {call}" for call in re.findall(r"(?<![\w.])random\.(?!Random\b)\w+|\bRandom\(\)", text)
-        ]
+        found += [f"{name}: {call}" for call in REAL_CALLS.findall(text)]
     assert found == []
 
 

@@ -12,6 +12,7 @@ import logging
 import math
 from collections.abc import Callable
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker.errors import LockTimeout
@@ -167,9 +168,8 @@ class _Joining:
         self._answered.set()
         if self._is_abandoned and error is None:
             # Not from this callback: the session is still delivering replies.
-            self._loop.run_sync_soon(
-                copy_context().run, submit_release, self._connection, self._request.resource, value[1]
-            )
+            release = partial(submit_release, self._connection, self._request.resource, value[1])
+            self._loop.run_sync_soon(copy_context().run, release)
 
 
 async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> tuple[int, int]:

@@ -14,7 +14,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.beliefs import Beliefs, Believer
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
-from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.oracles.lease_gaps import fastest_ppm
 from quorker_sim.oracles.store_invariants import check_store
 from quorker_sim.real.devices import Site
@@ -111,6 +111,11 @@ class Checks:
         orders = self.jobs.orders.values()
         lasting = (each for each in orders if each.fate == "acknowledged" and not (each.brief or each.shared))
         return [job_id for order in lasting for job_id in order.ids]
+
+    def check_id(self, client: str, order: Order, job_id: str) -> None:
+        """Check that the id which an enqueue returned belongs to the caller's job."""
+        if job_id not in order.ids:
+            raise Violation(LOST, f"{client} is told {job_id} for the job that the log has as {order.ids}")
 
     def check_holds(self, where: str, store: JobStore, job_ids: Iterable[str]) -> None:
         """Check that a backup or a restored store has these jobs."""

@@ -17,9 +17,8 @@ from quorker_sim.clients.ordering import OrderingClient
 from quorker_sim.clients.requests import Resolve, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.clients.tenant_requests import TenantRequests
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import Order
-from quorker_sim.real.checks import LOST, Checks
+from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
 from quorker_sim.real.worker import RESTART_SECONDS, Holder
 from quorker_sim.stories.story import Kind
@@ -143,10 +142,7 @@ class RealClient(OrderingClient):
         if error is not None or self._checks.is_restored:
             return
         for order, job_id in zip(orders, value, strict=True):
-            if job_id not in order.ids:
-                raise Violation(
-                    LOST, f"c{self.id} is told {job_id} for the job that the log has as {order.ids}"
-                )
+            self._checks.check_id(f"c{self.id}", order, job_id)
             self.seen = max(self.seen, self._checks.created_at[job_id])
         self.oracles.real_time.newest = max(self.oracles.real_time.newest, self.seen)
 

@@ -142,9 +142,9 @@ class Process:
         self._last_disk_call = trio.Event()
         self._last_disk_call.set()
         self._read_at, self._reading_ns = -1.0, 0  # the clock is read many times at each instant
-        random = Random(self.draw.getrandbits(64))
+        seeded = Random(self.draw.getrandbits(64))
         self.machine = Machine(
-            self._monotonic_ns, self, site.seconds, random, random.randbytes(INSTANCE_BYTES), self, self
+            self._monotonic_ns, self, site.seconds, seeded, seeded.randbytes(INSTANCE_BYTES), self, self
         )
 
     def start(self, main: Callable[[Process], Awaitable[None]]) -> None:

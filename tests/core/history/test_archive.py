@@ -12,30 +12,21 @@ from quorker_core.jobs.tables.history import RetentionRule
 from quorker_core.jobs.tables.limits import Limits
 from quorker_sim.history.fake import FakeDatabase
 from quorker_transport.history.sqlite import SqliteDatabase
+from tests.support.archived_store import ArchivedStore
 from tests.support.lone_store import LoneStore
 
 JOBS = tuple(c.NewJob(f"task{n % 3}", b"arg%03d" % n, f"q{n % 2}", tags=(f"tag{n % 5}",)) for n in range(150))
 
 
-class Stored(LoneStore):
+class Stored(ArchivedStore):
     def __init__(self, database, memory_jobs=20, *, careful=False, **options):
-        self.archive = Archive(database)
-        super().__init__(careful=careful, **options)
+        super().__init__(database, careful=careful, **options)
         self.do(c.ConfigureHistory(memory_jobs))
         self.batch, self.ids, _ = self.do(c.EnqueueBatch(name="batch", jobs=JOBS))
         self.do(c.DeleteJobs(self.ids[::7]))
         worker = self.worker("q0", "q1", slots=120)
         tokens = tuple(grant.token for grant in reversed(self.take_grants()))
         self.do(c.CompleteJobs(tokens, (b"result",) * len(tokens)), worker)
-
-    def apply(self, data):
-        if records := super().apply(data).records:
-            self.archive.add(records)
-        return self.outcome
-
-    def query(self, name, **args):
-        read = reads.plan(self.store, name, args)
-        return self.archive.perform(read) if read else self.store.query(name, args)
 
     def search(self, **args):
         page, rows = {"next": None}, []

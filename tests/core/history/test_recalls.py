@@ -13,30 +13,20 @@ from quorker_core.jobs.rules.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RE
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import job_id_of
 from quorker_sim.history.fake import FakeDatabase
-from tests.support.lone_store import LoneStore
+from tests.support.archived_store import ArchivedStore
 
 JOB = c.NewJob("task", b"arguments", "unserved")
 
 
-class Member(LoneStore):
+class Member(ArchivedStore):
     """A store with three deleted jobs, which moves each job to disk as soon as it finishes."""
 
     def __init__(self, memory_jobs=0, *, careful=False, **options):
-        self.archive = Archive(FakeDatabase())
-        super().__init__(careful=careful, **options)
+        super().__init__(FakeDatabase(), careful=careful, **options)
         self.session = self.open(ttl_ms=3_600_000)
         self.do(c.ConfigureHistory(memory_jobs))
         self.ids = self.enqueue(JOB, JOB, JOB)
         self.do(c.DeleteJobs(self.ids))
-
-    def apply(self, data):
-        if records := super().apply(data).records:
-            self.archive.add(records)
-        return self.outcome
-
-    def query(self, name, **args):
-        read = reads.plan(self.store, name, args)
-        return self.archive.perform(read) if read else self.store.query(name, args)
 
     def recall(self):
         recall = recalls.Recall(self.store, *self.outcome.deferred)

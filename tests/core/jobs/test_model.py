@@ -62,15 +62,10 @@ class StoreMachine(RuleBasedStateMachine):
         self.last = None
         self.tokens = []  # every (job id, token) that was ever granted
 
-    def entry(self, session, numbered, old_counters=0):
+    def entry(self, session, numbered):
         data = encode_entry(self.lt, FIRST_WT + self.lt, [encode_group(session, 0, numbered)])
         outcome = self.store.apply(self.store.applied_index + 1, data)
         assert outcome.faults == []
-        if old_counters:
-            outcome.replies[:] = [
-                (session, seq, (0, reply[1] - old_counters) if wire[0] == c.ExpireRecords.OP else reply)
-                for (session, seq, reply), (_, wire) in zip(outcome.replies, numbered, strict=True)
-            ]
         self.model.on_entry(self.store.applied_index, decode_entry(data), outcome)
         self.tokens += [(job.id, job.token) for job in self.state.jobs.values() if job.token]
         return outcome
@@ -110,15 +105,14 @@ class StoreMachine(RuleBasedStateMachine):
             self.send(session, c.KeepAlive())
         for _ in range(20):
             due = self.store.due(self.lt, FIRST_WT + self.lt)
-            assert bool(due) == (self.is_due() or self.old_counters() > 0)
+            assert bool(due) == (self.is_due() or self.has_old_counters())
             if not due:
                 return
-            self.entry(0, [(0, command) for command in due], self.old_counters())
+            self.entry(0, [(0, command) for command in due])
         raise AssertionError("maintenance does not come to an end")
 
-    def old_counters(self):
-        """Counts by day and hour expire; the model does not keep them."""
-        return len(self.store.collections.due(self.lt, 500))
+    def has_old_counters(self):
+        return any(at <= self.lt for at in self.model.collections.expiries.values())
 
     def is_due(self):
         lt, wt, state = self.lt, FIRST_WT + self.lt, self.state

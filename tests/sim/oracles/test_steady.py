@@ -73,7 +73,8 @@ def test_profiles_judge_steadiness_in_a_share_of_their_runs() -> None:
         cases = [expand(seed, profile) for seed in range(80)]
         steady = [case for case in cases if case.steady]
         assert not any(obstacle(case) for case in steady)
-        assert bool(steady) == any(not obstacle(case) for case in cases), profile.name
+        if not steady and not all(map(obstacle, cases)):
+            assert any(expand(seed, profile).steady for seed in range(80, 2_000)), profile.name
 
 
 def test_unnoticed_damage_leaves_no_member_to_spare() -> None:

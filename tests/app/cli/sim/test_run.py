@@ -72,11 +72,11 @@ DOCUMENTS = {
     "keys": "keys",
     "check-determinism": "check-determinism {small}",
 }
-"""A command of each verb; that of recordings is tried where there are some."""
+"""A command of each verb. `replay-recording` and `score` are tried in their own test files."""
 
 
 def test_every_verb_is_tried_with_json_output() -> None:
-    assert {*DOCUMENTS, "replay-recording"} == {verb.__name__.replace("_", "-") for verb in VERBS}
+    assert {*DOCUMENTS, "replay-recording", "score"} == {verb.__name__.replace("_", "-") for verb in VERBS}
 
 
 @pytest.mark.parametrize("verb", DOCUMENTS)

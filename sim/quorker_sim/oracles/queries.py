@@ -401,7 +401,7 @@ class Survey:
 
     def _queue(self, state: ModelState, queue: str) -> None:
         store, waiting = self._store, [job_id for _, _, job_id in state.queues.get(queue, ())]
-        leases = [each for _, each in sorted(store.leases.items()) if each.queue == queue]
+        leases = [each for each in store.leases.values() if each.queue == queue]
         self._expect("queue_counts", (len(waiting), len(leases)), queue=queue)
         self._expect_page("enqueued_jobs", [*map(self._entry, waiting)], queue=queue)
         self._expect_page(

@@ -216,6 +216,8 @@ class Numbered(Generic[ItemT]):
     of numbers and a list of items. A full or copied chunk has a tuple instead of the list, and is
     copied before it changes. A copy of the collection therefore shares all chunks, and Python's
     garbage collector need not visit them.
+
+    Members have different chunks for the same items, so no result may depend on the chunks.
     """
 
     __slots__ = ("_items", "_numbers", "_starts", "size")
@@ -348,11 +350,14 @@ class Numbered(Generic[ItemT]):
         return (self._numbers[0][0], self._items[0][0]) if self.size else None
 
     def head(self, most: int) -> Iterator[tuple[int, ItemT]]:
-        """Yield up to `most` items from the first chunk."""
-        return islice(zip(self._numbers[0], self._items[0], strict=False), most)
+        """Yield the first `most` items."""
+        return islice(self, most)
 
     def drop_head(self, count: int) -> None:
         """Remove the first `count` of the items that `head` yielded."""
+        while count > (in_chunk := len(self._numbers[0])) > 0:
+            self._drop(0, 0, in_chunk)
+            count -= in_chunk
         self._drop(0, 0, count)
 
     def page(self, start: int, stop: int, newest_first: bool = False) -> list[ItemT]:

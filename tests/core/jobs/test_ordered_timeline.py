@@ -46,7 +46,7 @@ class TimelineMachine(RuleBasedStateMachine):
     @rule(most=st.integers(1, 5))
     def drop_head(self, most):
         head = list(self.real.head(most))
-        assert head == list(self.model.items())[: len(head) or 1]
+        assert head == list(self.model.items())[:most]
         self.real.drop_head(len(head))
         self.model = dict(list(self.model.items())[len(head) :])
 

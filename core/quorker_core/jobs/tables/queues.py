@@ -38,6 +38,7 @@ LIMIT_QUEUE_ROW: Final = 21
 TENANT_ENTRIES_ROW: Final = 133
 QUEUE_BYTES: Final = 1500
 LANE_ENTRY_BYTES: Final = 60
+PEEKED_MAX: Final = 512  # A caller may use only the first entry, and then peek again.
 RULE_UPDATED: Final = ""
 """`pop_next` returns this if it updated an outdated rule instead of removing an entry."""
 
@@ -222,7 +223,7 @@ class Queues(dict[str, Queue], Table):
 
     def peek(self, queue: Queue, most: int) -> list[tuple[int, str]]:
         """Return (position, job id) of one to `most` of the next entries without a limit key."""
-        return queue.levels[_top_priority(queue)].head(most)
+        return queue.levels[_top_priority(queue)].head(min(most, PEEKED_MAX))
 
     def remove_head(self, queue: Queue, head: Sequence[tuple[int, str]]) -> None:
         """Remove entries that `peek` has just returned, beginning with its first."""

@@ -1,11 +1,15 @@
 """Grants beyond the slots of a session."""
 
+from copy import deepcopy
+
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.ordered import CHUNK_ITEMS_MAX
 from quorker_core.jobs.rules.prefetch import ARGS_BYTES_MAX
 from quorker_core.jobs.rules.sessions import missed_by
+from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
 
@@ -106,3 +110,18 @@ def test_request_needs_a_session_and_level_5(lone):
     assert lone.reply(THREE)[1] == "no_session"
     old = LoneStore(level=4)
     assert old.reply(THREE, old.worker())[1] == "bad_command"
+
+
+def test_member_that_has_restarted_prefetches_alike_from_a_long_queue():
+    """A restored queue begins with a full chunk, whereas the first chunk of the original has
+    shrunk."""
+    lone = LoneStore(careful=False)
+    lone.enqueue(*[JOB] * (CHUNK_ITEMS_MAX + 10))
+    worker = lone.worker(slots=CHUNK_ITEMS_MAX - 1)
+    restarted = deepcopy(lone)
+    restarted.store = JobStore.restore(lone.store.snapshot().chunks())
+    for member in (lone, restarted):
+        member.take_grants()
+        member.do(THREE, worker)
+        assert marks(member.take_grants()) == [True] * 3
+    assert restarted.store.chain == lone.store.chain

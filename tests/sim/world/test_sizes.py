@@ -1,0 +1,43 @@
+"""Members lay out the same store differently, for example after a restart. No rule may notice."""
+
+import pytest
+
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.log_time import batch_in, level_in
+from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.runs.cluster import build
+from quorker_sim.world.sizes import resized
+from quorker_sim.world.trace import Trace
+
+TINY = SizeKnobs(
+    unpacked_jobs=1, option_sets=1, bucket_rows=2, chunk_items=2, reseal_every=1, joined_bytes=200
+)
+
+
+def chains(entries, *, restarts):
+    store = JobStore()
+    for entry in entries:
+        if restarts and entry.index % 3 == 0:
+            store = JobStore.restore(store.snapshot().chunks())
+        store.history.assume_empty()
+        if batch := batch_in(entry):
+            store.apply(entry.index, batch)
+        elif level := level_in(entry):
+            store.raise_level(entry.index, level)
+        yield entry.index, store.chain
+    yield store.digest()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("profile", "seed"), [("long-jobs", 117), ("aimed", 0), ("tenants", 0), ("steps", 0)]
+)
+def test_log_has_the_same_effects_with_tiny_chunks_and_restarts(profile, seed):
+    cluster = build(expand(seed, PROFILES[profile]), Trace())
+    cluster.run()
+    entries = cluster.world.oracles.committed
+    expected = [*chains(entries, restarts=False)]
+    assert len(expected) > 20
+    with resized(TINY):
+        assert [*chains(entries, restarts=True)] == expected

@@ -7,20 +7,21 @@ The simulator and the tests call this after every step. The simulator itself che
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import TypeAlias
 
+from quorker_core.frozen import record
 from quorker_core.raft import membership
 from quorker_core.raft.effects import Role
-from quorker_core.raft.messages import NOBODY, EntryKind, NodeId
-from quorker_core.raft.progress import ProgressState
-from quorker_core.raft.roles import Leader
+from quorker_core.raft.log import entries_bytes, payload_bytes
+from quorker_core.raft.messages import NOBODY, NORMAL, NodeId
+from quorker_core.raft.progress import REPLICATE, SNAPSHOT
+from quorker_core.raft.roles import Candidate, Leader
 from quorker_core.raft.state import RaftState
 
 Violations: TypeAlias = list[str]
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class MemberView:
     """Holds a copy of one member's state, which `check_step` compares with a later copy."""
 
@@ -41,18 +42,25 @@ def view(raft: RaftState) -> MemberView:
     """Return a copy of the member's current state, for `check_step`."""
     own = raft.node_id, raft.role, raft.term, raft.voted_for, raft.leader
     log = raft.commit_index, raft.applied_index, raft.first_index, raft.last_index, raft.log.last_term
-    progress = sorted(raft.progress.items()) if raft.role is Role.LEADER else ()
+    progress = sorted(raft.progress.items()) if isinstance(raft.acting_as, Leader) else ()
     return MemberView(
         *own, *log, tuple([(peer, known.session, known.match_index) for peer, known in progress])
     )
 
 
 def check_state(raft: RaftState) -> Violations:
-    """Return every invariant of one state that does not hold, in words. Walks only uncommitted
+    """Return every invariant of one state that does not hold, in words. Walks only unapplied
     entries."""
     if raft.is_silent:
         return []
-    return [*_indexes(raft), *_tail(raft), *_lane(raft), *_configuration(raft), *_leader(raft)]
+    return [
+        *_indexes(raft),
+        *_tail(raft),
+        *_lane(raft),
+        *_applying(raft),
+        *_configuration(raft),
+        *_leader(raft),
+    ]
 
 
 def _indexes(raft: RaftState) -> Iterator[str]:
@@ -97,6 +105,19 @@ def _lane(raft: RaftState) -> Iterator[str]:
         yield f"stable {lane.stable}, yet written only to {lane.next_unwritten - 1}"
 
 
+def _applying(raft: RaftState) -> Iterator[str]:
+    """Yield a violation if the limit of unfinished applies counts other bytes than those of the
+    offered entries. Entries that a snapshot has replaced do not count."""
+    offered = 0
+    if raft.applying_index == raft.applied_index:
+        if raft.applying_paused:
+            yield "applying is paused, although every offered entry is applied"
+    elif raft.config.max_committed_bytes_per_apply:
+        offered = entries_bytes(raft.log.entries(raft.applied_index + 1, raft.applying_index + 1))
+    if raft.applying_bytes != offered:
+        yield f"counts {raft.applying_bytes} bytes as being applied, the offered entries have {offered}"
+
+
 def _configuration(raft: RaftState) -> Iterator[str]:
     config = raft.configuration
     both = [learner for learner in config.learners if learner in config.voters]
@@ -112,7 +133,7 @@ def _configuration(raft: RaftState) -> Iterator[str]:
 
 def _leader(raft: RaftState) -> Iterator[str]:
     leader = raft.acting_as
-    if raft.role is Role.CANDIDATE and raft.voted_for != raft.node_id:
+    if isinstance(leader, Candidate) and raft.voted_for != raft.node_id:
         yield f"a candidate voted for {raft.voted_for}"
     if raft.rejoining is not None and raft.role is not Role.FOLLOWER:
         yield f"a {raft.role.value} without a vote"
@@ -123,6 +144,7 @@ def _leader(raft: RaftState) -> Iterator[str]:
     if raft.voted_for != raft.node_id:
         yield f"leads a term in which it voted for {raft.voted_for}"
     yield from _pending_changes(raft, leader)
+    yield from _in_flight(raft, leader)
     for peer, known in sorted(raft.progress.items()):
         if not 0 <= known.match_index < known.next_index:
             yield f"match {known.match_index} < next {known.next_index} does not hold for {peer}"
@@ -130,11 +152,24 @@ def _leader(raft: RaftState) -> Iterator[str]:
             yield f"{peer} matches to {known.match_index}, the log ends at {raft.last_index}"
         # Earlier appends may have brought a follower further, but not to the start of our log.
         base = max(known.pending_snapshot, known.match_index)
-        if known.state is ProgressState.SNAPSHOT and known.next_index != base + 1:
+        if known.state is SNAPSHOT and known.next_index != base + 1:
             yield f"{peer} waits for snapshot {known.pending_snapshot}, next is {known.next_index}"
     own = raft.progress.get(raft.node_id)
     if own is not None and own.match_index > raft.stable_index:
         yield f"counts itself to {own.match_index}, durable to {raft.stable_index}"
+
+
+def _in_flight(raft: RaftState, leader: Leader) -> Iterator[str]:
+    """Yield a violation if a leader's limits count entries that are no longer on their way.
+    `uncommitted_bytes` may be too low, because inherited entries are subtracted but never added."""
+    if leader.uncommitted_bytes:
+        unapplied = payload_bytes(raft.log.entries(raft.applied_index + 1, raft.last_index + 1))
+        if not 0 < leader.uncommitted_bytes <= unapplied:
+            yield f"counts {leader.uncommitted_bytes} bytes as uncommitted, {unapplied} are unapplied"
+    for peer, known in raft.progress.items():
+        is_awaited = known.state is REPLICATE and known.next_index > known.match_index + 1
+        if bool(known.inflight) != is_awaited:
+            yield f"{len(known.inflight)} appends in flight to {peer}, which matches to {known.match_index}"
 
 
 def _pending_changes(raft: RaftState, leader: Leader) -> Iterator[str]:
@@ -143,7 +178,7 @@ def _pending_changes(raft: RaftState, leader: Leader) -> Iterator[str]:
     pending = [
         entry.index
         for entry in unapplied
-        if entry.kind is not EntryKind.NORMAL and membership.decode(entry) is not None
+        if entry.kind is not NORMAL and membership.decode(entry) is not None
     ]
     if len(pending) > 1 and not raft.config.disable_config_validation:
         yield f"configuration changes at {pending} are on their way at once"

@@ -292,7 +292,7 @@ REPLICATION: Final = (
         oracles=("liveness",), budget=30, known="etcd 14633, hashicorp/raft 612"),
     bug("uncommitted-bytes-leak", "Committed bytes count as uncommitted, until everything is refused.",
         around(membership, "on_applied", _count_committed_bytes),
-        oracles=("liveness",), budget=60, known="etcd-io/raft, size of the uncommitted tail"),
+        oracles=("invariant", "liveness"), budget=60, known="etcd-io/raft, size of the uncommitted tail"),
     bug("unreachable-followers-are-not-probed", "A failed send does not make the leader probe again.",
         instead(replication, "on_unreachable", always(None)),
         equivalent="A probe only finds the place sooner: the append after the lost one is rejected, or the window fills and "

@@ -385,7 +385,7 @@ class Host(ABC):
         """Checks the core's invariants."""
         now = invariants.view(raft)
         broken = invariants.check_state(raft)
-        if self._view is not None:
+        if self._view is not None and self._view != now:
             broken += invariants.check_step(self._view, now)
         self._view = now
         if broken:

@@ -126,7 +126,33 @@ def a_change_nobody_expects(raft: Raft) -> None:
     raft.acting_as.pending_config_index = 0
 
 
+def applied_bytes_still_count(raft: Raft) -> None:
+    raft.applying_bytes = 1
+
+
+def offered_bytes_do_not_count(raft: Raft) -> None:
+    raft.applied_index -= 1
+
+
+def paused_with_nothing_offered(raft: Raft) -> None:
+    raft.applying_paused = True
+
+
+def applied_bytes_count_as_uncommitted(raft: Raft) -> None:
+    assert isinstance(raft.acting_as, Leader)
+    raft.acting_as.uncommitted_bytes += 1
+
+
+def an_acknowledged_append_in_flight(raft: Raft) -> None:
+    raft.progress[2].inflight.add(raft.progress[2].match_index, 0)
+
+
 BREAKERS = [
+    (applied_bytes_still_count, "counts 1 bytes as being applied"),
+    (offered_bytes_do_not_count, "counts 0 bytes as being applied"),
+    (paused_with_nothing_offered, "applying is paused"),
+    (applied_bytes_count_as_uncommitted, "as uncommitted"),
+    (an_acknowledged_append_in_flight, "in flight to 2"),
     (applied_too_much, "applied"),
     (stable_beyond_the_log, "stable"),
     (a_gap_before_what_is_applied, "are gone"),

@@ -198,7 +198,7 @@ class ClientSession:
             return None
         self._unsent = deque(pending for pending in self._unsent if pending.seq not in chosen)
         known = [pending for seq, pending in chosen.items() if seq in self._outstanding]
-        return self._send(known)
+        return self._send(known) or self._take_overtaking()  # all of them may have been answered
 
     def _outranks(self, pending: Pending) -> bool:
         """Return whether a command is urgent enough to be sent while the session backs off after a

@@ -35,7 +35,7 @@ STRIDE: Final = 2  # bits: durations shrink by a factor of four
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
 first."""
-FLAGS: Final = {"dead_in_calm": 0, "thorough": False, "steady": False, "restores": False}
+FLAGS: Final = {"dead_in_calm": 0, "thorough": False, "steady": False, "restores": False, "prompt": False}
 COUNTED: Final = ("clients", "colocated")
 """These job store settings count clients, so the shrinker lowers them instead of resetting them to
 their defaults."""

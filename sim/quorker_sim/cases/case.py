@@ -418,6 +418,7 @@ class Case:
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
     real: bool = False  # run the real members, clients and workers instead of their simulated twins
     restores: bool = False  # with `real`: take backups, and restore one of them after the recovery
+    prompt: bool = False  # check that members and clients act as soon as they should, and not without need
 
     @property
     def nodes(self) -> range:

@@ -17,6 +17,8 @@ from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
 
+PROMPT_PPM: Final = 150_000  # of the runs without a job store, which these checks slow down most
+PROMPT_JOBS_PPM: Final = 500_000
 SMALL: Final[dict[type[Any], dict[str, tuple[int, int]]]] = {
     RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},
     MachineKnobs: {
@@ -55,7 +57,8 @@ def with_settings(case: Case, *, may_fill_store: bool) -> Case:
     share_ppm = draw.choice((0, 300_000, 600_000, 900_000))
     raft = _lowered(_real_raft(case.raft, draw), draw, share_ppm)
     raft = replace(raft, max_append_bytes=min(raft.max_append_bytes, raft.max_inflight_bytes))
-    case = replace(case, raft=raft)
+    is_watched = Stream(case.seed, "promptness").chance(PROMPT_JOBS_PPM if case.jobs else PROMPT_PPM)
+    case = replace(case, raft=raft, prompt=is_watched)
     if case.jobs is None:
         return case
     machine = replace(

@@ -29,6 +29,7 @@ from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.clients.tenant_requests import TenantRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.oracles.prompt.sessions import WatchedSession
 from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import Kind
@@ -129,7 +130,7 @@ class SimClient(OrderingClient):
         self.worker, self._completed = Worker(), []
         idle_ms = 0 if self.takes_jobs else IDLE_MS
         config = SessionConfig(f"c{self.id}", knobs.ttl_ms, knobs.retransmit_ms, idle_ms=idle_ms)
-        self.session = ClientSession(config, 0, self.now_ms)
+        self.session = (WatchedSession if self._world.case.prompt else ClientSession)(config, 0, self.now_ms)
         self._open()
         if self.id == 1 and self._knobs.least_retention_ms:
             least = ((LEAST_RETENTION, str(self._knobs.least_retention_ms)),)

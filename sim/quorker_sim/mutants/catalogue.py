@@ -12,6 +12,7 @@ from quorker_sim.mutants import (
     disks,
     drivers,
     jobs,
+    prompt,
     raft,
     real_stack,
     settings,
@@ -49,6 +50,7 @@ AREAS: Final = {
     "steps": steps.DURABLE_JOBS,
     "bursts": bursts.BURSTS,
     "settings": settings.SETTINGS,
+    "promptness": prompt.DELAYS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
 

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Any
+from typing import Any, Final
 
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.records import Job
@@ -16,6 +16,8 @@ from quorker_core.jobs.tables.table import Weights
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.oracles.checks import Violation
+
+LOOK_AHEAD_EVERY: Final = 8  # entries
 
 
 def check_size(job: Job, weights: Weights) -> None:
@@ -51,6 +53,11 @@ def check_deadline(store: JobStore) -> None:
     if bool(commands) != ((lt is not None and lt <= store.lt) or (wt is not None and wt <= store.wt)):
         now = f"at log time {store.lt} and wall time {store.wt}"
         raise Violation("store invariant", f"{now}, {commands} are due, but the deadlines are {lt} and {wt}")
+    if commands or store.applied_index % LOOK_AHEAD_EVERY:
+        return
+    waits = [due - now for due, now in ((lt, store.lt), (wt, store.wt)) if due is not None]
+    if waits and not store.due(store.lt + min(waits), store.wt + min(waits)):
+        raise Violation("store invariant", f"nothing is due at the first of the deadlines {lt} and {wt}")
 
 
 def check_pipelining(leader: Raft, follower: int) -> None:
@@ -65,6 +72,8 @@ def check_windows(raft: Raft) -> None:
     """Check the bytes that a leader counts as in flight against its log."""
     for follower, known in raft.progress.items():
         window: Any = known.inflight
+        if not (window._sent or window.bytes):
+            continue
         counts = [(window.bytes, sum(size for _, size in window._sent))]
         counts += [
             (size, sum(len(entry.data) for entry in raft.log.entries(before + 1, last + 1)))

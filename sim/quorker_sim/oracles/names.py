@@ -113,6 +113,12 @@ ORACLES: Final[dict[str, str]] = {
     "bounded memory [L6]": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
     "bounded work between snapshots": "a snapshot begins when the log has grown enough, and not earlier without need",
     "every time to live ends": "without clients, every record with a time to live goes, and then maintenance stops",
+    # promptness
+    "elections only when needed": "a member campaigns, votes, steps down and hands over exactly when it should",
+    "replication keeps pace": "a leader sends and commits entries as soon as it can, and sends no append without need",
+    "requests are served": "Raft carries out each proposal, membership change and read, or gives a true reason",
+    "members answer at once": "a member never sleeps while it could pass on a command or answer a caller",
+    "clients retry on time": "a session sends, repeats and gives up each command exactly when that is due",
     # the run as a whole
     "liveness": "after all faults, everything works again in time",
     "stable leader [A2]": "an isolated, deaf or mute follower that comes back replaces no leader",

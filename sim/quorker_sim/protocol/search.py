@@ -76,6 +76,7 @@ def drawn(service: type[Service], seed: int) -> Case:
         machine=MachineKnobs(),
         network=replace(case.network, wire_bytes=False),
         thorough=False,
+        prompt=False,
         dead_in_calm=0,
         plan=tuple(replace(fault, target=Target.ANY) for fault in case.plan if fault.kind in service.faults),
         ops=tuple(replace(op, kind=OpKind.PROPOSE, node=0, count=1) for op in case.ops),

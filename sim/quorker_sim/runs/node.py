@@ -16,6 +16,7 @@ from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.oracles.checks import next_state
+from quorker_sim.oracles.prompt.raft import WatchedRaft
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host import Host, ignore
@@ -59,7 +60,8 @@ class SimNode(Host):
     def boot(self) -> Raft:
         durable = self.disk.durable
         self.state, self._applied_index = durable.state, durable.snapshot.index
-        core = self._core = Raft(self.raft_config(), durable.recovered(), self.now_ms)
+        kind = WatchedRaft if self.world.case.prompt else Raft
+        core = self._core = kind(self.raft_config(), durable.recovered(), self.now_ms)
         self.drain, self.deadline, self.observe_core = core.drain, core.next_deadline, core.observe_time
         return core
 

@@ -33,6 +33,7 @@ from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.late_ends import Leadership
 from quorker_sim.oracles.memory import LogShare, weigh
+from quorker_sim.oracles.prompt.members import WatchedMember
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.runs.membership import address_of
 from quorker_sim.stories.story import Kind
@@ -81,6 +82,7 @@ class ReplicaNode(Host):
         self.jobs = jobs
         self.replica: Replica
         self.member: Member[SimConnection]
+        self.member_class: type[Member[SimConnection]] = WatchedMember if world.case.prompt else Member
         self.knobs = world.case.jobs or JobsKnobs()
         self.colocated: list[ColocatedClient] = []  # clients that live in this process
         self._told = self._settled = self._compared_index = 0
@@ -149,7 +151,7 @@ class ReplicaNode(Host):
         self.jobs.on_restored(self.id, durable.snapshot.index, store)
         wall_ms = self.clock.wall_ms(self.world.kernel.now)
         self.replica = Replica.start(self._config(), durable.recovered(), store, self.now_ms, wall_ms)
-        self.member = Member(self.replica)
+        self.member = self.member_class(self.replica)
         self._bounds = LogBounds(self.replica.config, self.world.oracles.committed, durable.snapshot.index)
         self._space_snapshots(durable.state)
         return self.replica.raft
@@ -280,7 +282,10 @@ class ReplicaNode(Host):
         return effects
 
     def deadline(self) -> int:
-        return max(self.member.next_deadline(), self.now_ms + 1)  # the real loop never spins either
+        deadline = self.member.next_deadline()
+        if type(self.member) is WatchedMember:
+            self.member.check_at_rest(self._waits, deadline)
+        return max(deadline, self.now_ms + 1)  # the real loop never spins either
 
     def observe_core(self, now_ms: int) -> None:
         """Pass both clocks to the core, as a real member does before it makes an entry."""
@@ -584,6 +589,8 @@ class ReplicaNode(Host):
             self.record_event(Kind.NOTE, f"could not save the snapshot to {effect.meta.index}")
             self._bounds.spacing = 0
             self.replica.snapshot_failed()
+            if type(self.member) is WatchedMember:
+                self.member.snapshot_failed_ms = self.now_ms
         if incarnation == self.incarnation:
             self.settle()
 

@@ -17,7 +17,6 @@ from quorker_core.jobs.snapshot import level_of
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.log_time import level_in
-from quorker_core.member.member import Member
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft import effects as e
 from quorker_core.raft import membership
@@ -98,7 +97,7 @@ class UpgradableNode(ReplicaNode):
     def boot(self) -> Raft:
         raft = super().boot()
         self._levels.on_read(self.id, self.supports, self.replica.level, "a disk")
-        self.member = Member(self.replica, Upgrade(self.replica, self.supports, RAISE_AFTER_MS))
+        self.member = self.member_class(self.replica, Upgrade(self.replica, self.supports, RAISE_AFTER_MS))
         self._parties[self.id] = PeerIdentity(
             node_id=self.id,
             incarnation=self.incarnation,

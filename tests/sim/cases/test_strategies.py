@@ -94,6 +94,7 @@ OTHERS: Final = {
     "clocks",
     "real",
     "restores",
+    "prompt",
 }
 T = TypeVar("T")
 

@@ -1,0 +1,189 @@
+"""Checks that a member with a job store keeps nobody waiting.
+
+* Each group of commands is forwarded, refused or appended at once. A leader may queue it only while
+  it has as many entries in flight as it may have.
+* Clients are told at once of refusals, of a new route, and of replies that they have missed.
+* A caller's wait ends with the entry that it waits for, and a failed read is tried again soon.
+* A leader wakes up for its maintenance, and saves a snapshot if a follower needs one.
+* A leader knows which clients it has heard from, and looks for the others after its election.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.member.effects import Forward, Refused
+from quorker_core.member.member import (
+    Member,
+    MemberEffect,
+    RefuseForwarded,
+    Replies,
+    RouteChanged,
+    SendToClient,
+)
+from quorker_core.member.reads import RETRY_REQUEST_MS, Wait
+from quorker_core.member.replica import Replica
+from quorker_core.member.upgrade import CHECK_MS, Upgrade
+from quorker_core.raft.effects import DropReason, LeaderChanged, Persist
+from quorker_core.raft.messages import NOBODY, NORMAL, NodeId
+from quorker_core.wire.records import session_of
+from quorker_core.wire.requests import ProposeRefused
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.connection import SimConnection
+
+ANSWERS: Final = "members answer at once"
+NOTABLE: Final = frozenset({Persist, Forward, Refused, LeaderChanged})
+CHECK_EVERY_MS: Final = 10  # for the checks that would slow a run down
+
+
+class WatchedMember(Member[SimConnection]):
+    """Behaves as a `Member`, but raises a violation if it breaks a promise. The driver must call
+    `check_at_rest` when it has performed all effects."""
+
+    def __init__(self, replica: Replica, upgrade: Upgrade | None = None) -> None:
+        super().__init__(replica, upgrade)
+        self.snapshot_failed_ms: int | None = None
+        self._held: dict[bytes, SimConnection] = {}  # groups of clients that have not left yet
+        self._owed: list[tuple[SimConnection, type]] = []  # messages of the next drain
+        self._checked_ms = 0
+
+    def _broken(self, what: str) -> Violation:
+        return Violation(ANSWERS, f"n{self.replica.node_id} at {self.replica.now_ms} ms {what}")
+
+    # ------------------------------------------------------------------ inputs
+
+    def submit(self, client: SimConnection, group: bytes) -> None:
+        self._held[group] = client
+        super().submit(client, group)
+        if self.replica.is_leader and session_of(group) not in self.replica.connected_through:
+            raise self._broken("takes a client for gone that has just sent a command")
+
+    def attach(self, client: SimConnection, session_id: int) -> None:
+        session = self.replica.store.sessions.get(session_id)
+        if session is not None and session.replies:
+            self._owed.append((client, Replies))
+        super().attach(client, session_id)
+
+    def detach(self, client: SimConnection) -> None:
+        super().detach(client)
+        if client in self.clients:
+            raise self._broken("remembers a client whose connection has ended")
+
+    def peer_unreachable(self, peer: NodeId) -> None:
+        if peer == self.replica.raft.leader:
+            self._owed += [(client, RouteChanged) for client in self.clients]
+        super().peer_unreachable(peer)
+
+    # ------------------------------------------------------------------ effects
+
+    def drain(self) -> Sequence[MemberEffect[SimConnection]]:
+        effects = super().drain()
+        for effect in effects:
+            if type(effect) in NOTABLE:
+                self._note(effect, effects)
+        if self._owed:
+            self._check_told(effects)
+        return effects
+
+    def _note(self, effect: object, effects: Sequence[object]) -> None:
+        if type(effect) is Persist:
+            if self._held:
+                written = b"".join([entry.data for entry in effect.entries])
+                self._held = {group: client for group, client in self._held.items() if group not in written}
+            if self.replica.is_leader and self._free_rounds() < 0:
+                raise self._broken("has too many entries in flight")
+        elif type(effect) is Forward:
+            self._held.pop(effect.group, None)
+        elif type(effect) is Refused:
+            self._note_refusal(effect, effects)
+        elif type(effect) is LeaderChanged and effect.leader != NOBODY:
+            self._note_leader()
+
+    def _note_leader(self) -> None:
+        replica = self.replica
+        self._owed += [(client, RouteChanged) for client in self.clients]
+        latest_ms = replica.now_ms + replica.config.raft.election_timeout
+        if replica.is_leader and self.absences.check_at_ms > latest_ms:
+            raise self._broken("will not look for workers that died with the old leader")
+
+    def _note_refusal(self, refused: Refused, effects: Sequence[object]) -> None:
+        config = self.replica.config
+        is_full = refused.reason is DropReason.DISK_FULL
+        if refused.retry_after_ms != (config.full_disk_retry_ms if is_full else config.busy_retry_ms):
+            raise self._broken(f"asks for a pause of {refused.retry_after_ms} ms after {refused.reason.name}")
+        if refused.origin != self.replica.node_id:
+            if not any(type(each) is RefuseForwarded and each.to == refused.origin for each in effects):
+                raise self._broken(f"does not tell n{refused.origin} of a refusal")
+        elif (client := self._held.pop(refused.group, None)) and session_of(refused.group):
+            self._owed.append((client, ProposeRefused))
+
+    def _check_told(self, effects: Sequence[MemberEffect[SimConnection]]) -> None:
+        told = [(each.client, type(each.message)) for each in effects if isinstance(each, SendToClient)]
+        for client, kind in self._owed:
+            if client.up and (client, kind) not in told:
+                raise self._broken(f"does not send {kind.__name__} to c{client.client.id}")
+        self._owed.clear()
+
+    def _free_rounds(self) -> int:
+        raft = self.replica.raft
+        free = self.replica.config.rounds_in_flight_max
+        for entry in raft.log.entries(raft.applied_index + 1, raft.log.last_index + 1):
+            free -= entry.term == raft.term and entry.kind is NORMAL and bool(entry.data)
+        return free
+
+    # ------------------------------------------------------------------ at rest
+
+    def check_at_rest(self, waits: Iterable[Wait], deadline_ms: int) -> None:
+        """Check that the member has nothing to do before `deadline_ms`, to which it sleeps."""
+        replica = self.replica
+        if replica.raft.is_silent:
+            return
+        if self._held and not (replica.is_leader and self._free_rounds() == 0):
+            raise self._broken(f"neither forwards, refuses nor appends {len(self._held)} groups")
+        if replica.now_ms - self._checked_ms < CHECK_EVERY_MS:
+            return
+        self._checked_ms, sleep_ms = replica.now_ms, deadline_ms - replica.now_ms
+        for wait in waits:
+            self._check_wait(wait, sleep_ms)
+        if replica.is_leader:
+            self._check_maintenance(sleep_ms)
+            self._check_snapshot()
+
+    def _check_wait(self, wait: Wait, sleep_ms: int) -> None:
+        inside: Any = self.waits
+        replica = self.replica
+        if wait in inside._unasked:
+            pause_ms = max(sleep_ms, self.waits.request_at_ms - replica.now_ms)
+            if not wait.refused or pause_ms > RETRY_REQUEST_MS:
+                raise self._broken("does not ask the leader to confirm a read")
+        elif wait.job_id:
+            if replica.store.jobs.state_of(wait.job_id) in ENDED:
+                raise self._broken(f"keeps a caller waiting for {wait.job_id}, which has ended")
+        elif wait.index <= replica.store_index and not any(wait in each for each in inside._asked.values()):
+            raise self._broken(f"keeps a caller waiting for index {wait.index}, which is applied")
+
+    def _check_maintenance(self, sleep_ms: int) -> None:
+        replica, now = self.replica, self.replica.now_ms
+        if self.upgrade.supports > replica.store.level and self.upgrade.check_at_ms > now + CHECK_MS:
+            raise self._broken("no longer checks whether it can raise the level")
+        if (
+            replica.store_index == replica.raft.last_index
+            and sleep_ms > replica.config.maintenance_interval_ms
+        ):
+            deadlines = replica.store.next_due(has_space=replica.has_space)
+            clocks = replica.clock.lt(now), replica.wall_ms
+            if any(
+                due is not None and due < clock + sleep_ms
+                for due, clock in zip(deadlines, clocks, strict=True)
+            ):
+                raise self._broken(
+                    f"sleeps for {sleep_ms} ms at {clocks}, with maintenance due at {deadlines}"
+                )
+
+    def _check_snapshot(self) -> None:
+        replica, failed_ms = self.replica, self.snapshot_failed_ms
+        has_failed = failed_ms is not None and replica.now_ms < failed_ms + replica.config.full_disk_retry_ms
+        if replica.raft.wants_snapshot and not (replica.saving or has_failed):
+            raise self._broken("saves no snapshot for a follower that needs one")

@@ -429,7 +429,7 @@ class Survey:
             self._expect("limit", Having(holders=len(holders), waiting=len(waiting)), key=key)
             self._expect("rule", Having(is_used=True), kind="limit", name=key.partition("/")[0])
             running = [Having(id=job_id) for job_id in holders if job_id in state.jobs]
-            listed = self._expect("limit_jobs", Having(running=running), key=key)["waiting"]
+            listed = self._expect("limit_jobs", Having(running=running), key=key, count=1000)["waiting"]
             self._agree(f"waiting of limit_jobs({key})", sorted(row["id"] for row in listed), waiting)
 
     def _collections(self, model: ModelCollections, key: str) -> None:

@@ -8,7 +8,7 @@ from quorker_core import session
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.catalogue import CompleteJob, DeleteJob
 from quorker_core.session import ClientSession, SessionConfig
-from quorker_sim.cases.expansion import DAMAGE, JOBS, expand
+from quorker_sim.cases.expansion import DAMAGE, JOBS, SHORT, expand
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import always, planted
@@ -35,7 +35,7 @@ def test_bug_that_a_timeout_repairs_is_found_only_by_its_oracle(name, oracle):
         assert run_case(replace(report.case, prompt=False)).violation is None
 
 
-@pytest.mark.parametrize(("seed", "profile"), [(572, DAMAGE), (1, JOBS)])
+@pytest.mark.parametrize(("seed", "profile"), [(572, DAMAGE), (18588, SHORT), (1, JOBS)])
 def test_watching_does_not_change_a_run(seed, profile):
     plain, watched = (run_case(replace(expand(seed, profile), prompt=each)) for each in (False, True))
     assert (watched.violation, watched.digest) == (None, plain.digest)

@@ -40,7 +40,9 @@ class WatchedElections(Watched):
     # ------------------------------------------------------------------ timers
 
     def become_candidate(self) -> None:
-        self._require(self._is_fit, "campaigns although it cannot lead")
+        # A disk can stall during a pre-vote. That is harmless: its own vote must be durable.
+        has_just_stalled = self.disk_stalled and isinstance(self.acting_as, PreCandidate)
+        self._require(self._is_fit or has_just_stalled, "campaigns although it cannot lead")
         self._quiet_since = self.now
         super().become_candidate()
 

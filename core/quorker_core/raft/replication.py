@@ -168,9 +168,12 @@ def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) ->
     known = raft.progress.get(message.sender)
     if not isinstance(leader, Leader) or known is None or known.session != message.session:
         return
-    if message.rejoin != known.rejoin and rejoin.is_outdated(raft, known, message):
-        request_append(raft, leader, message.sender, send_if_empty=True)
-        return
+    if message.rejoin != known.rejoin:
+        if rejoin.is_outdated(raft, known, message):
+            request_append(raft, leader, message.sender, send_if_empty=True)
+            return
+        if maybe_commit(raft):  # it has rejoined, so the entries that it got meanwhile count now
+            on_commit(raft, leader)
     known.recent_active = True
     if isinstance(message, HeartbeatResponse):
         _on_alive(raft, leader, known, message)

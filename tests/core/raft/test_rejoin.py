@@ -195,6 +195,20 @@ def test_unmarked_response_ends_rejoining_at_the_leader() -> None:
     assert raft.commit_index == last + 1
 
 
+@pytest.mark.parametrize("is_heartbeat", [False, True])
+def test_entries_that_a_member_got_while_rejoining_commit_when_it_has_rejoined(is_heartbeat):
+    raft = settled_leader()
+    raft.step(RejoinRequest(2, 1, 0, 77, 1))
+    raft.propose([b"x"], 1)
+    flush(raft)
+    session, last = raft.progress[2].session, raft.last_index
+    accepted = AppendResponse(2, 1, raft.term, last, session=session)
+    raft.step(replace(accepted, rejoin=77))
+    assert raft.commit_index < last
+    raft.step(HeartbeatResponse(2, 1, raft.term, 0, session) if is_heartbeat else accepted)
+    assert raft.commit_index == last
+
+
 # When it has its say again
 
 

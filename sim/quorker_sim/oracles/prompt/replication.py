@@ -67,8 +67,10 @@ class WatchedReplication(Watched):
             super().step(message)
 
     def _step_stale(self, message: Message, known: Progress) -> None:
-        before = _position(known)
+        before, commit_index, rejoin = _position(known), self.commit_index, known.rejoin
         super().step(message)
+        if known.rejoin != rejoin and self.commit_index > commit_index:
+            return  # the answer ended a rejoin, and the new commit index is announced
         if _position(known) != before:
             raise self._wrong(message.sender, "acts on a stale answer of")
 

@@ -9,7 +9,7 @@ import trio
 
 from quorker_core.counts import SLOW, Histogram
 from quorker_core.disk.filesystem import DiskFull
-from quorker_core.disk.snapshot_files import SnapshotWriter
+from quorker_core.disk.snapshot_files import KEPT, SnapshotWriter
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import LoadSnapshot, SaveSnapshot
@@ -161,6 +161,8 @@ class SnapshotMover:
         freeze_store()
         self._on_state_replaced()
         self._wake()
+        if len(self._disk.snapshots) > KEPT:  # a member that keeps falling behind never saves one
+            await self._compact(meta.index + 1)
         await in_thread(return_free_memory)
 
     def _rebuild(self, meta: SnapshotMeta) -> JobStore:

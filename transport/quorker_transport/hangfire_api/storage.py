@@ -148,7 +148,8 @@ class StorageConnection:
     async def acquire_distributed_lock(self, resource: str, timeout: float) -> DistributedLock:
         """Wait up to `timeout` seconds for the lock (0: try once). Raises `DistributedLockTimeout`.
 
-        Bound to the session of the connection, first in first out, and not re-entrant.
+        Bound to the session of the connection, first in first out, and not re-entrant. If this
+        raises `Unknown`, the session may hold the lock: close the connection to release it.
         """
         require(timeout >= 0, "timeout: must not be negative (0 tries once)")
         command = checked(AcquireLock(resource, 0, timeout > 0))

@@ -15,15 +15,7 @@ from __future__ import annotations
 
 from quorker_core.raft import reads
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
-from quorker_core.raft.messages import (
-    NOBODY,
-    AppendResponse,
-    DataLoss,
-    HeartbeatResponse,
-    NodeId,
-    RejoinRequest,
-    RejoinResponse,
-)
+from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, RejoinRequest, RejoinResponse
 from quorker_core.raft.progress import Progress
 from quorker_core.raft.quorum import VoteResult, joint_vote_result
 from quorker_core.raft.roles import Leader, ReadRequest, Rejoining, rejoin_id
@@ -137,16 +129,3 @@ def start_anew(raft: RaftState, known: Progress, peer: NodeId, name: int) -> Pro
     fresh.recent_active = True
     fresh.remembered = known.match_index
     return fresh
-
-
-def is_outdated(raft: RaftState, known: Progress, message: AppendResponse | HeartbeatResponse) -> bool:
-    """Return whether a response must be ignored because it has a rejoin id that the leader does not
-    expect. The sender's progress is then reset. A response without an id ends the sender's rejoin.
-    """
-    if message.rejoin == known.rejoin:
-        return False
-    if message.rejoin:
-        start_anew(raft, known, message.sender, message.rejoin)
-        return True
-    known.rejoin = 0  # it votes again: its durable acknowledgements count
-    return False

@@ -169,10 +169,12 @@ def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) ->
     if not isinstance(leader, Leader) or known is None or known.session != message.session:
         return
     if message.rejoin != known.rejoin:
-        if rejoin.is_outdated(raft, known, message):
+        if message.rejoin:  # a rejoin that we did not know of
+            rejoin.start_anew(raft, known, message.sender, message.rejoin)
             request_append(raft, leader, message.sender, send_if_empty=True)
             return
-        if maybe_commit(raft):  # it has rejoined, so the entries that it got meanwhile count now
+        known.rejoin = 0  # it has rejoined, so the entries that it got meanwhile count now
+        if maybe_commit(raft):
             on_commit(raft, leader)
     known.recent_active = True
     if isinstance(message, HeartbeatResponse):

@@ -76,6 +76,11 @@ class Seen:
     granted: dict[int, NodeId] = field(default_factory=dict[int, NodeId])
 
 
+def has_quorum(conf_state: ConfState, agrees: Callable[[NodeId], bool]) -> bool:
+    """Return whether a majority of each voter set agrees."""
+    return all(2 * sum(map(agrees, voters)) > len(voters) for voters in majorities_of(conf_state))
+
+
 def majorities_of(conf_state: ConfState) -> tuple[tuple[NodeId, ...], ...]:
     """Return the voter sets that must each agree."""
     if conf_state.voters_outgoing:
@@ -229,10 +234,7 @@ class Oracles:
 
     def _is_on_majorities(self, conf_state: ConfState, has_entry: Callable[[DurableLog], bool]) -> bool:
         disks = self.disks
-        return all(
-            2 * sum(has_entry(disks[voter]) for voter in voters if voter in disks) > len(voters)
-            for voters in majorities_of(conf_state)
-        )
+        return has_quorum(conf_state, lambda voter: voter in disks and has_entry(disks[voter]))
 
     def _holders(self, index: int, term: int) -> list[NodeId]:
         return [node_id for node_id, disk in self.disks.items() if disk.holds(index, term)]

@@ -8,7 +8,7 @@ from typing import TypeVar
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Send
 from quorker_core.raft.messages import CONFIG_KINDS, NodeId
-from quorker_sim.oracles.checks import majorities_of
+from quorker_sim.oracles.checks import has_quorum
 
 M = TypeVar("M")
 
@@ -25,8 +25,7 @@ class Watched(Raft):
         return [each.message for each in sends if isinstance(each.message, kind)]
 
     def is_quorum(self, nodes: Container[NodeId]) -> bool:
-        halves = majorities_of(self.conf_state)
-        return all(2 * sum(each in nodes for each in voters) > len(voters) for voters in halves)
+        return has_quorum(self.conf_state, lambda voter: voter in nodes)
 
     def has_change_to(self, index: int) -> bool:
         """Return whether the log has an unapplied membership change up to `index`."""

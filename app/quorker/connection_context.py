@@ -53,6 +53,7 @@ if TYPE_CHECKING:  # clients and worker processes do not need these
 logger = logging.getLogger("quorker.worker")
 
 THREAD_NAME: Final = "quorker"
+SIGNAL_CHECK_SECONDS: Final = 0.1
 
 
 class OpenConnection:
@@ -451,6 +452,10 @@ class LoopThread:
         this call is interrupted, nothing stays open."""
         try:
             self._begin()
+            # A signal does not end a wait if it comes just before it, or goes to another thread.
+            while not self._opened.done():
+                with suppress(TimeoutError):
+                    self._opened.exception(SIGNAL_CHECK_SECONDS)
             return self._opened.result()
         except BaseException:
             self._abandon()

@@ -157,8 +157,9 @@ def test_cancelled_opening_on_asyncio_leaves_nothing_open():
     asyncio.run(main())
 
 
-def test_interrupted_opening_leaves_nothing_open():
-    opening = Endless(lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT))
+@pytest.mark.parametrize("receiver", [threading.main_thread, threading.current_thread])
+def test_interrupted_opening_leaves_nothing_open(receiver):
+    opening = Endless(lambda: signal.pthread_kill(receiver().ident, signal.SIGINT))
     with pytest.raises(KeyboardInterrupt), ConnectionContext(opening):
         pass
     assert not opening.is_open

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[2]
 SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
 FOLDERS = (*SOURCE_ROOTS, "tests", "bench", "docs")
-AS_RELEASED = ROOT / "tests/released/0.2.0"
+AS_RELEASED = set(ROOT.glob("tests/released/0.*"))
 NESTING_MAX = 3
 BUCKET_NAMES = {"utils", "util", "common", "types", "manager", "helpers", "helper", "misc"}
 LEFTOVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
@@ -76,7 +76,7 @@ def style_problems(path: Path) -> Iterator[str]:
 
 
 def test_files_are_tidy() -> None:
-    files = [path for path in python_files() if not path.is_relative_to(AS_RELEASED)]
+    files = [path for path in python_files() if path.parent not in AS_RELEASED]
     assert [f"{relative(path)}: {problem}" for path in files for problem in style_problems(path)] == []
 
 

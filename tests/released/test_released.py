@@ -10,10 +10,16 @@ import pytest
 HERE = Path(__file__).parent
 CHECKS_OF_0_1_0 = ("api.py", "check.py one", "check.py three")
 CHECKS_OF_0_2_0 = (*CHECKS_OF_0_1_0, "check.py backup", "check.py recent")
+CHECKS_OF_0_3_0 = (*CHECKS_OF_0_2_0, "check.py files")
+CHECKS = (
+    *CHECKS_OF_0_1_0,
+    *(f"0.2.0/{each}" for each in CHECKS_OF_0_2_0),
+    *(f"0.3.0/{each}" for each in CHECKS_OF_0_3_0),
+)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", [*CHECKS_OF_0_1_0, *(f"0.2.0/{each}" for each in CHECKS_OF_0_2_0)])
+@pytest.mark.parametrize("command", CHECKS)
 def test_released_version_continues(command, tmp_path):
     (tmp_path / "web_settings.py").write_text("SECRET_KEY = 'tests'")
     settings = {

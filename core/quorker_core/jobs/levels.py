@@ -1,6 +1,6 @@
 """Defines the levels of the job store's rules. Members agree on the level through the log.
 
-A released level never changes, so a changed rule needs a new one: `LEVEL_6 = replace(LEVEL_5,
+A released level never changes, so a changed rule needs a new one: `LEVEL_7 = replace(LEVEL_6,
 ...)`. Commands, fields and handlers name their first level where they are defined. Every other
 difference is a field of `Rules`, which rules test instead of the level's number.
 docs/contributing.md has the steps.
@@ -108,7 +108,7 @@ LEVEL_5: Final = replace(
     mark=(2, 5),
     commands=commands.commands_at(5),
     handlers=handlers_at(5),
-    decode=commands.decode,
+    decode=partial(commands.decode_at, 5),
     rows=LEVEL_4.rows
     | {
         "RULE",
@@ -132,5 +132,15 @@ LEVEL_5: Final = replace(
     records_deleted_deadlines=True,
 )
 
-RULES: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4, LEVEL_5)}
+LEVEL_6: Final = replace(
+    LEVEL_5,
+    level=6,
+    since="0.4.0",
+    mark=(2, 6),
+    commands=commands.commands_at(6),
+    handlers=handlers_at(6),
+    decode=commands.decode,
+)
+
+RULES: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6)}
 NEWEST: Final = max(RULES)

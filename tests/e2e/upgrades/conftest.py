@@ -8,6 +8,7 @@ from quorker_jepsen_like.released import python_with
 
 WHEEL = Path(__file__).parents[2] / "released/quorker-0.1.0-py3-none-any.whl"
 WHEEL_OF_0_2 = Path(__file__).parents[2] / "released/0.2.0/quorker-0.2.0-py3-none-any.whl"
+WHEEL_OF_0_3 = Path(__file__).parents[2] / "released/0.3.0/quorker-0.3.0-py3-none-any.whl"
 
 
 @pytest.fixture(scope="session")
@@ -18,3 +19,8 @@ def released_python():
 @pytest.fixture(scope="session")
 def python_of_0_2():
     return python_with(WHEEL_OF_0_2)
+
+
+@pytest.fixture(scope="session")
+def python_of_0_3():
+    return python_with(WHEEL_OF_0_3)

@@ -501,7 +501,7 @@ class App(WorkerHooks, DeclaresSteps):
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task
-        self._loops.add(function)
+        self._loops.add(function, name, where)
         self._chains.pop(name, None)
         return task
 

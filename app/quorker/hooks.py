@@ -73,7 +73,7 @@ class WorkerHooks(TracedApp):
                     f"the hook {hook!r} cannot run in {runs_in!r}: give an async def "
                     f'runs_in="asyncio" or "trio", and a sync function no runs_in'
                 )
-            self._loops.add(hook)
+            self._loops.add(hook, hook_name(hook), runs_in)
             hooks.append((hook, runs_in))
             return hook
 
@@ -124,6 +124,7 @@ class WorkerHooks(TracedApp):
             else:
                 await function()
 
+        self._loops.log_choices()
         with app_may_configure_logging():
             for hook in self._at_worker_start:
                 await call(*hook)

@@ -7,22 +7,28 @@ server, a worker and a test.
 The search follows the modules of the project. It does not enter the standard library, quorker or
 installed libraries, because many of them import both trio and asyncio to support both. It does
 enter a library that declares trio or quorker as a requirement, such as trio-websocket.
+
+Not every import says that the code needs the package. Imports under `if TYPE_CHECKING:` never run,
+so they are ignored. All others have a `Need`, and a chain of imports has that of its weakest link.
 """
 
 from __future__ import annotations
 
+import ast
 import dis
 import inspect
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from enum import IntEnum
 from functools import lru_cache
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec, resolve_name
+from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 _NEVER_ENTERED: Final = sys.stdlib_module_names | {
     "__main__",
@@ -34,33 +40,69 @@ _NEVER_ENTERED: Final = sys.stdlib_module_names | {
 }
 _LIBRARY_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 _REQUIRES_TRIO: Final = re.compile(r"(trio|quorker)(?![\w.-])(?!.*\bextra\b)", re.IGNORECASE)
+_IMPORT_ERRORS: Final = frozenset({"ImportError", "ModuleNotFoundError"})
+
+
+class Need(IntEnum):
+    """Says how certain it is that a function needs a package."""
+
+    OPTIONAL = 1
+    """Another module imports the package, and works without it if the import fails."""
+    LIKELY = 2
+    """The function's own module has such an import, or a function of another package imports it."""
+    CERTAIN = 3
+
+
+class Use(NamedTuple):
+    need: Need
+    importer: str
+
+
+class _Import(NamedTuple):
+    module: str
+    is_optional: bool = False
+    is_in_function: bool = False
 
 
 class ImportGraph:
     """Reads each module once, and remembers what it imports."""
 
     def __init__(self) -> None:
-        self._imports: dict[str, frozenset[str]] = {}
+        self._files: dict[tuple[str | None, str | None], list[_Import] | None] = {}
+        self._imports: dict[str, list[_Import]] = {}
         self._is_project: dict[str, bool] = {}
 
-    def packages_of(self, function: Callable[..., Any]) -> set[str]:
+    def packages_of(self, function: Callable[..., Any]) -> dict[str, Use]:
         """Return the top-level packages that the function's module imports, directly or through
         other modules of the project."""
         inner = inspect.unwrap(function)
-        namespace: Mapping[str, Any] = getattr(inner, "__globals__", {})
-        own_package = str(namespace.get("__name__")).partition(".")[0]
-        waiting = set(_used_in(namespace))
-        if (written := _imports_in_file(namespace.get("__file__"), namespace.get("__package__"))) is not None:
-            waiting |= written
-        elif hasattr(inner, "__code__"):  # It was typed at a prompt or in a notebook.
-            waiting |= set(_imports_in_code(inner.__code__, ""))
-        seen: set[str] = set()
-        while waiting:
-            name = waiting.pop()
-            seen.add(name)
-            if self._is_entered(name.partition(".")[0], own_package):
-                waiting |= self._imports_of(name) - seen
-        return {name.partition(".")[0] for name in seen}
+        own_module = str(getattr(inner, "__globals__", {}).get("__name__"))
+        own_package = _package_of(own_module)
+        waiting = [(name, Use(need, own_module)) for name, need in self._own_imports(inner)]
+        seen: dict[str, Need] = {}
+        packages: dict[str, Use] = {}
+        for name, use in waiting:  # The list grows, so the nearest importer is found first.
+            if seen.get(name, 0) >= use.need:
+                continue
+            seen[name], package = use.need, _package_of(name)
+            if package not in packages or packages[package].need < use.need:
+                packages[package] = use
+            if self._is_entered(package, own_package):
+                needs = [
+                    (each.module, _need_of(each, package == own_package)) for each in self._imports_of(name)
+                ]
+                waiting += [(module, Use(min(need, use.need), name)) for module, need in needs]
+        return packages
+
+    def _own_imports(self, function: Callable[..., Any]) -> list[tuple[str, Need]]:
+        namespace: Mapping[str, Any] = getattr(function, "__globals__", {})
+        written = self._imports_in_file(namespace.get("__file__"), namespace.get("__package__"))
+        if written is None:  # It was typed at a prompt or in a notebook.
+            return [(name, Need.CERTAIN) for name in (*_used_in(namespace), *packages_named_by(function))]
+        return [
+            *[(each.module, Need.LIKELY if each.is_optional else Need.CERTAIN) for each in written],
+            *[(name, Need.LIKELY) for name in _used_in(namespace)],
+        ]
 
     def _is_entered(self, package: str, own_package: str) -> bool:
         if package in _NEVER_ENTERED:
@@ -69,14 +111,46 @@ class ImportGraph:
             self._is_project[package] = not _is_library(package) or _requires_trio(package)
         return package == own_package or self._is_project[package]
 
-    def _imports_of(self, name: str) -> frozenset[str]:
+    def _imports_of(self, name: str) -> list[_Import]:
         if name not in self._imports:
             spec = _find(name)
-            written = None if spec is None else _imports_in_file(spec.origin, spec.parent)
-            loaded = _used_in(getattr(sys.modules.get(name), "__dict__", {}))
-            parent = name.rpartition(".")[0] or name
-            self._imports[name] = frozenset({parent, *(loaded if written is None else written)})
+            found = None if spec is None else self._imports_in_file(spec.origin, spec.parent)
+            if found is None:
+                found = [_Import(each) for each in _used_in(getattr(sys.modules.get(name), "__dict__", {}))]
+            self._imports[name] = [_Import(name.rpartition(".")[0] or name), *found]
         return self._imports[name]
+
+    def _imports_in_file(self, path: str | None, package: str | None) -> list[_Import] | None:
+        if (path, package) not in self._files:
+            self._files[path, package] = _read_imports(path, package or "")
+        return self._files[path, package]
+
+
+def packages_named_by(function: Callable[..., Any]) -> set[str]:
+    """Return the top-level packages that the function's own code imports or refers to."""
+    inner = inspect.unwrap(function)
+    namespace: Mapping[str, Any] = getattr(inner, "__globals__", {})
+    steps = list(_instructions(inner.__code__)) if hasattr(inner, "__code__") else []
+    used = {step.argval: namespace.get(step.argval) for step in steps if step.opname == "LOAD_GLOBAL"}
+    imported = [step.argval for step in steps if step.opname == "IMPORT_NAME"]
+    return {_package_of(name) for name in (*_used_in(used), *imported) if name}
+
+
+def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    yield from dis.get_instructions(code)
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _instructions(inner)
+
+
+def _package_of(module: str) -> str:
+    return module.partition(".")[0]
+
+
+def _need_of(found: _Import, is_in_own_package: bool) -> Need:
+    if found.is_optional:
+        return Need.OPTIONAL
+    return Need.LIKELY if found.is_in_function and not is_in_own_package else Need.CERTAIN
 
 
 def _find(name: str) -> ModuleSpec | None:
@@ -126,36 +200,60 @@ def _used_in(namespace: Mapping[str, Any]) -> Iterator[str]:
             yield value.__module__
 
 
-class _ReadOnlyLoader(SourceFileLoader):
-    """Uses the cached bytecode of a file, but writes none."""
-
-    def set_data(self, path: str, data: object, *, _mode: int = 0) -> None:
-        pass
-
-
-def _imports_in_file(path: str | None, package: str | None) -> set[str] | None:
-    """Return the modules that a source file imports, or None if the source cannot be read."""
+def _read_imports(path: str | None, package: str) -> list[_Import] | None:
+    """Return the imports of a source file, or None if the source cannot be read."""
     if path is None or not path.endswith(".py"):
         return None
     try:
-        code = _ReadOnlyLoader("", path).get_code("")
-    except (OSError, ImportError, EOFError, SyntaxError, ValueError):
+        tree = ast.parse(Path(path).read_bytes(), path)
+    except (OSError, SyntaxError, ValueError):
         return None
-    return None if code is None else {package or "", *_imports_in_code(code, package or "")} - {""}
+    found = list(_imports_in(tree.body, package, _Import("")))
+    return [_Import(package), *found] if package else found
 
 
-def _imports_in_code(code: CodeType, package: str) -> Iterator[str]:
-    """Yield the modules that the code imports. `from shop import mail` counts as `shop.mail`,
-    because `mail` may be a module."""
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _imports_in_code(inner, package)
-    if dis.opmap["IMPORT_NAME"] not in code.co_code[::2]:
-        return
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-    for dots, names, step in zip(steps, steps[1:], steps[2:], strict=False):
-        if step.opname != "IMPORT_NAME":
-            continue
-        with suppress(ImportError):  # A relative import leads out of the package.
-            module = resolve_name("." * dots.argval + step.argval, package)
-            yield from [f"{module}.{name}" for name in names.argval or ()] or [module]
+def _imports_in(nodes: Iterable[ast.AST], package: str, place: _Import) -> Iterator[_Import]:
+    """Yield the imports of these statements, with the flags of `place`."""
+    for node in nodes:
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            yield from [place._replace(module=name) for name in _modules_of(node, package)]
+        elif isinstance(node, ast.If) and _names_in(node.test) == {"TYPE_CHECKING"}:
+            yield from _imports_in(node.orelse, package, place)
+        elif isinstance(node, ast.stmt | ast.ExceptHandler | ast.match_case):
+            is_optional = place.is_optional or _survives_import_error(node)
+            is_in_function = place.is_in_function or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+            yield from _imports_in(
+                ast.iter_child_nodes(node), package, _Import("", is_optional, is_in_function)
+            )
+
+
+def _modules_of(node: ast.Import | ast.ImportFrom, package: str) -> list[str]:
+    """Return the modules of an import. `from shop import mail` counts as `shop.mail`, because
+    `mail` may be a module."""
+    if isinstance(node, ast.Import):
+        return [each.name for each in node.names]
+    try:
+        module = resolve_name("." * node.level + (node.module or ""), package)
+    except ImportError:  # A relative import leads out of the package.
+        return []
+    return [f"{module}.{each.name}" for each in node.names]
+
+
+def _survives_import_error(node: ast.AST) -> bool:
+    """Return whether this `try` or `with suppress(...)` goes on after a failed import."""
+    caught: list[ast.expr | None] = []
+    if isinstance(node, ast.Try):
+        caught = [each.type for each in node.handlers if not isinstance(each.body[-1], ast.Raise)]
+    elif isinstance(node, ast.With):
+        calls = [each.context_expr for each in node.items if isinstance(each.context_expr, ast.Call)]
+        caught = [each for call in calls for each in call.args]
+    return any(_IMPORT_ERRORS & _names_in(each) for each in caught)
+
+
+def _names_in(node: ast.expr | None) -> set[str]:
+    """Return the last names of `a`, `a.b` or a tuple of such expressions."""
+    if isinstance(node, ast.Tuple):
+        return {name for each in node.elts for name in _names_in(each)}
+    if isinstance(node, ast.Attribute):
+        return {node.attr}
+    return {node.id} if isinstance(node, ast.Name) else set()

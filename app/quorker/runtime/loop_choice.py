@@ -8,6 +8,10 @@ that opens the worker.
 The second sentence exists because code that imports neither library can still be handed trio
 objects, such as a channel or an httpx client that the program opened on trio.
 
+Code that supports both libraries must not send an asyncio task to trio. So an import of trio that
+is only likely to be needed loses against an import of asyncio, and an optional import in another
+module does not count. See `import_graph.Need`.
+
 There is one exception. A function that never awaits is sync code in an `async def`. If it may call
 Django's ORM or `asyncio.run`, which both refuse to run on an asyncio loop, it stays on trio.
 
@@ -18,18 +22,21 @@ from __future__ import annotations
 
 import dis
 import inspect
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Collection
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from quorker.runtime.late_imports import in_trio_run
 
 if TYPE_CHECKING:
     import asyncio
 
-    from quorker.runtime.import_graph import ImportGraph
+    from quorker.runtime.import_graph import ImportGraph, Use
 
+logger = logging.getLogger("quorker.worker")
 Loop: TypeAlias = Literal["asyncio", "trio"]
+_NAMES_LOGGED: Final = 10
 
 _is_internal: Final = ContextVar("quorker_internal_trio_loop", default=False)
 _host_loop: Final[ContextVar[asyncio.AbstractEventLoop | None]] = ContextVar(
@@ -51,49 +58,88 @@ def host_loop() -> asyncio.AbstractEventLoop | None:
     return _host_loop.get()
 
 
+class Choice(NamedTuple):
+    loop: Loop
+    reason: str
+
+
 class LoopChoice:
     """Chooses the event loops for one app. A `default` replaces the automatic rule."""
 
     def __init__(self, default: Loop | None) -> None:
-        self._default: Loop | None = default
+        self._default = None if default is None else Choice(default, "App(runs_in=...) says so")
         self._graph: ImportGraph | None = None
-        self._packages: dict[Callable[..., Any], set[str]] = {}
-        self._own_loops: dict[Callable[..., Any], Loop | None] = {}
+        self._packages: dict[Callable[..., Any], dict[str, Use]] = {}
+        self._own_choices: dict[Callable[..., Any], Choice | None] = {}
+        self._added: dict[str, tuple[Callable[..., Any], str | None]] = {}
         self._unread: list[Callable[..., Any]] = []
-        self._uses_trio = False
+        self._trio_of_program: Choice | None = None
 
-    def add(self, function: Callable[..., Any]) -> None:
-        """Count a task or a hook as part of the program, if it is async."""
+    def add(self, function: Callable[..., Any], name: str, runs_in: str | None = None) -> None:
+        """Count a task or a hook as part of the program, if it is async. `name` is for the log."""
         if inspect.iscoroutinefunction(function):
             self._unread.append(function)
+            self._added[name] = function, runs_in
 
     def add_filter(self, added: object) -> None:
         """Count the async methods of a filter that run in the worker."""
         for name in ("performing", "performed", "electing", "applied"):
-            self.add(getattr(type(added), name))
+            self.add(getattr(type(added), name), f"{type(added).__name__}.{name}")
 
     def loop_of(self, function: Callable[..., Any]) -> Loop:
         """Return the event loop that runs the function."""
-        return self._default or self._own_loop(function) or self._loop_of_program()
+        return self._choose(function).loop
 
-    def _own_loop(self, function: Callable[..., Any]) -> Loop | None:
+    def log_choices(self) -> None:
+        """Log the event loop of each async task and hook, with one line for each reason."""
+        if not logger.isEnabledFor(logging.INFO):
+            return
+        groups: dict[tuple[str, str], list[str]] = {}
+        for name, (function, runs_in) in self._added.items():
+            choice = (runs_in, "the option runs_in says so") if runs_in else self._choose(function)
+            groups.setdefault(choice, []).append(name)
+        for (loop, reason), names in groups.items():
+            more = f" and {len(names) - _NAMES_LOGGED} more" if len(names) > _NAMES_LOGGED else ""
+            logger.info("%s runs %s%s, because %s", loop, ", ".join(names[:_NAMES_LOGGED]), more, reason)
+
+    def _choose(self, function: Callable[..., Any]) -> Choice:
+        return self._default or self._own_choice(function) or self._choice_of_program()
+
+    def _own_choice(self, function: Callable[..., Any]) -> Choice | None:
         """Return the event loop that the function and its module ask for, if any."""
-        if function not in self._own_loops:
-            packages = self._packages_of(function)
-            if "trio" in packages or _cannot_run_on_asyncio(function, packages):
-                self._own_loops[function] = "trio"
-            else:
-                self._own_loops[function] = "asyncio" if "asyncio" in packages else None
-        return self._own_loops[function]
+        if function not in self._own_choices:
+            self._own_choices[function] = self._trio_import(function) or self._other_choice(function)
+        return self._own_choices[function]
 
-    def _loop_of_program(self) -> Loop:
+    def _trio_import(self, function: Callable[..., Any]) -> Choice | None:
+        """Return the choice of trio if the function or its module needs trio."""
+        from quorker.runtime.import_graph import Need, packages_named_by
+
+        packages = self._packages_of(function)
+        if (use := packages.get("trio")) is None or use.need is Need.OPTIONAL:
+            return None
+        is_needed = use.need is Need.CERTAIN or "asyncio" not in packages
+        if is_needed or packages_named_by(function) & {"trio", "asyncio"} == {"trio"}:
+            return Choice("trio", f"the module {use.importer} imports trio")
+        return None
+
+    def _other_choice(self, function: Callable[..., Any]) -> Choice | None:
+        packages = self._packages_of(function)
+        if _cannot_run_on_asyncio(function, packages):
+            return Choice("trio", "the code never awaits, and may call asyncio.run or Django's sync ORM")
+        if use := packages.get("asyncio"):
+            return Choice("asyncio", f"the module {use.importer} imports asyncio")
+        return None
+
+    def _choice_of_program(self) -> Choice:
         if in_trio_run() and not _is_internal.get():
-            return "trio"
-        while self._unread and not self._uses_trio:
-            self._uses_trio = "trio" in self._packages_of(self._unread.pop())
-        return "trio" if self._uses_trio else "asyncio"
+            return Choice("trio", "trio code has opened the worker")
+        while self._unread and self._trio_of_program is None:
+            if found := self._trio_import(self._unread.pop()):
+                self._trio_of_program = Choice("trio", f"the app uses trio elsewhere: {found.reason}")
+        return self._trio_of_program or Choice("asyncio", "no task, hook or filter needs trio")
 
-    def _packages_of(self, function: Callable[..., Any]) -> set[str]:
+    def _packages_of(self, function: Callable[..., Any]) -> dict[str, Use]:
         if function not in self._packages:
             from quorker.runtime.import_graph import ImportGraph
 
@@ -102,11 +148,11 @@ class LoopChoice:
         return self._packages[function]
 
 
-def _cannot_run_on_asyncio(function: Callable[..., Any], packages: set[str]) -> bool:
+def _cannot_run_on_asyncio(function: Callable[..., Any], packages: Collection[str]) -> bool:
     """Return whether the function never awaits, and may call code that refuses an asyncio loop."""
     code = getattr(function, "__code__", None)
     if code is None or any(step.opname == "SEND" for step in dis.get_instructions(code)):
         return False
     if "asyncio" in code.co_names:
         return "run" in code.co_names
-    return not packages.isdisjoint({"django", "asgiref"})
+    return "django" in packages or "asgiref" in packages

@@ -18,6 +18,9 @@ from shop import app
 async def which():
     return sniffio.current_async_library()
 """
+TYPE_ONLY = "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import trio"
+OPTIONAL = "try:\n    import trio\nexcept (ImportError, OSError):\n    trio = None"
+SUPPRESSED = "import contextlib\nwith contextlib.suppress(ModuleNotFoundError):\n    import trio"
 
 
 @pytest.fixture
@@ -66,6 +69,19 @@ def library(name, requires):
         ("def later():\n    from .net.deep import a", {"shop/net/deep/a.py": "import trio\n1 / 0"}, "trio"),
         ("def later():\n    import missing.a, broken\n    from ... import b", {"broken.py": "("}, "asyncio"),
         ("", {"shop/unused.py": "import trio"}, "asyncio"),
+        (TYPE_ONLY, {}, "asyncio"),
+        ("import typing\nif not typing.TYPE_CHECKING:\n    import trio", {}, "trio"),
+        ("import compat", {"compat.py": TYPE_ONLY}, "asyncio"),
+        ("import compat", {"compat.py": OPTIONAL}, "asyncio"),
+        ("import compat", {"compat.py": SUPPRESSED}, "asyncio"),
+        ("import compat, trio", {"compat.py": OPTIONAL}, "trio"),
+        ("import compat", {"compat.py": "try:\n    import trio\nexcept ImportError:\n    raise"}, "trio"),
+        ("import asyncio\nfrom compat import trio", {"compat.py": OPTIONAL}, "asyncio"),
+        ("import asyncio\n" + OPTIONAL, {}, "asyncio"),
+        (OPTIONAL, {}, "trio"),
+        ("import asyncio, vendored", {"vendored.py": "def backend():\n    import trio"}, "asyncio"),
+        ("import waiting", {"waiting.py": "def wait():\n    import trio"}, "trio"),
+        ("import asyncio, shop.waiting", {"shop/waiting.py": "def wait():\n    import trio"}, "trio"),
         ("import only_trio", library("only_trio", "trio>=0.11"), "trio"),
         ("import both_loops", library("both_loops", "trio; extra == 'trio'"), "asyncio"),
     ],
@@ -75,6 +91,26 @@ def test_imports_of_the_module_choose_the_loop(project, imports, files, expected
     assert tasks.which.runs_in == tasks.which.using(priority=1).runs_in == expected
     with tasks.app.testing():
         assert tasks.which.enqueue().result() == expected
+
+
+def test_task_that_calls_an_optional_trio_runs_on_trio(project):
+    source = f"import asyncio\n{OPTIONAL}\n@app.task\nasync def nap():\n    await trio.sleep(0)"
+    assert project({"shop/tasks.py": TASK + source}).nap.runs_in == "trio"
+
+
+def test_worker_logs_each_loop_with_its_reason(project, tmp_path, caplog):
+    tasks = project(
+        {
+            "shop/tasks.py": TASK
+            + "import shop.waiting\napp.task(name='fixed', runs_in='asyncio')(which.function)",
+            "shop/waiting.py": "import trio",
+        }
+    )
+    caplog.set_level("INFO", "quorker.worker")
+    with tasks.app.node(tmp_path / "data", profile="fast"):
+        assert tasks.which.enqueue().result(30) == "trio"
+    assert "trio runs which, because the module shop.waiting imports trio" in caplog.messages
+    assert "asyncio runs fixed, because the option runs_in says so" in caplog.messages
 
 
 def test_choice_does_not_depend_on_what_else_a_process_imports(project):

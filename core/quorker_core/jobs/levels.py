@@ -67,6 +67,9 @@ class Rules:
     evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
     isolates_suspects: bool = False  # jobs that often lost their worker do not share one
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
+    has_exact_quotas: bool = False  # wake-ups of durable jobs do not widen a tenant's quota
+    accepts_member_rows: bool = False  # even a store beyond its reserve records changes of members
+    separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
 
     def add_limits(self, limits: Limits) -> Limits:
         """Return the limits with defaults for those that this level adds."""
@@ -140,6 +143,9 @@ LEVEL_6: Final = replace(
     commands=commands.commands_at(6),
     handlers=handlers_at(6),
     decode=commands.decode,
+    has_exact_quotas=True,
+    accepts_member_rows=True,
+    separates_debounces=True,
 )
 
 RULES: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6)}

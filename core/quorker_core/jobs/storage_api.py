@@ -18,11 +18,13 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, Value, done, rejected
 from quorker_core.jobs.maintenance import maintain
 from quorker_core.jobs.rules.capacity import (
+    CLUSTER_KEYS,
     DIGITS,
     LEAST_RETENTION,
     SETTINGS_KEY,
     check_capacity,
     check_queue_capacity,
+    check_reserve,
     evict,
     evict_for,
 )
@@ -40,6 +42,7 @@ Handler: TypeAlias = Callable[[Tables, Any], Value]
 """Applies a call and returns its value."""
 
 PARAMETERS_MAX: Final = 256
+CLUSTER_HASH_BYTES_MAX: Final = 1 << 20  # up to which clients can write to one in a full store
 
 GROWING: Final = frozenset(
     {
@@ -73,14 +76,9 @@ def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Re
     created = sum(type(op) is calls.CreateJob for op in ops)
     if created and (refusal := check_capacity(tables, created, named)):
         return refusal
-    limits, used = tables.limits, tables.state_bytes
     is_growing = any(op.OP in GROWING for op in ops)
-    if (
-        is_growing
-        and used * 100 >= limits.max_state_bytes * limits.reserve_percent
-        and check_capacity(tables, 0, named)
-    ):
-        return rejected("store_full", f"the store holds {used} bytes, more than its reserve")
+    if is_growing and (refusal := check_reserve(tables, named)):
+        return refusal
     queues = dict.fromkeys(op.queue for op in ops if type(op) is calls.AddToQueue)
     refusal = check_queue_capacity(tables, queues) if queues else None
     if refusal is None and (created or is_growing):
@@ -330,11 +328,20 @@ def call_alone(tables: Tables, call: Any) -> Reply:
 @handles(calls.SetRangeInHash, from_level=5)
 def set_range_in_hash(tables: Tables, call: calls.SetRangeInHash) -> Reply:
     """Write to a hash. Even a store beyond its reserve accepts a new minimum retention, because
-    lowering it is a way to free that store."""
+    lowering it is a way to free that store. From level 6 on, it also accepts the cluster's own
+    rows, because the Raft half of a membership change cannot be refused."""
     refusal = _reserve_capacity(tables, (call,), _named(tables, call))
-    if refusal and not _sets_only_least_retention(call):
+    if refusal and not (_sets_only_least_retention(call) or _sets_cluster_rows(tables, call)):
         return refusal
     return done(HANDLERS[call.OP](tables, call))
+
+
+def _sets_cluster_rows(tables: Tables, call: calls.SetRangeInHash) -> bool:
+    hashes = tables.collections.hashes
+    if not tables.accepts_member_rows or call.key not in CLUSTER_KEYS:
+        return False
+    is_small = hashes.entries(call.key) is None or hashes.bytes_of(call.key) < CLUSTER_HASH_BYTES_MAX
+    return tables.session is None or is_small
 
 
 def _sets_only_least_retention(call: calls.SetRangeInHash) -> bool:

@@ -114,6 +114,9 @@ class JobStore(Tables):
         self.evicts_failed_last = self.rules.evicts_failed_last
         self.isolates_suspects = self.rules.isolates_suspects
         self.records_deleted_deadlines = self.rules.records_deleted_deadlines
+        self.has_exact_quotas = self.rules.has_exact_quotas
+        self.accepts_member_rows = self.rules.accepts_member_rows
+        self.separates_debounces = self.rules.separates_debounces
         self.jobs.row_names = self.rules.rows
         for table in self.all_tables:
             table.weights = self.rules.weights
@@ -152,6 +155,8 @@ class JobStore(Tables):
             carry_over(self)
         if self.makes_room and not has_evicted:
             begin_ages(self)
+        if self.has_exact_quotas:
+            self.queues.tenants.miscounts.clear()
         self.chain = link(self, bytes([level]))
 
     def _apply_entry(self, entry: CommandBatch | None) -> None:

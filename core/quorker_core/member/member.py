@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Deferred, Notice, Re
 from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.rules.sessions import missed_by
 from quorker_core.member.absences import Absences
-from quorker_core.member.changes import ClusterView, due_promotion, table_in
+from quorker_core.member.changes import ClusterView, due_promotion, refuses_rows, table_in
 from quorker_core.member.clocks import ClockWatch
 from quorker_core.member.disk_trouble import DiskSpeed
 from quorker_core.member.effects import Applied, Refused, ReplicaEffect
@@ -235,8 +235,9 @@ class Member(Generic[ClientT]):
         """Return what a leader needs to judge a membership change."""
         raft = self.replica.raft
         reached = [node for node in connected if not raft.progress[node].rejoin]
-        table = table_in(self.replica.store)
-        return ClusterView(raft.configuration, table, addresses, (raft.node_id, *reached), self.lacks)
+        store, reachable = self.replica.store, (raft.node_id, *reached)
+        table = table_in(store)
+        return ClusterView(raft.configuration, table, addresses, reachable, self.lacks, refuses_rows(store))
 
     def promote_if_due(self, view: ClusterView) -> bool:
         """Propose to promote a learner that awaits a vote and has caught up. Return whether a

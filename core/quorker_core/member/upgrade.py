@@ -9,15 +9,15 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
+from quorker_core.jobs.rules.capacity import LEVEL_KEY
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 
-LEVEL_KEY: Final = "quorker:level"
-"""Operators control upgrades through this hash, which every version can write. The field `hold` has
-a reason to keep the current level, or "" to release the hold. The field `finish` has a level that
-may be reached without the waiting time."""
+# Operators control upgrades through the hash `LEVEL_KEY`, which every version can write. The field
+# `hold` has a reason to keep the current level, or "" to release the hold. The field `finish` has a
+# level that may be reached without the waiting time.
 HOLD: Final = "hold"
 FINISH: Final = "finish"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back

@@ -49,10 +49,10 @@ def address_of(node: NodeId) -> str:
 
 def planned(op: Op, view: ClusterView) -> MemberPlan | None:
     """Return the leader's proposal for an operation, or None if the leader refuses. Only
-    `add-member` goes through the checks that an operator's request gets."""
+    `add-member` goes through all checks that an operator's request gets."""
     change = CHANGES[op.kind](op)
     if op.kind is not OpKind.ADD_MEMBER:
-        return MemberPlan(change, rows_of(change))
+        return None if view.refuses_rows else MemberPlan(change, rows_of(change))
     try:
         return plan(view, MemberChange(Action.ADD, op.node, address_of(op.node)))
     except Rejected:

@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from quorker_core.errors import Rejected
-from quorker_core.jobs.commands.catalogue import IncrementCounter, SetRangeInHash
+from quorker_core.jobs.commands.batch import encode_entry
+from quorker_core.jobs.commands.catalogue import IncrementCounter, NewJob, SetLimits, SetRangeInHash
+from quorker_core.jobs.rules.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import (
-    ADDRESSES_KEY,
     CAUGHT_UP_ENTRIES,
     Action,
     ClusterView,
@@ -20,14 +21,17 @@ from quorker_core.member.changes import (
     MemberTable,
     due_promotion,
     plan,
+    refuses_rows,
     table_in,
 )
 from quorker_core.member.log_time import stamp_of
+from quorker_core.member.upgrade import hold
 from quorker_core.raft.confchange import Configuration
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.messages import ConfState, NodeId, SnapshotMeta
 from quorker_core.raft.quorum import JointVoters
 from tests.core.member.conftest import config_of
+from tests.support.lone_store import LoneStore
 
 ADDRESSES = {node: f"10.0.0.{node}:7701" for node in (1, 2, 3)}
 THREE = ClusterView(Configuration(JointVoters((1, 2, 3))), MemberTable(), ADDRESSES, (1, 2, 3), {2: 0, 3: 0})
@@ -191,3 +195,27 @@ def test_invalid_address_rows_are_ignored(cluster: Any) -> None:
     cluster.submit(1, SetRangeInHash(ADDRESSES_KEY, rows))
     places = {1: MemberEntry("h:1", votes=True), 5: MemberEntry("h:5", votes=False)}
     assert table_in(cluster.replicas[2].store) == MemberTable(places, frozenset({6}))
+
+
+def overfull_store(level: int) -> LoneStore:
+    lone = LoneStore(level=level)
+    lone.enqueue(*[NewJob("task", bytes(50_000))] * 4)
+    lone.do(SetLimits(replace(lone.store.limits, max_state_bytes=100_000).values()))
+    assert lone.reply(SetRangeInHash("any", (("a", "b"),)))[1] == "store_full"
+    return lone
+
+
+def test_overfull_store_records_members_and_upgrades() -> None:
+    lone = overfull_store(6)
+    planned = plan(replace(THREE, refuses_rows=refuses_rows(lone.store)), ADD_FOUR)
+    lone.apply(encode_entry(lone.lt, lone.wt, [planned.group]))
+    assert table_in(lone.store).places[4] == MemberEntry(ADD_FOUR.address, votes=True)
+    for command in (hold("why"), SetRangeInHash(MEMBERS_KEY, (("4", "directory"),))):
+        assert lone.reply(command, lone.open())[0] == 0
+
+
+@pytest.mark.parametrize("asked", [ADD_FOUR, MemberChange(Action.REMOVE, 3)])
+def test_overfull_store_of_level_5_refuses_the_whole_change(asked: MemberChange) -> None:
+    view = replace(THREE, refuses_rows=refuses_rows(overfull_store(5).store))
+    with pytest.raises(Rejected, match="raise the limit"):
+        plan(view, asked)

@@ -29,6 +29,11 @@ from quorker_core.jobs.tables.tables import Tables
 
 SETTINGS_KEY: Final = "quorker:store"
 """The key of the hash with the operator's settings. Every level can change a hash."""
+ADDRESSES_KEY: Final = "quorker:addresses"
+MEMBERS_KEY: Final = "quorker:members"
+LEVEL_KEY: Final = "quorker:level"
+CLUSTER_KEYS: Final = (ADDRESSES_KEY, MEMBERS_KEY, LEVEL_KEY)
+"""These hashes hold the members' addresses, their directories, and the control of upgrades."""
 LEAST_RETENTION: Final = "least_retention_ms"
 DIGITS: Final = re.compile("[0-9]{1,15}")
 AGES: Final = 16  # marks of log time in one least retention
@@ -63,6 +68,14 @@ def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Rep
     if count + jobs > limits.max_jobs:
         return rejected("store_full", f"the store holds {count} jobs of {limits.max_jobs}")
     return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
+
+
+def check_reserve(tables: Tables, needed: Iterable[str] = ()) -> Reply | None:
+    """Return a refusal if the store has used up its reserve of memory, and cannot evict enough."""
+    limits, used = tables.limits, tables.state_bytes
+    if used * 100 >= limits.max_state_bytes * limits.reserve_percent and check_capacity(tables, 0, needed):
+        return rejected("store_full", f"the store holds {used} bytes, more than its reserve")
+    return None
 
 
 def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:

@@ -7,6 +7,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.tables.records import Job
 from quorker_core.jobs.tables.tables import Tables
 
 CROWDED_PERCENT: Final = 90
@@ -18,6 +19,7 @@ def check_quotas(tables: Tables, new_jobs: Mapping[str, int]) -> Reply | None:
     for name, count in new_jobs.items():
         tenant = tables.queues.tenants.by_name.get(name)
         waiting, unfinished = (tenant.waiting, tenant.unfinished) if tenant else (0, 0)
+        waiting -= tables.queues.tenants.miscounts.get(name, 0)
         quota = tables.run_rules.effective("tenant", name).waiting_max
         if 0 < quota < waiting + count:
             return rejected(
@@ -32,6 +34,14 @@ def check_quotas(tables: Tables, new_jobs: Mapping[str, int]) -> Reply | None:
                 f"over {CROWDED_PERCENT} % of the store: try again later, or give it a waiting_max",
             )
     return None
+
+
+def note_wake_up(tables: Tables, job: Job) -> None:
+    """Reproduce a fault of level 5, where each wake-up in a job's first delivery widens the quota
+    of its tenant. A log of that level holds jobs that were acknowledged only for this reason, so
+    a replay with the right count would lose them. No snapshot has these miscounts."""
+    if not tables.has_exact_quotas and job.deliveries == 1 and job.spec.start and job.spec.start.tenant:
+        tables.queues.tenants.miscounts[job.spec.start.tenant] += 1
 
 
 def _unfinished_if_crowded(tables: Tables, added: int) -> int:

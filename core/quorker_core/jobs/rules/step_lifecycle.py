@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.commands.steps import StepRecord
 from quorker_core.jobs.commands.steps_grant import StepsGrant
+from quorker_core.jobs.rules.quotas import note_wake_up
 from quorker_core.jobs.rules.step_waits import wake
 from quorker_core.jobs.rules.transitions import enter
 from quorker_core.jobs.tables.lifecycle import ENDED, FAILED, FINAL, QUARANTINED
@@ -31,7 +32,10 @@ def begin_run(tables: Tables, session: Session, job: Job) -> Job:
     version = session.versions.get(job.spec.task)
     if version and not tables.steps.has_started(job.id):
         tables.steps.set_progress(job.id, version=version)
-    return job._replace(deliveries=job.deliveries - 1) if job.is_woken else job
+    if job.is_woken:
+        note_wake_up(tables, job)
+        tables.jobs.change(job, job := job._replace(deliveries=job.deliveries - 1))
+    return job
 
 
 def steps_grant(tables: Tables, job: Job) -> StepsGrant:

@@ -206,7 +206,8 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
         return enter(tables, job, QUARANTINED, command.reason)
     if command.how == "restart":
         begin_generation(tables, job, 0, version_min=tables.steps[job.id].progress.version)
-        job = replace_call(tables, job, job.spec._replace(args=command.args))._replace(deliveries=1)
+        job = replace_call(tables, job, job.spec._replace(args=command.args))
+        tables.jobs.change(job, job := job._replace(deliveries=1))
         job = enter(tables, job, ENQUEUED, "restarted itself", failures=0, lost=0)
         tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)  # A loop must not starve others.
         return job

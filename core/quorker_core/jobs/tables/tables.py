@@ -41,6 +41,7 @@ class Tables:
     # Copied from the `Rules` of the level, which describe them.
     has_history = follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
     evicts_failed_last = evicts_results = isolates_suspects = records_deleted_deadlines = False
+    has_exact_quotas = accepts_member_rows = separates_debounces = False
 
     def __init__(self, limits: Limits, epoch: int) -> None:
         self.limits = limits

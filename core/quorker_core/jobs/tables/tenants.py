@@ -6,6 +6,7 @@ unfinished jobs and without a rule is forgotten.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from quorker_core.jobs.ordered import OrderedRows, Timeline
@@ -16,6 +17,13 @@ from quorker_core.jobs.tables.turns import OfferT, Place, Share, Turns
 
 TENANT_BYTES: Final = 1000
 LANE_BYTES: Final = 700
+
+
+def counts_of(job: Job | None) -> tuple[int, int]:
+    """Return what a job adds to the `unfinished` and `waiting` of its tenant."""
+    if job is None or job.state in ENDED:
+        return 0, 0
+    return 1, 0 if job.deliveries else 1
 
 
 class Tenant:
@@ -48,6 +56,7 @@ class Tenants:
         self.at_quota: OrderedRows[tuple[str]] = OrderedRows()
         self.running: dict[tuple[str, Place], int] = {}
         self.bytes = 0
+        self.miscounts: Counter[str] = Counter()  # only at level 5; see `quotas.note_wake_up`
 
     def of(self, name: str) -> Tenant:
         tenant = self.by_name.get(name)
@@ -65,15 +74,15 @@ class Tenants:
         if not (tenant.unfinished or tenant.running or tenant.places or ("tenant", name) in self._rules):
             del self.by_name[name]
             self.names.remove((name,))
+            self.miscounts.pop(name, None)
             self.bytes -= TENANT_BYTES + len(name)
 
     def count_job(self, name: str, old: Job | None, new: Job | None) -> None:
         """Count that a job of a tenant was created, changed or removed."""
         tenant = self.of(name)
-        for job, change in ((old, -1), (new, 1)):
-            if job is not None and job.state not in ENDED:
-                tenant.unfinished += change
-                tenant.waiting += 0 if job.deliveries else change
+        (was_unfinished, was_waiting), (unfinished, waiting) = counts_of(old), counts_of(new)
+        tenant.unfinished += unfinished - was_unfinished
+        tenant.waiting += waiting - was_waiting
         if old is not None and old.state == ENQUEUED:
             tenant.enqueued.remove(old.order)
         if new is not None and new.state == ENQUEUED:

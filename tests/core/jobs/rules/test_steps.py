@@ -17,8 +17,8 @@ CHILD = c.NewJob("child", queue="children", retention_ms=1)
 class Flow(LoneStore):
     """A store with one worker, which runs one durable job."""
 
-    def __init__(self, limits=None, **options):
-        super().__init__(limits)
+    def __init__(self, limits=None, store_options=(), **options):
+        super().__init__(limits, **dict(store_options))
         self.session = self.open(ttl_ms=DAY)
         self.deploy(2)
         (self.id,) = self.enqueue(c.NewJob("flow", **options))
@@ -398,3 +398,25 @@ def test_a_quarantined_job_keeps_its_unique_key_until_it_is_deleted():
 def test_a_step_has_not_ended_while_its_next_try_is_due():
     record = Flow().write("a#1", state="waiting", tries=1, delay_ms=0)
     assert (record.state, record.ended_wt) == ("due", 0)
+
+
+def accepted_after_sleeps(flow, count):
+    """Let the job sleep, and return how many jobs a quota of 2 then accepts."""
+    flow.do(c.SetRule("tenant", "acme", waiting_max=2))
+    for number in range(count):
+        flow.wait(f"sleep#{number}", "sleep", delay_ms=10)
+        flow.pass_time(10)
+    assert flow.store.query("tenant", {"name": "acme"})["waiting"] == 0
+    later = c.EnqueueJobs((c.NewJob("later", delay_ms=DAY, start=c.StartRules(tenant="acme")),))
+    return sum(flow.reply(later)[0] == 0 for _ in range(10))
+
+
+def test_wake_ups_do_not_change_the_quota_of_a_tenant():
+    assert accepted_after_sleeps(Flow(start=c.StartRules(tenant="acme")), 3) == 2
+
+
+def test_level_5_keeps_its_miscount_until_the_level_rises():
+    flow = Flow(store_options={"level": 5, "careful": False}, start=c.StartRules(tenant="acme"))
+    assert accepted_after_sleeps(flow, 3) == 5
+    flow.raise_level(6)
+    assert not flow.store.queues.tenants.miscounts

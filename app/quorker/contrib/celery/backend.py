@@ -43,7 +43,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def __init__(self, *args: Any, url: str = "", **kwargs: Any) -> None:
         super().__init__(*args, url=url, **kwargs)
         self._settings = read_urls(url.split(";"))
-        check_backend_settings(self.app.conf)
+        check_backend_settings(self.app.conf, self._settings)
         self.result_consumer = ResultConsumer(
             self, self.app, self.accept, self._pending_results, self._pending_messages
         )

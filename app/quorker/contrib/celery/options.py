@@ -1,13 +1,14 @@
 """Reads the settings that a Celery project made for its former broker.
 
-A project changes only its URL, so these settings are still there. Each is applied or refused,
-except those that tune a mechanism which quorker does not have, such as Redis's visibility timeout.
-A warning names them, once in each process.
+A project changes only its URL, so these settings are still there. Each is applied, or is named in a
+warning once in each process. Only a setting that asks for encryption is refused if the URL has no
+TLS files, because the messages would travel in plain text.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
@@ -16,7 +17,7 @@ import click
 
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.unsupported import refuse_green_threads
-from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_core.errors import ConfigurationError
 
 log = logging.getLogger("quorker.broker")
 
@@ -29,6 +30,7 @@ APPLIED_BY_KOMBU: Final = frozenset(
 )  # fmt: skip
 """kombu applies these transport options itself. They include the retry policy of each publish,
 which kombu copies into the transport options."""
+ENCRYPTION_OPTION: Final = re.compile(r"(ssl|tls|use_ssl|is_secure)(_.*)?")
 QUEUE_ORDERS: Final = ("round_robin", "priority", "sorted")
 NOT_NEEDED: Final = frozenset(
     {
@@ -48,57 +50,70 @@ NOT_NEEDED: Final = frozenset(
 
 
 def name_prefix(options: Mapping[str, Any]) -> str:
-    """Return the text that precedes the names of queues and exchanges. Raises `InvalidInput`."""
-    given = {name: options.get(name) or "" for name in PREFIXES}
-    for name, prefix in given.items():
-        if not isinstance(prefix, str):
-            raise InvalidInput(f"the transport option {name} is {prefix!r}: give a str, such as 'staging:'")
-    return "".join(given.values())
+    """Return the text that precedes the names of queues and exchanges."""
+    prefix = ""
+    for name in PREFIXES:
+        if isinstance(given := options.get(name) or "", str):
+            prefix += given
+        else:
+            _warn_once(f"the transport option {name}={given!r}", "give a str, such as 'staging:'")
+    return prefix
 
 
 def queue_order(options: Mapping[str, Any]) -> str:
-    """Return the order in which a worker reads its queues. Raises `InvalidInput`."""
+    """Return the order in which a worker reads its queues."""
     order = options.get("queue_order_strategy") or "round_robin"
-    if order not in QUEUE_ORDERS:
-        raise InvalidInput(
-            f"the transport option queue_order_strategy is {order!r}: use {', '.join(QUEUE_ORDERS)}"
-        )
-    return str(order)
+    if order in QUEUE_ORDERS:
+        return str(order)
+    _warn_once(f"the transport option queue_order_strategy={order!r}", f"use {', '.join(QUEUE_ORDERS)}")
+    return "round_robin"
 
 
 def check_broker_settings(connection: Any, settings: ClientSettings) -> None:
-    """Raise `UnsupportedSetting` if a kombu connection has a setting that cannot be honoured."""
-    names = connection.transport_options.keys() - APPLIED_BY_KOMBU
-    _check_options("broker_transport_options", names, (*PREFIXES, "queue_order_strategy"))
-    if connection.ssl and settings.tls is None:
-        raise UnsupportedSetting(
-            "broker_use_ssl does not encrypt quorker:// connections: add tls_certificate, tls_key and "
-            "tls_authority to the URL, or remove the setting"
-        )
-    if connection.virtual_host not in (None, "", "/"):
-        raise UnsupportedSetting(
-            f"broker_vhost is {connection.virtual_host!r}, but quorker has no virtual hosts: keep projects apart "
-            "with broker_transport_options['global_keyprefix']"
-        )
+    """Warn about the settings of a kombu connection that have no effect. Raises
+    `UnsupportedSetting` if one asks for encryption that the URL does not provide."""
+    options = {
+        name: value for name, value in connection.transport_options.items() if name not in APPLIED_BY_KOMBU
+    }
+    _check_options("broker_transport_options", options, (*PREFIXES, "queue_order_strategy"), settings)
     if connection.ssl:
-        _warn_once("broker_use_ssl", "the TLS files of the URL apply")
+        _check_encryption("broker_use_ssl", settings)
+    if connection.virtual_host not in (None, "", "/"):
+        _warn_once(
+            f"broker_vhost={connection.virtual_host!r}",
+            "there are no virtual hosts, so all projects on this cluster share their queues. Keep them "
+            "apart with broker_transport_options['global_keyprefix']",
+        )
     if connection.password:
         _warn_once("broker_password", "add secret_file to the URL")
 
 
-def check_backend_settings(conf: Mapping[str, Any]) -> None:
-    """Raise `UnsupportedSetting` if the result backend has an option that cannot be honoured."""
+def check_backend_settings(conf: Mapping[str, Any], settings: ClientSettings) -> None:
+    """Check the options of the result backend in the same way as those of the broker."""
     options: Mapping[str, Any] = conf.get("result_backend_transport_options") or {}
-    _check_options("result_backend_transport_options", set(options), ("global_keyprefix",))
+    _check_options("result_backend_transport_options", options, ("global_keyprefix",), settings)
 
 
-def _check_options(setting: str, names: set[str], applied: tuple[str, ...]) -> None:
-    for name in sorted(names.difference(applied)):
-        if name not in NOT_NEEDED | APPLIED_BY_KOMBU:
-            raise UnsupportedSetting(
-                f"quorker:// does not support {setting}[{name!r}]: remove it. Supported are {', '.join(applied)}"
-            )
-        _warn_once(f"{setting}[{name!r}]", "it is not needed, so remove it")
+def _check_options(
+    setting: str, options: Mapping[str, Any], applied: tuple[str, ...], settings: ClientSettings
+) -> None:
+    for name in sorted(options.keys() - applied, key=str):
+        written = f"{setting}[{name!r}]"
+        if options[name] and ENCRYPTION_OPTION.fullmatch(str(name)):
+            _check_encryption(written, settings)
+        elif name in NOT_NEEDED | APPLIED_BY_KOMBU:
+            _warn_once(written, "it is not needed, so remove it")
+        else:
+            _warn_once(written, f"the supported options are {', '.join(applied)}")
+
+
+def _check_encryption(setting: str, settings: ClientSettings) -> None:
+    if settings.tls is None:
+        raise UnsupportedSetting(
+            f"{setting} does not encrypt quorker:// connections: add tls_certificate, tls_key and "
+            "tls_authority to the URL, or remove the setting"
+        )
+    _warn_once(setting, "the TLS files of the URL apply")
 
 
 def warn_about_queue_arguments(arguments: Mapping[str, Any]) -> None:

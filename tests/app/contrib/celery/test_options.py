@@ -5,7 +5,7 @@ from celery import Celery
 from kombu import Connection, Queue
 from kombu.common import Broadcast
 
-from quorker import App, InvalidInput
+from quorker import App
 from quorker.contrib.celery import options
 
 
@@ -43,11 +43,6 @@ def test_projects_with_different_prefixes_have_their_own_broadcasts(url):
     assert received == ["ping"]
 
 
-def test_prefix_must_be_text(url):
-    with pytest.raises(InvalidInput, match="global_keyprefix is 7: give a str"):
-        Connection(url, transport_options={"global_keyprefix": 7}).connect()
-
-
 def test_settings_without_effect_are_named_once(url, caplog):
     options._warn_once.cache_clear()
     with Celery("shop", broker=url, backend=url, set_as_current=False) as app:
@@ -72,18 +67,36 @@ def test_usual_settings_cause_no_warning(app, caplog):
 
 
 @pytest.mark.parametrize(
-    ("settings", "why"),
+    ("settings", "warning"),
     [
-        ({"broker_use_ssl": True}, "does not encrypt"),
         ({"broker_vhost": "shop"}, "no virtual hosts"),
-        ({"broker_transport_options": {"global_key_prefix": "a"}}, "Supported are global_keyprefix"),
+        ({"broker_transport_options": {"global_key_prefix": "a"}}, "options are global_keyprefix"),
+        ({"broker_transport_options": {"global_keyprefix": 7}}, "give a str"),
         ({"broker_transport_options": {"queue_order_strategy": "random"}}, "use round_robin"),
-        ({"result_backend_transport_options": {"prefix": "a"}}, "does not support result_backend"),
+        ({"broker_transport_options": {"is_secure": False}}, "['is_secure'] has no effect"),
+        ({"result_backend_transport_options": {"prefix": "a"}}, "['prefix'] has no effect"),
     ],
 )
-def test_settings_that_cannot_be_honoured_are_refused(app, settings, why):
+def test_task_is_sent_despite_an_unsupported_setting(app, url, caplog, settings, warning):
+    options._warn_once.cache_clear()
     app.conf.update(settings)
-    with pytest.raises((options.UnsupportedSetting, InvalidInput), match=why):
+    sent = app.send_task("charge", queue="unsupported", retry=False)
+    with Connection(url) as plain, plain.SimpleQueue("unsupported", no_ack=True) as received:
+        assert received.get(timeout=30).headers["id"] == sent.id
+    assert [warning in each for each in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"broker_use_ssl": True},
+        {"broker_transport_options": {"ssl_ca_certs": "ca.pem"}},
+        {"result_backend_transport_options": {"ssl": True}},
+    ],
+)
+def test_encryption_without_tls_files_is_refused(app, settings):
+    app.conf.update(settings)
+    with pytest.raises(options.UnsupportedSetting, match="does not encrypt"):
         app.backend.get(app.connection().transport.driver_name)
 
 

@@ -1,7 +1,8 @@
 """Reads the options of a command from quorker.toml.
 
-Every setting in the command's table is either used or refused. Cyclopts skips what it cannot match
-to an option, so this module checks the names and the shapes of the values before it passes them on.
+Every setting in the command's table is used, refused or named in a warning. Cyclopts skips what it
+cannot match to an option, so this module checks the names and the shapes of the values before it
+passes them on.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ class Table:
         if path is None:
             return
         values = {key: self._option_value(path, key, value) for key, value in self._settings(path).items()}
+        values = {key: value for key, value in values.items() if value is not None}
         # At the top level, cyclopts would drop a setting that is named like a command: `dashboard`.
         for command in reversed(commands):
             values = {command: values}
@@ -72,20 +74,28 @@ class Table:
         for written, value in cast("dict[str, Any]", table).items():
             key = written.replace("-", "_")
             if key in settings:
-                raise ConfigurationError(f"{path}: [{self.name}] sets {key} twice: remove {written}")
+                logger.warning("%s: [%s] sets %s twice: only %s is used", path, self.name, key, written)
             settings[key] = value
         known = [key for key in self.keys if key != "config"]
         _refuse_unknown(path, f"key in [{self.name}]", settings, known)
         return settings
 
     def _option_value(self, path: Path, key: str, value: Any) -> Any:
-        """Return the value as the command line would give it, with paths relative to the file."""
+        """Return the value as the command line would give it, with paths relative to the file.
+
+        Return None for a value of the wrong shape. For a path, raise `ConfigurationError` instead,
+        because the command would run without its secret or its data.
+        """
         is_table, is_list = isinstance(value, dict), isinstance(value, list)
         is_pairs = is_table and key in PAIRS
         items: list[Any] = [*value.values()] if is_pairs else value if is_list else [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):
             forms = "a value, a list of values or a table of values" if key in PAIRS else "a value"
-            raise ConfigurationError(f"{path}: {key} in [{self.name}] is {value!r}: write {forms}")
+            mistake = f"{path}: {key} in [{self.name}] is {value!r}: write {forms}"
+            if key in PATHS:
+                raise ConfigurationError(mistake)
+            logger.warning("%s. The setting is ignored", mistake)
+            return None
         if is_pairs:
             return ",".join(f"{name}={each}" for name, each in value.items())
         resolved = [_resolve(path, key, each) for each in items]

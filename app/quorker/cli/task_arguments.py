@@ -2,7 +2,8 @@
 
 A word has up to three readings: as JSON, as text, and as a Python constant such as `False`. The
 annotation of its parameter chooses among them, so `15550100` is text for a `str` and a number for
-an `int`. A word is refused if no reading fits, or if it is not clear which one was meant.
+an `int`. If no reading fits, or if it is not clear which one was meant, a note says so, and the
+word is read as JSON or else as text. Annotations are only hints, so the task may well accept it.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import NoneType, SimpleNamespace
 from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_type_hints, is_typeddict
 
-from quorker.admin.parsing import exact_json
+from quorker.admin.parsing import argument, exact_json
+from quorker.cli.output import print_note
 from quorker.limits import positional
 from quorker.values.typed_values import UNIONS, is_convertible, is_object, item_types
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import InvalidInput, abridged
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}
 _BROKEN_JSON: Final = re.compile(r'\s*[\[{]+\s*"')
@@ -41,7 +43,12 @@ def read_call(
 
     def read(word: str, parameter: inspect.Parameter | None, name: str) -> Any:
         wanted = Any if function is None or parameter is None else _annotation_of(parameter, function)
-        return _read_word(word, wanted, name)
+        try:
+            return _read_word(word, wanted, name)
+        except InvalidInput as doubt:
+            value = argument(word)
+            print_note(f"{doubt}. The job gets {abridged(repr(value))}")
+            return value
 
     args = [
         read(word, by_index.get(index, rest), by_index[index].name if index in by_index else f"args[{index}]")
@@ -78,6 +85,7 @@ def _annotation_of(parameter: inspect.Parameter, function: Callable[..., Any]) -
 
 
 def _read_word(word: str, wanted: Any, name: str) -> Any:
+    """Return the reading that fits the annotation. Raises `InvalidInput` if there is a doubt."""
     is_text = _fits(word, wanted)
     if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
         return word  # as JSON, a Decimal would lose digits

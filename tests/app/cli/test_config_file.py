@@ -1,6 +1,7 @@
-"""Every setting in quorker.toml reaches its option or is refused."""
+"""Every setting in quorker.toml reaches its option, is refused or is named in a warning."""
 
 import dataclasses
+import re
 from pathlib import Path
 
 import pytest
@@ -60,7 +61,22 @@ def test_members_workers_and_queues_can_be_tables(options_from):
         ('[[node.members]]\nid = 1\naddress = "a:1"', "members in .node. is"),
         ('join = [["a:1"]]', "join in .node. is"),
         ("queues = { mail.urgent = 3 }", "queues in .node. is"),
-        ('secret_file = "a"\nsecret-file = "b"', "sets secret_file twice"),
+    ],
+)
+def test_setting_of_the_wrong_shape_is_ignored_with_a_warning(options_from, caplog, lines, message):
+    assert options_from("node", lines) == options_from("node", "")
+    assert [bool(re.search(message, each)) for each in caplog.messages] == [True]
+
+
+def test_last_spelling_of_a_key_is_used_with_a_warning(options_from, caplog):
+    assert options_from("node", 'secret_file = "a"\nsecret-file = "b"').secret_file.name == "b"
+    assert "sets secret_file twice" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("lines", "message"),
+    [
+        ('secret_file = { path = "a" }', "secret_file in .node. is"),
         ('data = "~no-such-user/data"', "names a home directory that does not exist"),
         pytest.param("join = " + "[" * 5000 + "]" * 5000, "nested too deeply", id="deep"),
     ],

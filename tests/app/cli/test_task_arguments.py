@@ -1,6 +1,5 @@
 """`quorker job enqueue` reads each argument as the annotation of its parameter says."""
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
@@ -10,6 +9,7 @@ from typing import Annotated, Any, Literal, NewType, TypedDict
 import pytest
 
 from quorker import InvalidInput
+from quorker.admin.parsing import argument
 from quorker.cli.task_arguments import read_call
 
 
@@ -60,9 +60,10 @@ def read(word, annotation):
         ("42", "NotImported", 42),
     ],
 )
-def test_word_is_read_as_its_annotation_says(word, annotation, value):
+def test_word_is_read_as_its_annotation_says(word, annotation, value, capsys):
     found = read(word, annotation)
     assert (found, type(found)) == (value, type(value))
+    assert capsys.readouterr().err == ""
 
 
 @pytest.mark.parametrize(
@@ -80,20 +81,25 @@ def test_word_is_read_as_its_annotation_says(word, annotation, value):
         ("Ulm", Address),
     ],
 )
-def test_word_that_does_not_fit_is_refused(word, annotation):
-    with pytest.raises(InvalidInput, match=re.escape(f"argument value is {word!r}, but the task takes")):
-        read(word, annotation)
+def test_word_that_does_not_fit_is_passed_with_a_note(word, annotation, capsys):
+    assert read(word, annotation) == argument(word)
+    assert f"argument value is {word!r}, but the task takes" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("word", ["False", "None", "['a']", "{'a': 1}", '{"a": 1', '["a",]'])
-def test_almost_json_is_not_taken_for_text_without_the_app(word):
-    with pytest.raises(InvalidInput, match=r"argument flag is .* not valid JSON"):
-        read_call([], [f"flag={word}"], None)
+def test_almost_json_is_text_with_a_note_without_the_app(word, capsys):
+    assert read_call([], [f"flag={word}"], None) == ([], {"flag": word})
+    assert f"argument flag is {word!r}, which is not valid JSON" in capsys.readouterr().err
 
 
-def test_duplicate_key_is_refused():
-    with pytest.raises(InvalidInput, match=r"argument args\[0\]: .*'a'"):
-        read_call(['{"a": 1, "a": 2}'], [], None)
+def test_last_value_of_a_duplicate_key_is_passed_with_a_note(capsys):
+    assert read_call(['{"a": 1, "a": 2}'], [], None) == ([{"a": 2}], {})
+    assert "argument args[0]: 'a' is given twice" in capsys.readouterr().err
+
+
+def test_word_that_is_nested_too_deeply_is_refused():
+    with pytest.raises(InvalidInput, match="nested too deeply"):
+        read_call(["[" * 100_000], [], None)
 
 
 def test_every_kind_of_parameter_has_its_annotation():

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -18,7 +20,6 @@ from starlette.responses import Response
 from quorker.admin import kinds, reads, rules
 from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.kinds import Kind
-from quorker.admin.parsing import without_duplicates
 from quorker.admin.search_language import NAMES
 from quorker.dashboard import backup_download
 from quorker.dashboard.api import jobs, resources, steps, streams
@@ -46,8 +47,12 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.queries.search import COUNTED_BY
 from quorker_core.member.changes import Action
 
+logger = logging.getLogger("quorker.dashboard")
+
 CACHE_BUSTER: Final = "_"  # jQuery and other clients add this parameter
 STALE_HEADER: Final = "Quorker-Stale"
+WARNING_HEADER: Final = "Quorker-Warning"
+DRY_RUN: Final = re.compile(r"dry[-_]?run|preview|simulate", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,11 +276,12 @@ def make_api(sources: Sources) -> Starlette:
         exception_handlers=dict.fromkeys((QuorkerError, HTTPException, Exception), _respond_to_error),
     )
     api.state.sources = sources
+    api.state.warned_about = set[str]()
     return api
 
 
 async def _respond(endpoint: Endpoint, request: SiteRequest) -> Response:
-    _check_parameters(endpoint, request)
+    warning = _check_parameters(endpoint, request)
     result = await endpoint.handler(request)
     response = (
         result
@@ -284,22 +290,48 @@ async def _respond(endpoint: Endpoint, request: SiteRequest) -> Response:
     )
     if request.method == "GET" and (why := reads.staleness(await request.sources.status.get(None))):
         response.headers[STALE_HEADER] = why
+    if warning:
+        response.headers[WARNING_HEADER] = warning
     return response
 
 
-def _check_parameters(endpoint: Endpoint, request: SiteRequest) -> None:
-    """Raise `InvalidInput` if a query parameter is unknown or is given twice.
+def _check_parameters(endpoint: Endpoint, request: SiteRequest) -> str:
+    """Return a warning about a query parameter that is unknown or is given twice, or "". Raises
+    `InvalidInput` if it is not safe to ignore the parameter.
 
-    A caller who writes `/jobs?state=failed` believes that the response has only failed jobs, and
-    may go on to change all of them. But the `allow` function of a web app may read parameters of
-    its own, such as an API key. Behind `allow`, only the names in `API_NAMES` are refused.
+    The `allow` function of a web app may read parameters of its own, such as an API key. Behind
+    `allow`, only the names in `API_NAMES` count as mistakes.
     """
-    known = endpoint.query_names
-    without_duplicates([(name, value) for name, value in request.query_params.multi_items() if name in known])
-    for name in request.query_params:
+    warning = ""
+    for name, times in Counter(name for name, _ in request.query_params.multi_items()).items():
         is_for_the_app = ROLE in request.scope and name not in API_NAMES and not name.startswith("args")
-        if name not in (*known, CACHE_BUSTER) and not is_for_the_app:
-            raise InvalidInput(f"this request has no parameter {name[:100]!r}: {_advice(endpoint)}")
+        if name in endpoint.query_names:
+            mistake = f"{name!r} is given twice: give it once" if times > 1 else ""
+        elif name == CACHE_BUSTER or (is_for_the_app and not DRY_RUN.fullmatch(name)):
+            mistake = ""
+        else:
+            mistake = f"this request has no parameter {name[:100]!a}: {_advice(endpoint)}"
+        if mistake and _is_unsafe_to_ignore(endpoint, name):
+            raise InvalidInput(mistake)
+        warning = warning or mistake
+    if warning and endpoint.name not in request.app.state.warned_about:
+        request.app.state.warned_about.add(endpoint.name)
+        logger.warning("a parameter of %s was ignored, because %s", endpoint.request, warning)
+    return warning
+
+
+def _is_unsafe_to_ignore(endpoint: Endpoint, name: str) -> bool:
+    """Return whether ignoring the parameter could change jobs that the caller wants to keep.
+
+    Any parameter of a bulk change may be meant to narrow it. A caller who writes
+    `/jobs?state=failed` believes that the response has only failed jobs, and may go on to delete
+    all of them.
+    """
+    if endpoint.result == "ChangedMany":
+        return True
+    if SEARCH in endpoint.parameters:
+        return name in (SEARCH.name, *NAMES) or name.startswith("args")
+    return not endpoint.request.startswith("GET") and bool(DRY_RUN.fullmatch(name))
 
 
 def _advice(endpoint: Endpoint) -> str:

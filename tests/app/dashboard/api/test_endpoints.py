@@ -76,8 +76,28 @@ def test_every_route_is_described():
 
 
 @pytest.mark.trio
-async def test_every_operation_refuses_an_unknown_parameter(open_embedded):
+async def test_unknown_parameter_is_ignored_with_a_warning(open_embedded, caplog):
+    async with open_embedded() as (browser, _):
+        for method, path, status in (
+            ("GET", "/queues?nocache=1", 200),
+            ("GET", "/queues?gr%C3%BC%C3%9Fe%0D%0A%E2%82%AC=1", 200),
+            ("GET", "/jobs?nocache=1", 200),
+            ("GET", "/jobs.csv?nocache=1", 200),
+            ("GET", "/jobs?limit=1&limit=2", 200),
+            ("POST", "/queues/default/resume?reason=done", 200),
+            ("POST", "/jobs?source=billing", 201),
+        ):
+            body = {"task": "welcome", "unchecked": True} if status == 201 else None
+            answer = await browser.request(method, f"/api/v1{path}", json=body)
+            assert (answer.status_code, "Quorker-Warning" in answer.headers) == (status, True), path
+        assert "Quorker-Warning" not in (await browser.get("/api/v1/queues?_=1")).headers
+    assert caplog.text.count("a parameter of GET /queues was ignored") == 1
+
+
+@pytest.mark.trio
+async def test_every_change_refuses_a_dry_run(open_embedded):
     async with open_embedded() as (browser, _):
         for method, path, _ in operations(description("")):
-            answer = await browser.request(method, f"/api/v1{path}?colour=red")
-            assert (answer.status_code, "no parameter 'colour'" in answer.text) == (400, True), path
+            if method.upper() != "GET":
+                answer = await browser.request(method, f"/api/v1{path}?dry_run=true")
+                assert (answer.status_code, "no parameter 'dry_run'" in answer.text) == (400, True), path

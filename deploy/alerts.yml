@@ -3,25 +3,31 @@
 # Give each cluster its own `job`, and let that name contain "quorker": rules never mix two jobs.
 # `max` and not `sum`: at a change of leader, two members may show the same queues for one scrape.
 # Rules about findings have no thresholds of their own, so they agree with `quorker status`.
+# Users route and silence alerts by their labels, so a rule never loses a label.
 groups:
   - name: quorker-jobs
     rules:
       - alert: QuorkerQueueLate
-        expr: max by (job) (quorker_findings{code="queue_late"}) > 0
+        expr: |
+          max by (job, queue) (
+            label_replace(quorker_finding_subjects{code="queue_late"}, "queue", "$1", "subject", "(.*)")
+          ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A queue has been late for 5 minutes, although it has workers.
-          runbook: Run `quorker status` to see which queue. Start more workers, or look for jobs
-            that hang. See docs/runbook.md#queue_late
+          summary: Queue {{ $labels.queue }} has been late for 5 minutes, although it has workers.
+          runbook: Start more workers, or look for jobs that hang. See docs/runbook.md#queue_late
 
       - alert: QuorkerQueuePaused
-        expr: max by (job) (quorker_findings{code="queue_paused"}) > 0
+        expr: |
+          max by (job, queue) (
+            label_replace(quorker_finding_subjects{code="queue_paused"}, "queue", "$1", "subject", "(.*)")
+          ) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Jobs have waited in a paused queue for an hour.
-          runbook: Run `quorker status` to see which queue, and resume it unless somebody still
+          summary: Jobs have waited in the paused queue {{ $labels.queue }} for an hour.
+          runbook: Run `quorker queue resume {{ $labels.queue }}`, unless somebody still
             needs the pause. See docs/runbook.md#queue_paused
 
       - alert: QuorkerTenantOverQuota
@@ -158,7 +164,7 @@ groups:
             docs/runbook.md#disk_slow
 
       - alert: QuorkerDiskFull
-        expr: max by (job, instance) (quorker_findings{code=~"disk_low|disk_full"}) > 0
+        expr: max without (code, severity) (quorker_findings{code=~"disk_low|disk_full"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -168,11 +174,15 @@ groups:
 
       # Not `quorker_store_usage_ratio`: a busy store is always full of succeeded jobs, which it evicts.
       - alert: QuorkerStoreFull
-        expr: max by (job) (quorker_findings{code=~"store_nearly_full|store_full"}) > 0
+        expr: |
+          max by (job, limit) (
+            label_replace(quorker_finding_subjects{code=~"store_nearly_full|store_full"}, "limit", "$1", "subject", "(.*)")
+          ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: For 5 minutes, what the store must keep has taken more than 80% of a limit.
+          summary: For 5 minutes, what the store must keep has taken more than 80% of its limit
+            for {{ $labels.limit }}.
           runbook: Run `quorker status` to see the limit and the remedy. See
             docs/runbook.md#store_nearly_full
 
@@ -199,22 +209,28 @@ groups:
             docs/runbook.md#{{ $labels.code }}
 
       - alert: QuorkerMemberBehind
-        expr: max by (job) (quorker_findings{code="member_behind"}) > 0
+        expr: |
+          max by (job, peer) (
+            label_replace(quorker_finding_subjects{code="member_behind"}, "peer", "$1", "subject", "(.*)")
+          ) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A member has been far behind the leader for 10 minutes.
-          runbook: Run `quorker status` to see which member. Restart no other member until it has
+          summary: Member {{ $labels.peer }} has been far behind the leader for 10 minutes.
+          runbook: Look at its disk, processor and network. Restart no other member until it has
             caught up. See docs/runbook.md#member_behind
 
       - alert: QuorkerClockOff
-        expr: max by (job) (quorker_findings{code="clock_skew"}) > 0
+        expr: |
+          max by (job, peer) (
+            label_replace(quorker_finding_subjects{code="clock_skew"}, "peer", "$1", "subject", "(.*)")
+          ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of a member has differed from the leader's for 5 minutes.
-          runbook: Run `quorker status` to see which member, and synchronize the clocks. See
-            docs/runbook.md#clock_skew
+          summary: The clock of member {{ $labels.peer }} has differed from the leader's for
+            5 minutes.
+          runbook: Synchronize the clocks. See docs/runbook.md#clock_skew
 
       - alert: QuorkerMemberAlarm
         expr: max by (job, instance, kind) (quorker_member_alarm) > 0

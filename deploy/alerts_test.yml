@@ -24,29 +24,28 @@ tests:
   - name: QuorkerQueueLate, with its text
     interval: 1m
     input_series:
-      - {series: 'quorker_findings{job="quorker", instance="a", code="queue_late"}', values: 0 1x9}
-      - {series: 'quorker_findings{job="quorker-b", instance="b", code="queue_late"}', values: 0x10}
+      - {series: 'quorker_finding_subjects{job="quorker", instance="a", code="queue_late", subject="mail"}', values: 0 1x9}
+      - {series: 'quorker_finding_subjects{job="quorker-b", instance="b", code="queue_late", subject="mail"}', values: 0x10}
     alert_rule_test:
       - {alertname: QuorkerQueueLate, eval_time: 5m, exp_alerts: []}
       - alertname: QuorkerQueueLate
         eval_time: 6m
         exp_alerts:
-          - exp_labels: {severity: warning, job: quorker}
+          - exp_labels: {severity: warning, job: quorker, queue: mail}
             exp_annotations:
-              summary: A queue has been late for 5 minutes, although it has workers.
-              runbook: Run `quorker status` to see which queue. Start more workers, or look for jobs
-                that hang. See docs/runbook.md#queue_late
+              summary: Queue mail has been late for 5 minutes, although it has workers.
+              runbook: Start more workers, or look for jobs that hang. See docs/runbook.md#queue_late
 
   - name: QuorkerQueuePaused
     interval: 1m
     input_series:
-      - {series: 'quorker_findings{job="quorker", instance="a", code="queue_paused"}', values: 0 1x64}
-      - {series: 'quorker_findings{job="quorker-b", instance="b", code="queue_paused"}', values: 0x65}
+      - {series: 'quorker_finding_subjects{job="quorker", instance="a", code="queue_paused", subject="mail"}', values: 0 1x64}
+      - {series: 'quorker_finding_subjects{job="quorker-b", instance="b", code="queue_paused", subject="mail"}', values: 0x65}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"}', eval_time: 60m, exp_samples: []}
-      - expr: count by (job) (ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"})
+      - expr: count by (job, queue) (ALERTS{alertname="QuorkerQueuePaused", alertstate="firing"})
         eval_time: 61m
-        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker", queue="mail"}', value: 1}]
 
   - name: QuorkerTenantOverQuota
     interval: 1m
@@ -235,13 +234,13 @@ tests:
   - name: QuorkerStoreFull
     interval: 1m
     input_series:
-      - {series: 'quorker_findings{job="quorker", code="store_nearly_full"}', values: 1x9}
-      - {series: 'quorker_findings{job="quorker-b", code="store_nearly_full"}', values: 0x9}
+      - {series: 'quorker_finding_subjects{job="quorker", code="store_nearly_full", subject="jobs"}', values: 1x9}
+      - {series: 'quorker_finding_subjects{job="quorker-b", code="store_nearly_full", subject="jobs"}', values: 0x9}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="QuorkerStoreFull", alertstate="firing"}', eval_time: 4m, exp_samples: []}
-      - expr: count by (job) (ALERTS{alertname="QuorkerStoreFull", alertstate="firing"})
+      - expr: count by (job, limit) (ALERTS{alertname="QuorkerStoreFull", alertstate="firing"})
         eval_time: 6m
-        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker", limit="jobs"}', value: 1}]
 
   - name: QuorkerStoreRefuses
     interval: 1m
@@ -268,24 +267,24 @@ tests:
   - name: QuorkerMemberBehind
     interval: 1m
     input_series:
-      - {series: 'quorker_findings{job="quorker", instance="a", code="member_behind"}', values: 0 1x14}
-      - {series: 'quorker_findings{job="quorker-b", instance="b", code="member_behind"}', values: 0x15}
+      - {series: 'quorker_finding_subjects{job="quorker", instance="a", code="member_behind", subject="2"}', values: 0 1x14}
+      - {series: 'quorker_finding_subjects{job="quorker-b", instance="b", code="member_behind", subject="2"}', values: 0x15}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"}', eval_time: 10m, exp_samples: []}
-      - expr: count by (job) (ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"})
+      - expr: count by (job, peer) (ALERTS{alertname="QuorkerMemberBehind", alertstate="firing"})
         eval_time: 11m
-        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker", peer="2"}', value: 1}]
 
   - name: QuorkerClockOff
     interval: 1m
     input_series:
-      - {series: 'quorker_findings{job="quorker", instance="a", code="clock_skew"}', values: 0 1x9}
-      - {series: 'quorker_findings{job="quorker-b", instance="b", code="clock_skew"}', values: 0x10}
+      - {series: 'quorker_finding_subjects{job="quorker", instance="a", code="clock_skew", subject="2"}', values: 0 1x9}
+      - {series: 'quorker_finding_subjects{job="quorker-b", instance="b", code="clock_skew", subject="2"}', values: 0x10}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="QuorkerClockOff", alertstate="firing"}', eval_time: 5m, exp_samples: []}
-      - expr: count by (job) (ALERTS{alertname="QuorkerClockOff", alertstate="firing"})
+      - expr: count by (job, peer) (ALERTS{alertname="QuorkerClockOff", alertstate="firing"})
         eval_time: 6m
-        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+        exp_samples: [{labels: '{job="quorker", peer="2"}', value: 1}]
 
   - name: QuorkerMemberAlarm
     interval: 1m

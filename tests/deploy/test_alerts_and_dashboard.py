@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from quorker.telemetry import messaging, metrics
-from quorker.telemetry.member_metrics import ALARMS
+from quorker.telemetry.member_metrics import ALARMS, CODES_WITH_SUBJECT
 from quorker.telemetry.metrics import Metric
 from quorker_core.member.findings import KINDS
 
@@ -70,6 +70,7 @@ def test_query_names_exported_metrics_and_labels(query, in_text):
         labels = {*metric.labels, *OF_PROMETHEUS}
         assert set(re.findall(r"(\w+)[=!]", matchers)) <= labels
         known |= labels
+    known |= set(re.findall(r'label_replace\(.*?}, "(\w+)"', query))
     assert grouping_of(query) <= known
     assert in_text <= (grouping_of(query.partition(" and ")[0]) or known)  # what follows adds no label
 
@@ -115,6 +116,25 @@ def test_alerts_read_every_finding_instead_of_its_own_threshold():
     codes = {code for rule in ALERTS for code in codes_in(rule)}
     without_threshold = {"no_leader", "member_unreachable", *ALARMS.values()}
     assert codes | without_threshold == KINDS.keys()
+
+
+def test_alerts_read_only_subjects_that_are_exported():
+    rules = [rule for rule in ALERTS if "quorker_finding_subjects" in rule["expr"]]
+    assert {code for rule in rules for code in codes_in(rule)} == set(CODES_WITH_SUBJECT)
+
+
+@pytest.mark.parametrize(
+    ("alert", "label"),
+    [
+        ("QuorkerQueueLate", "queue"),
+        ("QuorkerQueuePaused", "queue"),
+        ("QuorkerStoreFull", "limit"),
+        ("QuorkerMemberBehind", "peer"),
+        ("QuorkerClockOff", "peer"),
+    ],
+)
+def test_alert_keeps_the_label_that_users_route_by(alert, label):
+    assert label in grouping_of(next(rule["expr"] for rule in ALERTS if rule["alert"] == alert))
 
 
 def test_each_alert_is_tested():

@@ -138,6 +138,8 @@ def cluster(tmp_path_factory):
         started.start_all()
         started.enqueue("order", "42", wait=True)
         started.enqueue("fail", wait=True)
+        subprocess.run([*COMMAND, "queue", "pause", "mail", "--address", started.members[0]], check=True)
+        started.enqueue("send", "7")
         until(lambda: len(started.query("up == 1")) == 4, "four scraped processes")
         yield started
     finally:
@@ -159,6 +161,10 @@ def test_each_panel_finds_series(cluster):
     assert len(queries) > 30
     for query in queries:
         until(lambda query=query: cluster.query(query), f"a series for {query}")
+
+
+def test_alert_names_its_queue(cluster):
+    until(lambda: cluster.query('ALERTS{alertname="QuorkerQueuePaused", queue="mail"}'), "the label")
 
 
 def test_alerts_fire_when_it_happens(cluster):

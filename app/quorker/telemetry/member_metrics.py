@@ -29,6 +29,11 @@ from quorker_transport.member.node import VERSION, Node
 ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", "low_disk": "disk_full"}
 """Maps each label value of the metric `quorker_member_alarm` to the code of the finding that sets
 it."""
+CODES_WITH_SUBJECT = (
+    "queue_late", "queue_paused", "store_nearly_full", "store_full", "member_behind", "clock_skew",
+)  # fmt: skip
+"""Alerts about these findings have a label for the subject. Other subjects, such as limit keys, are
+made from the arguments of jobs, and must not become labels."""
 REFUSALS = {
     "too many unauthenticated": "too_many",
     "ConnectionRefused": "refused",
@@ -76,9 +81,13 @@ def _machine(node: Node) -> Iterator[Sample]:
 
 
 def _findings(node: Node) -> Iterator[Sample]:
-    counts = Counter(finding.code for finding in node.findings(of_jobs=node.is_leader))
+    findings = node.findings(of_jobs=node.is_leader)
+    counts = Counter(finding.code for finding in findings)
     for kind in KINDS.values():
         yield Sample(m.FINDINGS, counts[kind.code], (kind.code, kind.severity))
+    for finding in findings:
+        if finding.code in CODES_WITH_SUBJECT:
+            yield Sample(m.FINDING_SUBJECTS, 1, finding.key)
     for alarm, code in ALARMS.items():
         yield Sample(m.ALARM, counts[code], (alarm,))
 

@@ -87,6 +87,7 @@ async def test_late_and_paused_queues_are_visible(tmp_path: Path, scrape: Scrapi
         found = await scrape(address)
     assert found("quorker_queue_waiting_jobs", queue="mail") == 1
     assert found("quorker_queue_paused", queue="mail") == 1
+    assert found("quorker_finding_subjects", code="queue_paused", subject="mail") == 1
     assert 0 < found("quorker_queue_oldest_waiting_age_seconds", queue="mail") < 60
     assert found("quorker_queue_oldest_waiting_age_seconds", queue="default") == 0
     assert found("quorker_jobs", state="Scheduled") == 1
@@ -134,7 +135,7 @@ async def test_only_the_leader_shows_jobs(tmp_path: Path, scrape: Scraping) -> N
     assert found[leaders.index(1)]("quorker_raft_commit_duration_seconds_count") > 0
     shown = {name for each in found for name in each.families}
     wanted = {each.name.removesuffix("_total") for each in EVERY_METRIC}
-    assert wanted <= shown
+    assert wanted - {"quorker_finding_subjects"} <= shown  # A healthy cluster has no subjects.
 
 
 @pytest.mark.trio

@@ -143,6 +143,7 @@ LEVEL_6: Final = replace(
     commands=commands.commands_at(6),
     handlers=handlers_at(6),
     decode=commands.decode,
+    weights=replace(MEASURED_WEIGHTS, debounced_row=350),
     has_exact_quotas=True,
     accepts_member_rows=True,
     separates_debounces=True,

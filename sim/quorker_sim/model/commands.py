@@ -384,8 +384,10 @@ class ModelCommands:
     def _make(self, spec: c.NewJob, job_id: str, made: list[str], *, by_slot: bool = False) -> str:
         state = self.state
         holder = tenants.holder_for(state, spec)
+        is_ordered = tenants.is_debounced(spec) and spec.start is not None and spec.start.ordered
+        promise = "in the order of its key [F3]" if is_ordered and not holder else "one job per key"
         if spec.unique_key and not by_slot and job_id != holder and (holder or job_id in state.jobs):
-            raise self.differ(f"job of {spec.unique_key}", job_id, holder or "a new one", "one job per key")
+            raise self.differ(f"job of {spec.unique_key}", job_id, holder or "a new one", promise)
         if holder and tenants.is_debounced(spec):
             tenants.debounce(state, state.jobs[holder], spec)
         if holder:
@@ -397,7 +399,7 @@ class ModelCommands:
         tenants.note_new_job(state, job)
         job.start_by = state.rules_of(job_id).by_wt
         job.waited = is_at_limit(state, state.rules_of(job_id))
-        if spec.unique_key:
+        if spec.unique_key and not tenants.firm_holder(state, spec.unique_key):
             state.unique[spec.unique_key] = (job_id, state.lt + spec.unique_ms if spec.unique_ms > 0 else 0)
         join_batch(state, job)
         if not parent:

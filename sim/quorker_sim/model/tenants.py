@@ -39,11 +39,8 @@ def note_new_job(state: ModelState, job: ModelJob) -> None:
 
 
 def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
-    """Return the refusal of jobs beyond a quota. Jobs with one unique key must be alike."""
-    jobs = [*{job.unique_key or position: job for position, job in enumerate(jobs)}.values()]
-    new = Counter(
-        job.start.tenant for job in jobs if job.start and job.start.tenant and not holder_for(state, job)
-    )
+    """Return the refusal of jobs beyond a quota."""
+    new = Counter(job.start.tenant for job in _to_create(state, jobs) if job.start and job.start.tenant)
     for tenant, count in new.items():
         unfinished = [job for job in state.jobs.values() if job.state not in ENDED]
         own = [job for job in unfinished if state.rules_of(job.id).tenant == tenant]
@@ -54,20 +51,68 @@ def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
     return None
 
 
+def _to_create(state: ModelState, jobs: Sequence[c.NewJob]) -> list[c.NewJob]:
+    """Return the jobs of a command for which no other job stands. Below level 6, the jobs with one
+    unique key must be alike."""
+    if state.level < 6:
+        distinct = {job.unique_key or position: job for position, job in enumerate(jobs)}
+        return [job for job in distinct.values() if not holder_for(state, job)]
+    made: list[c.NewJob] = []
+    for spec in jobs:
+        in_line = [each for each in made if is_debounced(spec) and _line(spec) and _line(each) == _line(spec)]
+        has_twin = any(_stands_for(each, spec) for each in in_line[-1:] or made)
+        if not has_twin and (in_line or not holder_for(state, spec)):
+            made.append(spec)
+    return made
+
+
+def _line(spec: c.NewJob) -> str:
+    return spec.start.key if spec.start and spec.start.ordered else ""
+
+
+def _stands_for(held: c.NewJob, spec: c.NewJob) -> bool:
+    """Return whether, from level 6 on, a job that has not started can stand for a new one."""
+    if not spec.unique_key or held.unique_key != spec.unique_key:
+        return False
+    if not is_debounced(held) or not is_debounced(spec) or not held.start or not spec.start:
+        return is_debounced(held) == is_debounced(spec)
+    is_alike = _kind(held) == _kind(spec) and held.start.ordered == spec.start.ordered
+    return is_alike and not held.parent_id and not spec.parent_id
+
+
 def is_debounced(spec: c.NewJob) -> bool:
     return bool(spec.start and spec.start.debounce)
 
 
 def holder_for(state: ModelState, spec: c.NewJob) -> str:
     """Return the id of the job that stands for this new job, or an empty string."""
-    holder = state.key_holder(spec.unique_key)
     if not is_debounced(spec):
-        return holder
+        return firm_holder(state, spec.unique_key) if state.level >= 6 else state.key_holder(spec.unique_key)
+    holder = _last_of_its_kind(state, spec) if state.level >= 6 else state.key_holder(spec.unique_key)
     job = state.jobs.get(holder)
     if job is None or job.deliveries or job.parent or spec.parent_id or _kind(job.spec) != _kind(spec):
         return ""
     is_fetched = any(lent.job_id == holder for lent in state.fetched.values())
     return holder if job.state in ("Enqueued", "Scheduled") and not is_fetched else ""
+
+
+def firm_holder(state: ModelState, key: str) -> str:
+    """Return the holder of a key that no new job can take it from, or an empty string."""
+    holder = state.key_holder(key)
+    is_soft = state.level < 6 or (holder in state.jobs and is_debounced(state.jobs[holder].spec))
+    return "" if is_soft else holder
+
+
+def _last_of_its_kind(state: ModelState, spec: c.NewJob) -> str:
+    """Return the newest waiting job that is like a debounced call, unless the call would then
+    overtake a job of its ordered key [F3]."""
+    waiting = [job for job in state.jobs.values() if job.state in ("Enqueued", "Scheduled")]
+    alike = [job for job in waiting if not job.deliveries and _stands_for(job.spec, spec)]
+    newest = max(alike, key=lambda job: job.created, default=None)
+    if newest is None:
+        return ""
+    in_line = [job for job in state.jobs.values() if _line(spec) and _line(job.spec) == _line(spec)]
+    return "" if any(job.in_line_since > newest.in_line_since for job in in_line) else newest.id
 
 
 def _kind(spec: c.NewJob) -> tuple[object, ...]:
@@ -81,12 +126,12 @@ def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
     job.spec = job.spec._replace(args=spec.args)
     if rules.debounce_max_ms:
         delay = min(delay, job.created_wt + rules.debounce_max_ms - state.wt)
-    if delay <= 0:
-        return
-    if job.history[-1] is job.debounce_record:
-        job.history = job.history[:-1]
-    remove_from_queues(state, job.id)
-    schedule_in(state, job, delay)
-    job.debounce_record = job.history[-1]
-    deadlines = rules.by_wt, rules.within_ms and job.due_wt + rules.within_ms
-    job.start_by = min(filter(None, deadlines), default=0)
+    if delay > 0:
+        if job.history[-1] is job.debounce_record:
+            job.history = job.history[:-1]
+        remove_from_queues(state, job.id)
+        schedule_in(state, job, delay)
+        job.debounce_record = job.history[-1]
+    if delay > 0 or state.level >= 6:
+        deadlines = rules.by_wt, rules.within_ms and max(job.due_wt, state.wt) + rules.within_ms
+        job.start_by = min(filter(None, deadlines), default=0)

@@ -37,6 +37,7 @@ from quorker_core.jobs.rules.transitions import (
     set_latest_start,
     settle_batch,
 )
+from quorker_core.jobs.tables.debounced import Kind, kind_of
 from quorker_core.jobs.tables.lifecycle import (
     AWAITING,
     DELETED,
@@ -101,8 +102,7 @@ def reserve(tables: Tables) -> Generator[None]:
 @handles(EnqueueUnique)
 def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
     """Create jobs. Reply with their ids, and for each id whether it is that of an existing job."""
-    keys = [spec.unique_key for spec in command.jobs if is_taken(tables, spec.unique_key)]
-    known = {tables.unique_keys[key].job_id for key in keys}
+    known = {_holder(tables, spec) for spec in command.jobs}
     reply = enqueue_jobs(tables, command)
     if reply[0]:
         return reply
@@ -144,7 +144,32 @@ def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
     """Count the jobs of each tenant, except those for which the holder of a unique key stands."""
-    counts: Counter[str] = Counter()
+    if not any(spec.start and spec.start.tenant for spec in jobs):
+        return Counter()
+    new = _new_jobs(tables, jobs) if tables.separates_debounces else _new_jobs_at_level_5(tables, jobs)
+    return Counter(spec.start.tenant for spec in new if spec.start and spec.start.tenant)
+
+
+def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
+    """Yield the jobs that a command would create, without creating them."""
+    made: set[Kind | str] = set()  # the kinds of its debounced jobs, and the keys of its other ones
+    last_in_line: dict[str, Kind | None] = {}
+    for spec in jobs:
+        kind, line = kind_of(spec), debounce.line_of(spec)
+        identity = kind if debounce.is_debounced(spec) else spec.unique_key
+        if kind and line in last_in_line:
+            is_new = last_in_line[line] != kind
+        else:
+            is_new = not identity or (identity not in made and _holder(tables, spec) is None)
+        if not is_new:
+            continue
+        made.add(identity or "")
+        if line:
+            last_in_line[line] = kind
+        yield spec
+
+
+def _new_jobs_at_level_5(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
     holders: dict[str, NewJob] = {}  # that this command creates
     for spec in jobs:
         key = spec.unique_key
@@ -154,9 +179,8 @@ def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
             is_new = not key or _holder(tables, spec) is None
         if is_new and key:
             holders[key] = spec
-        if is_new and spec.start and spec.start.tenant:
-            counts[spec.start.tenant] += 1
-    return counts
+        if is_new:
+            yield spec
 
 
 def check_batch_keys(
@@ -239,10 +263,20 @@ def is_taken(tables: Tables, key: str) -> bool:
 
 def _holder(tables: Tables, spec: NewJob) -> str | None:
     """Return the existing job that stands for a new job with a unique key, or None."""
-    if not is_taken(tables, spec.unique_key):
-        return None
-    job_id = tables.unique_keys[spec.unique_key].job_id
-    return job_id if not debounce.is_debounced(spec) or debounce.can_merge(tables, job_id, spec) else None
+    if not tables.separates_debounces:
+        job_id = tables.unique_keys[spec.unique_key].job_id if is_taken(tables, spec.unique_key) else None
+        is_apart = job_id and debounce.is_debounced(spec) and not debounce.can_merge(tables, job_id, spec)
+        return None if is_apart else job_id
+    if debounce.is_debounced(spec):
+        return debounce.merge_target(tables, spec)
+    return _firm_holder(tables, spec.unique_key)
+
+
+def _firm_holder(tables: Tables, key: str) -> str | None:
+    """Return the holder of a key unless it is debounced. A debounced job yields its key to any new
+    job."""
+    job_id = tables.unique_keys[key].job_id if is_taken(tables, key) else None
+    return None if job_id is None or debounce.is_debounced_job(tables, job_id) else job_id
 
 
 def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
@@ -253,7 +287,8 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
     """
     holder = _holder(tables, spec) if spec.unique_key else None
     if holder is None:
-        if former := tables.unique_keys.get(spec.unique_key):
+        former = tables.unique_keys.get(spec.unique_key)
+        if former and not (tables.separates_debounces and _firm_holder(tables, former.key)):
             tables.unique_keys.remove(former)
         return _create(tables, [spec], made)[0]
     if debounce.is_debounced(spec):
@@ -265,7 +300,7 @@ def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> lis
     """Create jobs with the same `_PLACEMENT`, and return their ids. A job with a unique key or a
     parent comes alone."""
     spec, ids = specs[0], tables.new_job_ids(len(specs))
-    if spec.unique_key:
+    if spec.unique_key and spec.unique_key not in tables.unique_keys:
         tables.unique_keys.add(
             spec.unique_key, ids[0], tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0
         )

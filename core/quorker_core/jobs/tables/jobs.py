@@ -7,8 +7,9 @@ from operator import attrgetter
 from typing import Final
 
 from quorker_core.jobs.commands.job_log import CHARS_MAX, LINES_MAX, JobProgress, Journal, JournalLine
-from quorker_core.jobs.ordered import Timers
+from quorker_core.jobs.ordered import OrderedRows, Timers
 from quorker_core.jobs.tables import job_formats
+from quorker_core.jobs.tables.debounced import DebouncedJobs, follow_debounced
 from quorker_core.jobs.tables.index import JobIndex
 from quorker_core.jobs.tables.job_map import JobMap, PackedJob, as_job, as_packed
 from quorker_core.jobs.tables.lifecycle import POSTPONED, PROCESSING, SCHEDULED, WAITING
@@ -37,6 +38,7 @@ class Jobs(JobMap, Table):
     def __init__(self, queues: Queues) -> None:
         super().__init__()
         self.index = JobIndex(self._lookup())
+        self.debounced: DebouncedJobs = OrderedRows()
         self.row_names: frozenset[str] = frozenset()
         self._queues = queues
         self._pack_above = RECENT_MAX
@@ -52,6 +54,8 @@ class Jobs(JobMap, Table):
         if (rules := jobs[0].spec.start) is not None and (rules.tenant or rules.ordered):
             for job in jobs:
                 self._queues.follow_job(rules, job.id, None, job)
+        for job in jobs if rules is not None and rules.debounce else ():
+            follow_debounced(self.debounced, None, job)
 
     def put_back(self, job: Job) -> None:
         """Add a finished job that returns from the history."""
@@ -68,11 +72,14 @@ class Jobs(JobMap, Table):
         return _row(self.stored(job_id), self.row_names)
 
     def change(self, old: Job, new: Job) -> None:
+        """Replace a job. Counts and indexes subtract `old`, so it must be the stored job."""
         self.recent[new.id] = new
         self._bytes += new.size - old.size
         self.index.change(old, new)
         if (rules := new.spec.start) is not None and (rules.tenant or rules.ordered):
             self._queues.follow_job(rules, new.id, old, new)
+        if rules is not None and rules.debounce:
+            follow_debounced(self.debounced, old, new)
 
     def remove(self, job: Job) -> None:
         del self[job.id]
@@ -80,6 +87,7 @@ class Jobs(JobMap, Table):
         self.index.remove(job)
         if job.spec.start is not None:
             self._queues.follow_job(job.spec.start, job.id, job, None)
+            follow_debounced(self.debounced, job, None)
 
     def pack_if_due(self) -> None:
         if len(self.recent) > self._pack_above or len(self.index.changed) > 2 * RECENT_MAX:
@@ -95,7 +103,8 @@ class Jobs(JobMap, Table):
     def size(self) -> int:
         index, weights = self.index, self.weights
         rows = index.schedule.size + index.delays.size
-        return self._bytes + rows * weights.schedule_row + len(index.children) * weights.awaited_parent
+        indexes = rows * weights.schedule_row + self.debounced.size * weights.debounced_row
+        return self._bytes + indexes + len(index.children) * weights.awaited_parent
 
     def next_expiry(self) -> int | None:
         first, failed = self.index.retention.head, self.index.failed_retention.head
@@ -152,6 +161,7 @@ class Jobs(JobMap, Table):
         self.index.restore(job)
         if job.spec.start is not None:
             self._queues.follow_job(job.spec.start, job.id, None, job)
+            follow_debounced(self.debounced, None, job)
         self.pack_if_due()
 
     def finish_restore(self) -> None:
@@ -166,6 +176,9 @@ class Jobs(JobMap, Table):
                 yield f"{job.id} is due but {job.state}"
             if len(job.history) > HISTORY_MAX:
                 yield f"{job.id} has too long a history"
+        if self._bytes != (size := sum(map(_SIZE, self.values()))):
+            yield f"the jobs count as {self._bytes} bytes, but their sizes add up to {size}"
+        yield from self._queues.tenants.miscounted(self.values())
 
 
 def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:

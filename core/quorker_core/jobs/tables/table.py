@@ -41,6 +41,7 @@ class Weights:
     limited_entry: int
     lease: int
     unique_key: int
+    debounced_row: int = 0
 
 
 FIRST_WEIGHTS: Final = Weights(

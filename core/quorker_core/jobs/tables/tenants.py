@@ -7,6 +7,7 @@ unfinished jobs and without a rule is forgotten.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorker_core.jobs.ordered import OrderedRows, Timeline
@@ -88,6 +89,20 @@ class Tenants:
         if new is not None and new.state == ENQUEUED:
             tenant.enqueued.put(new.order, new.id)
         self.after_change(tenant)
+
+    def miscounted(self, jobs: Iterable[Job]) -> Iterator[str]:
+        """Describe each tenant whose counts differ from a recount of all jobs."""
+        unfinished, waiting = Counter[str](), Counter[str]()
+        for job in jobs:
+            if name := job.spec.start and job.spec.start.tenant:
+                is_unfinished, is_waiting = counts_of(job)
+                unfinished[name] += is_unfinished
+                waiting[name] += is_waiting
+        for name in sorted({*self.by_name, *unfinished}):
+            tenant = self.by_name.get(name)
+            kept = (tenant.unfinished, tenant.waiting) if tenant else (0, 0)
+            if kept != (recounted := (unfinished[name], waiting[name])):
+                yield f"tenant {name} counts {kept} unfinished and waiting jobs, but has {recounted}"
 
     def count_running(self, name: str, place: Place, change: int) -> None:
         if count := self.running.pop((name, place), 0) + change:

@@ -235,6 +235,44 @@ def test_debounce_leaves_another_kind_of_holder_alone(lone, change):
     assert [lone.job(each).spec.args for each in ids] == [b"1", b"3", b"3"]
 
 
+def with_rules(spec, **rules):
+    return spec._replace(start=spec.start._replace(**rules))
+
+
+def test_debounced_call_does_not_overtake_a_job_of_its_ordered_key(lone):
+    saves = [with_rules(debounced(number, 0), key="k", ordered="hold") for number in (1, 2, 3)]
+    lone.enqueue(saves[0], ordered(args=b"remove"), saves[1], saves[2])
+    lone.worker()
+    assert [each.args for each in run(lone, 3)] == [b"1", b"remove", b"3"]
+
+
+def test_debounced_calls_of_two_tenants_make_one_job_each(lone):
+    lone.do(c.SetRule("tenant", "*", waiting_max=1))
+    ids = lone.enqueue(*[debounced(number, tenant="ab"[number % 2]) for number in range(6)])
+    assert [lone.job(each).spec.args for each in dict.fromkeys(ids)] == [b"4", b"5"]
+    again = c.EnqueueUnique((debounced(6, tenant="a"), debounced(7, tenant="c")))
+    assert lone.do(again)[1] == (True, False)
+
+
+@pytest.mark.parametrize("window_ms", [0, 60_000])
+def test_debounced_and_other_unique_jobs_do_not_stand_for_each_other(lone, window_ms):
+    once = c.NewJob("task", b"once", unique_key="u", unique_ms=window_ms)
+    first, own, last, repeated = lone.enqueue(debounced(1), once, debounced(2), once)
+    assert first == last != own == repeated
+    assert lone.enqueue(with_rules(debounced(3), tenant="other"), once)[1] == own
+
+
+@pytest.mark.parametrize(("first_wait_ms", "within_ms"), [(0, 10_000), (0, 0), (30_000, 10_000)])
+def test_merged_job_expires_like_its_last_call(lone, first_wait_ms, within_ms):
+    (job_id,) = lone.enqueue(with_rules(debounced(1, first_wait_ms), within_ms=10_000))
+    lone.pass_time(9_000)
+    lone.enqueue(with_rules(debounced(2, 0), within_ms=within_ms))
+    lone.pass_time(max(9_000, first_wait_ms))
+    assert lone.state(job_id) == "Enqueued"
+    lone.pass_time(2_000)
+    assert lone.state(job_id) == ("Deleted" if within_ms else "Enqueued")
+
+
 # Rules at run time --------------------------------------------------------------------------------
 
 

@@ -19,6 +19,7 @@ from quorker_core.jobs.commands.catalogue import (
     AcquireLock,
     DeleteJob,
     EnqueueJobs,
+    EnqueueUnique,
     ReleaseLock,
     RequeueJob,
     SetRangeInHash,
@@ -30,6 +31,7 @@ from quorker_jepsen_like.links import Links
 from quorker_jepsen_like.real.case import Pace
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
+from quorker_sim.clients.ordering import RETRIES
 from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -181,7 +183,7 @@ class Workload:
             case OpKind.PROPOSE:
                 await self._propose(op, client, connection)
             case OpKind.ENQUEUE:
-                await self._enqueue(client, connection, 1)
+                await self.enqueue(client.known_jobs, connection, op, self._pace.seconds(op.patience_ms * MS))
             case OpKind.LOCK:
                 await self._lock(op, client, connection)
             case OpKind.DELETE | OpKind.REQUEUE:
@@ -193,29 +195,30 @@ class Workload:
 
     async def _propose(self, op: Op, client: Client, connection: Connection) -> None:
         turn = next(self._proposals)
-        if turn % 2:
-            await self._enqueue(client, connection, op.count)
+        if turn % 2 or op.count > 1:
+            await self.enqueue(client.known_jobs, connection, op, PATIENCE_SECONDS)
         else:
             await self._write(connection, turn)
 
-    async def _enqueue(self, client: Client, connection: Connection, amount: int) -> None:
-        await self.enqueue(client.known_jobs, connection, amount, PATIENCE_SECONDS)
-
-    async def enqueue(
-        self, known_jobs: list[str], connection: Connection, amount: int, patience: float
-    ) -> None:
-        """Enqueues `amount` jobs in one command."""
+    async def enqueue(self, known_jobs: list[str], connection: Connection, op: Op, patience: float) -> None:
+        """Enqueue the jobs of an operation in one command."""
         requested = self.record.asked
-        numbers = [self.record.number() for _ in range(amount)]
+        numbers = [self.record.number() for _ in range(op.count)]
         requested.unknown.update(numbers)  # until an answer comes
-        jobs = tuple(self._new_job(number) for number in numbers)
+        jobs = tuple(self._new_job(number, op) for number in numbers)
 
         def note(kind: Kind, value: object) -> None:
             self.record.timed.append((trio.current_time(), Line(numbers[0], kind, "enqueue", value)))
 
         note(Kind.INVOKE, numbers)
         try:
-            ids = await connection.submit(EnqueueJobs(jobs), timeout=patience)
+            if op.unique or op.asks_existed:
+                ids, existed = await connection.submit(EnqueueUnique(jobs), timeout=patience)
+            else:
+                ids, existed = (
+                    await connection.submit(EnqueueJobs(jobs), timeout=patience),
+                    [False] * len(jobs),
+                )
         except Unknown:
             note(Kind.INFO, numbers)
             return
@@ -223,16 +226,25 @@ class Workload:
             note(Kind.FAIL, numbers)
             requested.refused.update(numbers)
         else:
-            requested.acknowledged.update(zip(ids, numbers, strict=True))
+            answers = zip(ids, numbers, existed, strict=True)
+            requested.acknowledged.update((job, number) for job, number, is_old in answers if not is_old)
             note(Kind.OK, ids)
             known_jobs.extend(ids)
         requested.unknown.difference_update(numbers)
 
-    def _new_job(self, number: int) -> NewJob:
+    def _new_job(self, number: int, op: Op) -> NewJob:
         jobs = self._case.jobs
         work_ms = BARE_JOB_MS if jobs is None else jobs.work_ms
         task = self._tasks["deliver"].using(tags=[str(number)])
-        return task.new_job(self._pace.seconds(work_ms * MS), b"")
+        job = task.new_job(self._pace.seconds(work_ms * MS), b"")
+        return job._replace(
+            queue=op.queue,
+            priority=op.priority,
+            timeout_ms=self._pace.ms(work_ms * op.timeout),
+            retry=RETRIES[op.jitter] if op.timeout or op.jitter else job.retry,
+            delay_ms=self._pace.ms(op.delay_ms),
+            unique_key=f"key {op.key}" if op.unique else "",
+        )
 
     async def _change(self, op: Op, client: Client, connection: Connection) -> None:
         if not client.known_jobs:
@@ -265,25 +277,30 @@ class Workload:
         await self.record.call("get", None, key, read)
 
     async def _lock(self, op: Op, client: Client, connection: Connection) -> None:
-        """Try to take a lock without waiting, and hold it as long as a simulated client would."""
+        """Try to take a lock, and hold it or wait for it as long as a simulated client would."""
         key = f"resource {op.resource}"
         if key in client.wants:
             return
         client.wants.add(key)
-        command = AcquireLock(key)
+        command = AcquireLock(key, wait=op.wait)
+        hold_seconds = self._pace.seconds(op.hold_ms * MS)
 
         async def acquire() -> int | None:
             try:
-                _, token = await connection.submit(command, timeout=DEFINITE_SECONDS)
+                state, token = await connection.submit(command, timeout=DEFINITE_SECONDS)
             except Rejected as error:
                 if error.reason != LOCK_HELD:
                     raise
                 return None
+            if state == "waiting":
+                await trio.sleep(hold_seconds)
+                await _release(connection, key, token)  # also if the lock was granted meanwhile
+                raise Unknown(f"{key} may have been granted during the wait")
             return int(token)
 
         token = await self.record.call("acquire", None, key, acquire)
         if token is not None:
-            await trio.sleep(self._pace.seconds(op.hold_ms * MS))
+            await trio.sleep(hold_seconds)
             await self.record.call("release", token, key, lambda: _release(connection, key, token))
         client.wants.discard(key)
 

@@ -19,12 +19,12 @@ from quorker.demo.verdict import Kill
 from quorker_jepsen_like.links import Link, Links, Pair
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real.case import Pace
-from quorker_sim.cases.case import Case, Fault, FaultKind, Target
+from quorker_sim.cases.case import QUEUES, Case, Fault, FaultKind, Target
 from quorker_sim.faults.network import unseen
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
-OPTIONS: Final = ("--workers", "8")
+OPTIONS: Final = ("--workers", "8", "--queues", ",".join(QUEUES))
 
 
 class Crashable(Protocol):

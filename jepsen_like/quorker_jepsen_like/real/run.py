@@ -4,7 +4,7 @@
     python -m quorker_jepsen_like.real.run --all
 
 Exit code 1 means a broken guarantee. A scenario that needs the simulator is refused before anything
-starts.
+starts. Keys that only tune the simulator are named in a warning.
 """
 
 from __future__ import annotations
@@ -31,9 +31,10 @@ from quorker_jepsen_like.kill_single import judge_calls, read_jobs
 from quorker_jepsen_like.linearizability import FencedLock, Judgement, TextMap
 from quorker_jepsen_like.linearizability import Verdict as Order
 from quorker_jepsen_like.processes import Say
-from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, pace_of, require_possible
+from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, left_out, pace_of, require_possible
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, Record, Workload
 from quorker_jepsen_like.real.nemesis import LinkedCluster, RealNemesis, linked_cluster
+from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_transport.client.client import open_client
 
@@ -181,7 +182,7 @@ async def judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdi
 async def _probe(cluster: LinkedCluster, node: int, workload: Workload) -> None:
     """Enqueues a job through this member."""
     async with open_client([cluster.addresses[node]], name=f"probe{node}") as connection:
-        await workload.enqueue([], connection, 1, DEFINITE_SECONDS)
+        await workload.enqueue([], connection, Op(0, OpKind.ENQUEUE, node), DEFINITE_SECONDS)
 
 
 # ---------------------------------------------------------------------- the command
@@ -192,6 +193,9 @@ def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float, say: Say) -
     guarantees hold."""
     pace = pace_of(scenario.case, chaos_seconds_max)
     say(f"{scenario.name}, seed {seed}: times are multiplied by {pace.stretch:.2f}")
+    unused = left_out(scenario)
+    if unused:
+        say(f"  warning: real processes do not act on these keys: {', '.join(unused)}")
     directory = tempfile.mkdtemp(prefix="quorker-real-")
     say(f"  if the run fails, its history, logs and data stay in {directory}")
     found = trio.run(run_real, scenario, seed, Path(directory), chaos_seconds_max)
@@ -199,15 +203,16 @@ def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float, say: Say) -
     for line in found.verdict.lines():
         say(line)
     broken = found.verdict.broken
-    say(f"  {'guarantees':<60}{'; '.join(broken) or 'all hold'}")
+    held = "all hold, without the keys in the warning" if unused else "all hold"
+    say(f"  {'guarantees':<60}{'; '.join(broken) or held}")
     if not broken:
         shutil.rmtree(directory)
     return not broken
 
 
 def possible(say: Say) -> list[Scenario]:
-    """Return the shipped scenarios that real processes can run. Prints the reason for each of the
-    others."""
+    """Return the shipped scenarios whose faults and operations real processes can run in full.
+    Prints the reason for each of the others."""
     found: list[Scenario] = []
     for path in shipped():
         scenario = load(path)
@@ -215,6 +220,9 @@ def possible(say: Say) -> list[Scenario]:
             require_possible(scenario)
         except InvalidInput as refusal:
             say(f"skipped: {refusal}")
+            continue
+        if lost := [key for key in left_out(scenario) if key.startswith("ops.")]:
+            say(f"skipped: {scenario.name}: real processes do not act on {', '.join(lost)}")
         else:
             found.append(scenario)
     return found

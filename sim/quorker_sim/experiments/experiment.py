@@ -9,30 +9,29 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, replace
+import warnings
+from contextlib import suppress
+from dataclasses import asdict, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
-from quorker_core.raft.messages import Entry
+from quorker_core.raft.effects import Role
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.cases.scenario import Scenario, judge, load
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.experiments.views import ClusterView, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import BUGS, Report, build, collection_paused, run_case
-from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.stories.story import Event, Kind, Story
-from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import Call
 from quorker_sim.world.sizes import resized
 from quorker_sim.world.trace import Trace
 
 LAST: Final = 1 << 30  # the rank of what happens after everything else of an instant
-DOWN: Final = "down"
 COLUMNS: Final = (
     "id", "role", "term", "voted_for", "commit_index", "applied_index", "last_index", "is_paused",
 )  # fmt: skip
@@ -102,8 +101,20 @@ class Run:
     def story(self) -> Story:
         """Return all events with causes. The first access runs the case again."""
         story = Story()
-        run_case(self.case, story=story)
+        self._warn_unless_repeated(run_case(self.case, story=story))
         return story
+
+    @cached_property
+    def _repetition(self) -> Report:
+        return run_case(self.case)
+
+    def _warn_unless_repeated(self, again: Report) -> None:
+        if again.digest != self.report.digest:
+            warnings.warn(
+                f"this shows another run, with digest {again.digest} instead of {self.report.digest}: the code "
+                f"has changed since the run. If a bug was planted, inspect the run while it is still planted",
+                stacklevel=3,
+            )
 
     @property
     def events(self) -> list[Event]:
@@ -121,7 +132,9 @@ class Run:
     def at(self, instant: str | int) -> Moment:
         """Return the cluster's state after all events of `instant`, which is a text such as "13.4s"
         or a number of nanoseconds. An instant after the run gives the final state."""
-        return Moment(self.case, _instant_ns(instant), self.violation)
+        at_ns = _instant_ns(instant)
+        self._warn_unless_repeated(self._repetition)
+        return Moment(self.case, at_ns, self.violation)
 
 
 def _instant_ns(instant: str | int) -> int:
@@ -135,128 +148,76 @@ def _instant_ns(instant: str | int) -> int:
     return instant
 
 
-class _Reached(Exception):
-    """Raised to stop a run at the requested instant."""
-
-
 class Moment:
     """Shows a simulated cluster that was stopped at one instant. Read its live objects, but do not
     change them.
 
-    `violation` is the error with which the whole run ended, if any.
+    `violation` is the error with which the whole run ended, if any. It becomes `ended_by` if the
+    run is over at this instant.
     """
 
     def __init__(self, case: Case, at_ns: int, violation: BaseException | None = None) -> None:
+        with collection_paused():
+            view = _cluster_at(case, at_ns)
         self.case = case
-        self._cluster = build(case, Trace())
-        self._cluster.world.kernel.after(at_ns, _stop, rank=LAST)
-        self.is_over = True
-        self.ended_by: BaseException | None = None  # the violation, if the run ended with one
-        with collection_paused(), resized(case.sizes):
-            try:
-                self._cluster.live()
-                self.ended_by = violation  # found on the disks, if there is one
-            except _Reached:
-                self.is_over = False
-            except (Violation, *BUGS) as found:
-                self.ended_by = found
+        self.is_over = view.is_over
+        self.ended_by = violation if view.is_over else None
+        self._view = view
 
     def __repr__(self) -> str:
         return f"<{duration_text(self.at_ns)}{', the end' if self.is_over else ''}: {self.nodes}>"
 
     @property
     def at_ns(self) -> int:
-        return self._cluster.world.kernel.now
+        return self._view.at_ns
 
     @property
     def nodes(self) -> list[NodeView]:
         """Return all members, by number."""
-        return [view_of(host) for host in self._hosts.values()]
+        return list(self._view.nodes)
 
     def node(self, number: int) -> NodeView:
-        host = self._hosts.get(number)
-        if host is None:
-            raise InvalidInput(f"node {number}: this cluster has nodes 1 to {len(self._hosts)}")
-        return view_of(host)
+        for node in self.nodes:
+            if node.id == number:
+                return node
+        raise InvalidInput(f"node {number}: this cluster has nodes 1 to {len(self.nodes)}")
 
     @property
     def leader(self) -> NodeView | None:
         """Return the running leader of the highest term."""
-        host = leader_of(self._hosts)
-        return None if host is None else view_of(host)
+        leaders = (node for node in self.nodes if node.role == Role.LEADER.value)
+        return max(leaders, key=lambda node: (node.term, node.id), default=None)
 
     @property
     def commit_index(self) -> int:
         """Return the highest index that any leader has committed."""
-        return self._cluster.world.oracles.commit_index
+        return self._view.commit_index
 
     def table(self) -> list[dict[str, Any]]:
         """Return the members as rows for a data frame."""
         return [{name: getattr(node, name) for name in COLUMNS} for node in self.nodes]
 
-    @property
-    def _hosts(self) -> dict[int, Host]:
-        return dict(self._cluster.nodes)
+
+class _Reached(Exception):
+    """Raised to stop a run at the requested instant."""
 
 
 def _stop(_: Call) -> None:
     raise _Reached
 
 
-@dataclass(frozen=True, slots=True)
-class NodeView:
-    """Shows a member at one instant. A crashed member has the `role` "down", and its other fields
-    come from its disk."""
+def _cluster_at(case: Case, at_ns: int) -> ClusterView:
+    if case.real:
+        from quorker_sim.experiments.real_moment import real_view  # the playground has no trio
 
-    id: int
-    role: str
-    term: int
-    voted_for: int  # 0: nobody
-    commit_index: int
-    applied_index: int
-    log: tuple[Entry, ...]
-    voters: tuple[int, ...]
-    learners: tuple[int, ...]
-    is_paused: bool
-    store: Any  # its job store, or a bare member's digest
-    disk: DurableLog
-
-    def __repr__(self) -> str:
-        return (
-            f"<n{self.id} {self.role} term {self.term} commit {self.commit_index} log to {self.last_index}>"
-        )
-
-    @property
-    def last_index(self) -> int:
-        return self.log[-1].index if self.log else self.disk.snapshot.index
-
-    @property
-    def uncommitted(self) -> tuple[Entry, ...]:
-        """Return the entries after the member's commit index, which another leader may still
-        replace."""
-        return self.entries(self.commit_index + 1, self.last_index)
-
-    def entries(self, first: int, last: int) -> tuple[Entry, ...]:
-        """Return the member's entries from `first` to `last` inclusive, except compacted ones."""
-        return tuple(row for row in self.log if first <= row.index <= last)
-
-
-def view_of(host: Host) -> NodeView:
-    """Return the current state of a member, read from its disk if the member is down."""
-    raft, durable = host.raft, host.disk.durable
-    if raft is None:
-        state = durable.hard_state
-        return NodeView(
-            host.id, DOWN, state.term, state.voted_for, min(state.commit_index, durable.last), durable.snapshot.index,
-            tuple(durable.entries), durable.snapshot.conf_state.voters, durable.snapshot.conf_state.learners, False,
-            None, durable,
-        )  # fmt: skip
-    entries = raft.log.entries(raft.log.first_index, raft.last_index + 1)
-    return NodeView(
-        host.id, raft.role.value, raft.term, raft.voted_for, raft.commit_index, host.applied_index, tuple(entries),
-        raft.conf_state.voters, raft.conf_state.learners, host.paused, _store_of(host), durable,
-    )  # fmt: skip
-
-
-def _store_of(host: Host) -> Any:
-    return host.replica.store if isinstance(host, ReplicaNode) else getattr(host, "state", None)
+        return real_view(case, at_ns)
+    cluster, is_over = build(case, Trace()), True
+    world = cluster.world
+    world.kernel.after(at_ns, _stop, rank=LAST)
+    try:
+        with resized(case.sizes), suppress(Violation, *BUGS):  # the whole run has reported these
+            cluster.live()
+    except _Reached:
+        is_over = False
+    nodes = [view_of(host) for host in cluster.nodes.values()]
+    return ClusterView(world.kernel.now, nodes, world.oracles.commit_index, is_over)

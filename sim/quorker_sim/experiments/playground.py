@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import Scenario, dump
-from quorker_sim.experiments.experiment import NodeView, view_of
+from quorker_sim.experiments.views import NodeView, view_of
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.story import Kind, Story
 from quorker_sim.world.kernel import MS

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 
 from quorker.demo.ledger import Execution
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput, NotApplied
+from quorker_core.jobs.commands.catalogue import AcquireLock
 from quorker_jepsen_like.histories import Kind, Line
 from quorker_jepsen_like.links import Link, Links
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real import run as real_run
-from quorker_jepsen_like.real.case import pace_of, require_possible
-from quorker_jepsen_like.real.clients import Record
+from quorker_jepsen_like.real.case import OPS, Pace, pace_of, require_possible
+from quorker_jepsen_like.real.clients import Record, Workload
 from quorker_jepsen_like.real.nemesis import linked_cluster
 from quorker_jepsen_like.real.run import judge, run_real
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, RaftKnobs
+from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
+from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.world.kernel import SECOND
 
@@ -161,9 +164,61 @@ def test_impossible_faults_are_named_before_any_start() -> None:
     with pytest.raises(InvalidInput) as refused:
         require_possible(Scenario("mine", case))
     assert str(refused.value) == (
-        "mine: real processes cannot do this: the fault wall-jump; the fault fsync-error; spare members; "
-        "clocks that are wrong; raft.pre_vote. Run it in the simulator: quorker sim run mine"
+        "mine: real processes cannot do this: the fault wall-jump; the fault fsync-error; the key spares; "
+        "the key raft.pre_vote; the key clocks. Run it in the simulator: quorker sim run mine"
     )
+
+
+def test_key_that_the_simulator_gains_is_refused() -> None:
+    @dataclass(frozen=True, slots=True)
+    class NewOp(Op):
+        colour: str = ""
+
+    @dataclass(frozen=True, slots=True)
+    class NewKnobs(JobsKnobs):
+        mood: int = 0
+
+    require_possible(Scenario("mine", Case(jobs=NewKnobs(), ops=(NewOp(0, OpKind.ENQUEUE, 1),))))
+    case = Case(jobs=NewKnobs(mood=1), ops=(NewOp(0, OpKind.ENQUEUE, 1, colour="red"),))
+    with pytest.raises(InvalidInput, match=r"the key ops\.enqueue\.colour; the key jobs\.mood"):
+        require_possible(Scenario("mine", case))
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(("kind", "key"), [(kind, key) for kind in OPS for key in OPS[kind].split()])
+async def test_each_honoured_key_changes_what_a_client_does(kind: OpKind, key: str, autojump_clock) -> None:
+    async def calls_of(op: Op) -> list[object]:
+        calls, began = [], trio.current_time()
+
+        async def submit(command, timeout):
+            calls.append((command, timeout, round(trio.current_time() - began, 6)))
+            if isinstance(command, AcquireLock):
+                return "granted", 7
+            raise NotApplied("no member")
+
+        workload = Workload(Case(jobs=JobsKnobs()), Links({1: "127.0.0.1:1"}), Pace(1))
+        client = workload.clients[1]
+        client.known_jobs += ["a", "b"]
+        client.ask = lambda what: what(SimpleNamespace(submit=submit))
+        await workload.perform(op, began)
+        return calls
+
+    slot = next(slot for slot in slots_of_op(kind) if slot.key == key)
+    plain = Op(0, kind, 1, unique=key == "key")
+    other = slot.words[1] if slot.words else (not slot.default) if slot.kind is bool else slot.default + 1
+    assert await calls_of(plain) == await calls_of(plain)
+    assert await calls_of(plain) != await calls_of(replace(plain, **{slot.attribute: other}))
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_options_of_jobs_and_locks_reach_real_members(tmp_path: Path) -> None:
+    unique = Op(0, OpKind.ENQUEUE, 1, unique=True, queue="other", delay_ms=300, timeout=100)
+    locks = [Op(0, OpKind.LOCK, client, wait=True, hold_ms=100) for client in (1, 2)]
+    case = Case(voters=1, chaos_ns=SECOND // 10, jobs=JobsKnobs(), ops=(*[unique] * 10, *locks))
+    verdict = (await run_real(Scenario("mine", case), 1, tmp_path)).verdict
+    assert verdict.broken == []
+    assert verdict.acknowledged == 2  # with the job that the member accepts at the end
 
 
 def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
@@ -177,6 +232,7 @@ def test_many_shipped_scenarios_are_possible() -> None:
     found = real_run.possible(left_out.append)
     assert len(found) + len(left_out) == len(shipped())
     assert len(found) >= 15
+    assert "skipped: job-kills-its-worker: real processes do not act on ops.enqueue.poison" in left_out
 
 
 # ---------------------------------------------------------------------- verdicts
@@ -270,7 +326,7 @@ def test_locks_of_killed_clients_are_judged() -> None:
 
 @pytest.mark.parametrize(("missing", "code"), [(0, EXIT_OK), (1, EXIT_REFUSED)])
 def test_exit_code_shows_the_verdict(
-    missing: int, code: int, monkeypatch: pytest.MonkeyPatch, tmp_path
+    missing: int, code: int, monkeypatch: pytest.MonkeyPatch, tmp_path, capsys
 ) -> None:
     async def ended(*_: object) -> real_run.RealRun:
         await trio.lowlevel.checkpoint()
@@ -279,5 +335,9 @@ def test_exit_code_shows_the_verdict(
 
     monkeypatch.setattr(real_run, "run_real", ended)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    assert real_run.main(["partition-leader"]) == code
+    assert real_run.main(["job-kills-its-worker"]) == code
+    warning = next(line for line in capsys.readouterr().out.splitlines() if "warning: " in line)
+    assert {"ops.enqueue.poison", "jobs.max_lost_deliveries", "seeds.count"} <= {
+        *warning.replace(",", "").split()
+    }
     assert len(list(tmp_path.glob("quorker-real-*"))) == missing

@@ -17,11 +17,13 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
 from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cases.replay import case_of
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load
-from quorker_sim.experiments.experiment import DOWN
+from quorker_sim.experiments.views import DOWN
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.story import Kind
@@ -210,3 +212,30 @@ def test_package_loads_nothing_before_it_is_used() -> None:
     subprocess.run([sys.executable, "-c", script], check=True)
     with pytest.raises(AttributeError, match=r"has no attribute 'walk'"):
         getattr(quorker_sim, "walk")  # noqa: B009  # the name is not there, so no checker lets us write it
+
+
+@pytest.mark.slow
+def test_instants_of_the_real_stack_agree_with_its_events() -> None:
+    crash = Fault(1_500 * MS, FaultKind.CRASH, 300 * MS, Target.LEADER)
+    ops = (Op(1_200 * MS, OpKind.ENQUEUE, 2),)
+    finished = run(Case(1, chaos_ns=2_000 * MS, jobs=JobsKnobs(2), plan=(crash,), ops=ops, real=True)).check()
+    elected = next(row for row in finished.table("role") if row["details"]["role"] == "leader")
+    assert finished.at(elected["at_ns"] - 1).leader is None
+    assert f"n{finished.at(elected['at_ns']).leader.id}" == elected["lane"]
+
+    before, after = finished.at("1499ms"), finished.at("1700ms")
+    crashed = after.node(before.leader.id)
+    assert (after.at_ns, after.is_over, crashed.role) == (1_700 * MS, False, DOWN)
+    assert crashed.last_index >= before.commit_index == before.leader.commit_index > 1
+    assert len(before.leader.store.jobs) == 1
+    assert finished.at(0).commit_index == 1
+    end = finished.at("1h")
+    assert (end.is_over, end.at_ns) == (True, finished.report.true_ns)
+
+
+@pytest.mark.parametrize("look", [lambda finished: finished.at("1ms"), lambda finished: finished.events])
+def test_run_warns_if_it_is_inspected_without_its_planted_bug(look) -> None:
+    with planted(MUTANTS["commit-quorum-too-small"]):
+        finished = run(CASE)
+    with pytest.warns(UserWarning, match="this shows another run"):
+        look(finished)

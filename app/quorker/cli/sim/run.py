@@ -23,12 +23,13 @@ from quorker.cli.sim.runs import (
     print_runs,
     print_sometimes,
     run_traced,
+    warn_unused,
 )
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.real_stack import converted, unused_settings
@@ -41,6 +42,7 @@ from quorker_sim.mutants.mutant import Mutant
 from quorker_sim.oracles.names import ORACLES
 
 DESCRIPTION_WIDTH: Final = 90
+SEEDS: Final = 3  # of each profile in `check-determinism`
 
 
 def run(
@@ -179,7 +181,11 @@ def mutants(
     """
     named = [mutant_named(name, "--only").name for name in only]
     names = named or [mutant.name for mutant in (fast() if fast_only else MUTANTS.values())]
+    if named:
+        warn_unused("--only names the bugs", fast=fast_only)
     if replay_seed is not None:
+        of_searches = {"runs": runs != 0, "jobs": jobs != 1, "shrink": shrink, "everywhere": replays}
+        warn_unused("--replay prints one run", **of_searches)
         return _replay(names, checked_seed(replay_seed, "--replay"), output)
     if runs < 0 or jobs < 1:
         raise InvalidInput("--runs must be at least 0, --jobs at least 1")
@@ -237,7 +243,9 @@ def check_determinism(
     /,
     *,
     which: WhichRun = WhichRun(),
-    seeds: Annotated[int, option("Seeds of every profile, when no run is named.")] = 3,
+    seeds: Annotated[
+        int | None, option(f"Seeds of each profile, if no run is named. Default: {SEEDS}.")
+    ] = None,
     output: Output = "table",
 ) -> int:
     """Repeat runs with every interpreter and hash seed, and compare them event by event.
@@ -256,11 +264,12 @@ def check_determinism(
     return EXIT_REFUSED if differences else EXIT_OK
 
 
-def _cases(source: str | None, which: WhichRun, seeds: int) -> dict[str, Case]:
+def _cases(source: str | None, which: WhichRun, seeds: int | None) -> dict[str, Case]:
     if source is not None or which.seed is not None:
-        return {source or f"{which.profile} {which.seed}": which.case(source)}
-    if seeds < 1:
+        warn_unused("one run is named", seeds=seeds)
+        return {source or which.name(None): which.case(source)}
+    if seeds is not None and seeds < 1:
         raise InvalidInput(f"--seeds is {seeds}: give at least 1")
-    return {
-        f"{name} {seed}": expand(seed, profile) for name, profile in PROFILES.items() for seed in range(seeds)
-    }
+    names = PROFILES if which.profile is None else [which.profile]
+    runs = [WhichRun(seed=seed, profile=name) for name in names for seed in range(seeds or SEEDS)]
+    return {each.name(None): each.case(None) for each in runs}

@@ -62,27 +62,41 @@ class WhichRun:
     """The options that select a run by its seed."""
 
     seed: Annotated[int | None, option("Seed of a campaign, or of the scenario.")] = None
-    profile: Annotated[str, option("Profile of the campaign.")] = SHORT.name
+    profile: Annotated[str | None, option(f"Profile of the campaign. Default: {SHORT.name}.")] = None
 
-    def case(self, source: str | None) -> Case:
+    def case(self, source: str | None, mutant: str = "") -> Case:
         """Return the case of `source`, which is a replay token, a scenario, or None for --seed.
-        Raises `InvalidInput`."""
-        if self.profile not in PROFILES:
+        `mutant` names the bug that will be planted. Raises `InvalidInput`."""
+        if self.profile is not None and self.profile not in PROFILES:
             raise InvalidInput(f"--profile {self.profile!r} does not exist. Known: {', '.join(PROFILES)}")
         seed = None if self.seed is None else checked_seed(self.seed, "--seed")
         if source is None:
             if seed is None:
                 raise InvalidInput("give a replay token (rs1:...), a scenario, or --seed with --profile")
-            return expand(seed, PROFILES[self.profile])
+            return expand(seed, PROFILES[self.profile or SHORT.name])
         if source.startswith(PREFIX):
+            warn_unused("a replay token describes the whole run", seed=seed, profile=self.profile)
             return read_token(source)
-        case = load(source).case
-        return case if seed is None else replace(case, seed=seed)
+        warn_unused("a scenario has its own workload and faults", profile=self.profile)
+        scenario = load(source)
+        if scenario.expect.mutant and not mutant:
+            print_note(
+                f"no bug is planted; to see the one of this scenario, add --mutant {scenario.expect.mutant}"
+            )
+        return scenario.case if seed is None else replace(scenario.case, seed=seed)
 
     def name(self, source: str | None) -> str:
         if source is None:
-            return f"seed {self.seed} of {self.profile}"
+            return f"seed {self.seed} of {self.profile or SHORT.name}"
         return "a replayed run" if source.startswith(PREFIX) else source
+
+
+def warn_unused(reason: str, **options: object) -> None:
+    """Warn about each option that was given although it has no effect. Options that are None or
+    False were not given."""
+    for name, value in options.items():
+        if value is not None and value is not False:
+            print_note(f"--{name} has no effect, because {reason}")
 
 
 def read_token(token: str) -> Case:
@@ -219,7 +233,7 @@ def exit_code_of(runs: Sequence[Judged]) -> int:
 
 
 def replay(
-    token: Annotated[str | None, option("What a violation printed: rs1:..., in single quotes.")] = None,
+    source: Source = None,
     /,
     *,
     which: WhichRun = WhichRun(),
@@ -227,10 +241,12 @@ def replay(
     trace: Trace = False,
     output: Output = "table",
 ) -> int:
-    """Repeat one run exactly. Exit code 1 means that it breaks a guarantee."""
-    if (token is None) == (which.seed is None):
-        raise InvalidInput("give either a replay token (rs1:...), or --seed with --profile")
-    case = which.case(None) if token is None else read_token(token)
+    """Repeat one run exactly. Exit code 1 means that it breaks a guarantee.
+
+    Of a scenario, it runs the first seed or --seed. `quorker sim run` runs all seeds, and compares
+    them with what the scenario expects.
+    """
+    case = which.case(source, mutant)
     with with_bug(mutant):
         report = run_traced(case, trace=trace, output=output)
     judged = Judged(report, f"breaks {report.violation}" if report.violation else "", mutant)
@@ -253,7 +269,7 @@ def explain(
 ) -> int:
     """Print the events that led to a violation. Exit code 1 means a broken guarantee."""
     with with_bug(mutant):
-        story, report = story_of(which.case(source))
+        story, report = story_of(which.case(source, mutant))
     try:
         lines = list(explanation(story, event, limit))
     except NothingToExplain as error:
@@ -275,7 +291,7 @@ def html(
     """Draw a run as a space-time diagram. Exit code 1 means that it breaks a guarantee."""
     check_writable(to)
     with with_bug(mutant):
-        story, report = story_of(which.case(source))
+        story, report = story_of(which.case(source, mutant))
     write_page(to, page_of(story, which.name(source), _subtitle(report, mutant)))
     wrong = str(report.violation or "")
     text = f"{to}: {len(story.events)} events" + (f"; breaks {wrong}" if wrong else "")
@@ -311,7 +327,7 @@ def shrink(
 
     Ctrl-C stops the search and writes the smallest run so far.
     """
-    case = which.case(source)
+    case = which.case(source, mutant)
     check_writable(to)
     is_interrupted = False
     try:

@@ -13,6 +13,8 @@ from quorker.cli import main
 from quorker.cli.sim.program import VERBS
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.replay import replay_line
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.oracles.names import ORACLES
 
@@ -163,9 +165,8 @@ def test_exception_in_the_core_is_shown_with_its_traceback(
     ("line", "complaint"),
     [
         ("run nowhere", "nowhere: no such file, and no shipped scenario"),
-        ("replay", "give either a replay token"),
-        ("replay rs1:x --seed 3", "give either a replay token"),
-        ("replay hello", "'hello' is not a replay token: it must begin with rs1:"),
+        ("replay", "give a replay token (rs1:...), a scenario, or --seed"),
+        ("replay hello", "hello: no such file, and no shipped scenario"),
         ("replay --seed 3 --profile huge", "--profile 'huge' does not exist. Known: "),
         ("replay --seed three", "Invalid value for --seed: unable to convert"),
         ("replay --seed -3", "--seed -3: must be a whole number from 0 to "),
@@ -184,6 +185,41 @@ def test_mistakes_are_one_line_and_exit_code_2(capsys: Capture, line: str, compl
     assert told.err.startswith("quorker: ")
     assert complaint in told.err
     assert told.err.count("\n") == 1
+
+
+def test_replay_takes_a_scenario_file(capsys: Capture, tmp_path: Path) -> None:
+    file = tmp_path / "mine.toml"
+    file.write_text('chaos = "200ms"\n[[ops]]\nat = "150ms"\nkind = "propose"\nnode = 0\n')
+    assert main(["sim", "run", str(file), "--seed", "4", "-o", "json"]) == EXIT_OK
+    (ran,) = json.loads(capsys.readouterr().out)["runs"]
+    assert main(["sim", "replay", str(file), "--seed", "4", "-o", "json"]) == EXIT_OK
+    assert json.loads(capsys.readouterr().out) == ran
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("replay TOKEN --seed 3", "--seed has no effect, because a replay token"),
+        ("html TOKEN --profile long", "--profile has no effect, because a replay token"),
+        ("replay partition-leader --profile long", "--profile has no effect, because a scenario"),
+        ("replay stale-reads", "add --mutant read-without-a-round"),
+        ("mutants --only stale-votes-count --replay 0 --shrink", "--shrink has no effect"),
+        ("mutants --only stale-votes-count --replay 0 --fast", "--fast has no effect"),
+    ],
+)
+def test_what_has_no_effect_is_named(capsys: Capture, line: str, warning: str, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    token = replay_line(Case(chaos_ns=1)).split("'")[1]
+    assert main(["sim", *line.replace("TOKEN", token).split()]) != EXIT_USAGE
+    assert warning in capsys.readouterr().err
+
+
+def test_determinism_is_checked_for_the_given_profile(monkeypatch: pytest.MonkeyPatch) -> None:
+    checked = []
+    monkeypatch.setattr("quorker.cli.sim.run.everywhere", list)
+    monkeypatch.setattr("quorker.cli.sim.run.check", lambda cases, _: checked.extend(cases) or [])
+    assert main(["sim", "check-determinism", "--profile", "churn", "--seeds", "2"]) == EXIT_OK
+    assert checked == ["seed 0 of churn", "seed 1 of churn"]
 
 
 def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:

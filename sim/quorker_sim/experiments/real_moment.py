@@ -1,0 +1,73 @@
+"""Stops a run of the real stack at one instant, and copies the state of its members.
+
+A task that waited for the instant would change the order in which trio runs the other tasks, and so
+the run. The state is therefore taken when the clock is about to jump past the instant. It is
+copied, because the members keep changing while their tasks unwind.
+"""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+from quorker_core.disk.filesystem import GuardedFileSystem
+from quorker_core.disk.storage_open import is_unused, read_directory, read_identity
+from quorker_core.errors import CorruptionError
+from quorker_core.jobs.store import JobStore
+from quorker_core.raft.messages import HardState, SnapshotMeta
+from quorker_sim.cases.case import Case
+from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.disks.disk import DurableLog
+from quorker_sim.experiments.views import ClusterView, NodeView, view_of_core, view_of_disk
+from quorker_sim.real.cluster import RealCluster
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.trace import Trace
+
+
+def real_view(case: Case, at_ns: int) -> ClusterView:
+    """Run the case until all events of `at_ns` have happened, or to its end."""
+    cluster, views = RealCluster(case, Trace()), list[ClusterView]()
+    site, jump, end = cluster.site, cluster.site.clock.deadline_to_sleep_time, cluster.site.end
+
+    def look(now_ns: int, *, is_over: bool) -> None:
+        if not views:
+            nodes = [_member(cluster, name) for name in cluster.deployment.members]
+            views.append(ClusterView(now_ns, nodes, cluster.checks.raft.commit_index, is_over))
+
+    def jump_or_stop(deadline: float) -> float:
+        if views or deadline * SECOND < at_ns + 0.5:  # times are rounded to nanoseconds
+            return jump(deadline)
+        look(at_ns, is_over=False)
+        end()
+        return 0
+
+    def look_and_end() -> None:
+        look(site.now_ns(), is_over=True)
+        end()
+
+    with (
+        patch.object(site.clock, "deadline_to_sleep_time", jump_or_stop),
+        patch.object(site, "end", look_and_end),
+    ):
+        cluster.run()
+    return views[0]
+
+
+def _member(cluster: RealCluster, name: str) -> NodeView:
+    deployment = cluster.deployment
+    process, node = deployment.processes.get(name), deployment.nodes.get(name)
+    if process is None or node is None:
+        return view_of_disk(int(name[1:]), _disk(deployment.computers[name].image))
+    raft, disk = node.replica.raft, _disk(process.files.image())
+    store = JobStore.restore(node.replica.store.snapshot().chunks())
+    return view_of_core(raft, raft.applied_index, store, disk, is_paused=process in cluster.site.frozen)
+
+
+def _disk(image: Image | None) -> DurableLog:
+    """Return what a recovery would read from these files, without the contents of the snapshot."""
+    files, disk = GuardedFileSystem(ForgetfulFileSystem(image)), DurableLog(HardState(), SnapshotMeta(), None)
+    try:
+        if not is_unused(files):
+            disk.become(read_directory(files, read_identity(files)).durable, None)
+    except CorruptionError:
+        disk.is_damaged = True
+    return disk

@@ -1,0 +1,91 @@
+"""Shows the members of a simulated cluster at one instant."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from quorker_core.raft.core import Raft
+from quorker_core.raft.messages import Entry
+from quorker_sim.disks.disk import DurableLog
+from quorker_sim.runs.replica_node import ReplicaNode
+from quorker_sim.world.host import Host
+
+DOWN: Final = "down"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeView:
+    """Shows a member at one instant. A crashed member has the `role` "down", and its other fields
+    come from its disk."""
+
+    id: int
+    role: str
+    term: int
+    voted_for: int  # 0: nobody
+    commit_index: int
+    applied_index: int
+    log: tuple[Entry, ...]
+    voters: tuple[int, ...]
+    learners: tuple[int, ...]
+    is_paused: bool
+    store: Any  # its job store, or a bare member's digest
+    disk: DurableLog
+
+    def __repr__(self) -> str:
+        return (
+            f"<n{self.id} {self.role} term {self.term} commit {self.commit_index} log to {self.last_index}>"
+        )
+
+    @property
+    def last_index(self) -> int:
+        return self.log[-1].index if self.log else self.disk.snapshot.index
+
+    @property
+    def uncommitted(self) -> tuple[Entry, ...]:
+        """Return the entries after the member's commit index, which another leader may still
+        replace."""
+        return self.entries(self.commit_index + 1, self.last_index)
+
+    def entries(self, first: int, last: int) -> tuple[Entry, ...]:
+        """Return the member's entries from `first` to `last` inclusive, except compacted ones."""
+        return tuple(row for row in self.log if first <= row.index <= last)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterView:
+    """Shows all members at one instant. `commit_index` is the highest that any leader has
+    committed."""
+
+    at_ns: int
+    nodes: list[NodeView]
+    commit_index: int
+    is_over: bool
+
+
+def view_of(host: Host) -> NodeView:
+    """Return the current state of a member, read from its disk if the member is down."""
+    if host.raft is None:
+        return view_of_disk(host.id, host.disk.durable)
+    store = host.replica.store if isinstance(host, ReplicaNode) else getattr(host, "state", None)
+    return view_of_core(host.raft, host.applied_index, store, host.disk.durable, is_paused=host.paused)
+
+
+def view_of_disk(node_id: int, disk: DurableLog) -> NodeView:
+    """Return the state of a member that is down."""
+    state, members = disk.hard_state, disk.snapshot.conf_state
+    return NodeView(
+        node_id, DOWN, state.term, state.voted_for, min(state.commit_index, disk.last), disk.snapshot.index,
+        tuple(disk.entries), members.voters, members.learners, False, None, disk,
+    )  # fmt: skip
+
+
+def view_of_core(
+    raft: Raft, applied_index: int, store: object, disk: DurableLog, *, is_paused: bool
+) -> NodeView:
+    """Return the state of a running member."""
+    entries = raft.log.entries(raft.log.first_index, raft.last_index + 1)
+    return NodeView(
+        raft.node_id, raft.role.value, raft.term, raft.voted_for, raft.commit_index, applied_index, tuple(entries),
+        raft.conf_state.voters, raft.conf_state.learners, is_paused, store, disk,
+    )  # fmt: skip

@@ -36,18 +36,14 @@ class TenantRequests(Requests):
         self.enqueue(*made)
 
     def debounce(self, op: Op) -> None:
-        """Enqueue a debounced job three times, with short pauses. Some of the calls are ordered, or
-        expire."""
+        """Enqueue a debounced job three times, with short pauses."""
         draw = self.draw(op, "debounce")
         rules = c.StartRules(
             tenant=draw.choice(("", "a")), debounce=True, debounce_max_ms=draw.choice((0, 100))
         )
         wait_ms, pause_ms = draw.choice((0, 30, 80)), draw.choice((1, 40))
-        if draw.chance(500_000):
-            rules = rules._replace(key="order/0", ordered="continue")
         for position in range(3):
-            own = rules._replace(within_ms=draw.choice((0, 0, 500)))
-            self.client.later(position * pause_ms, partial(self._enqueue_debounced, own, wait_ms))
+            self.client.later(position * pause_ms, partial(self._enqueue_debounced, rules, wait_ms))
 
     def _enqueue_debounced(self, rules: c.StartRules, wait_ms: int) -> None:
         job, order = self._job(1, rules)

@@ -11,9 +11,10 @@ import sys
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from importlib import import_module
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from quorker.tasks import RegisteredTask
+if TYPE_CHECKING:
+    from quorker.tasks import RegisteredTask
 
 logger = logging.getLogger("quorker.worker")
 
@@ -52,7 +53,8 @@ def registered_django_task(app: object, target: object) -> RegisteredTask | None
 # ---------------------------------------- database connections of jobs in the worker itself
 
 
-def _uses_django_databases() -> bool:
+def uses_django_databases() -> bool:
+    """Return whether code in this process may open a database connection of Django."""
     return "django.db" in sys.modules and is_django_project()
 
 
@@ -62,7 +64,7 @@ def close_django_connections() -> None:
     Django keeps a connection for each thread, and replaces a broken one only between requests.
     Without this call, all later jobs of the thread would fail after a restart of the database.
     """
-    if _uses_django_databases():
+    if uses_django_databases():
         try:
             sys.modules["django.db"].connections.close_all()
         except Exception:  # the job has done its work, so it must not fail
@@ -72,7 +74,7 @@ def close_django_connections() -> None:
 def django_request_scope() -> AbstractAsyncContextManager[None]:
     """Return a block that treats an asyncio job as Django treats an ASGI request: the job's queries
     run in a thread of its own, whose connections are closed at the end."""
-    return _own_database_thread() if _uses_django_databases() else nullcontext()
+    return _own_database_thread() if uses_django_databases() else nullcontext()
 
 
 @asynccontextmanager

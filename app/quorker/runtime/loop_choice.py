@@ -12,8 +12,10 @@ Code that supports both libraries must not send an asyncio task to trio. So an i
 is only likely to be needed loses against an import of asyncio, and an optional import in another
 module does not count. See `import_graph.Need`.
 
-There is one exception. A function that never awaits is sync code in an `async def`. If it may call
-Django's ORM or `asyncio.run`, which both refuse to run on an asyncio loop, it stays on trio.
+There are two exceptions, for sync code in an `async def`. A function that starts an asyncio loop of
+its own runs on trio, because asyncio refuses that: see `nested_loops`. So does a function that
+never awaits and may call `asyncio.run` or Django's ORM, so that it does not block the loop of a web
+server. A function that awaits can use that ORM on both loops: see `django_connections`.
 
 The choice is made when it is first needed, so a process that only enqueues never reads any source.
 """
@@ -124,7 +126,11 @@ class LoopChoice:
         return None
 
     def _other_choice(self, function: Callable[..., Any]) -> Choice | None:
+        from quorker.runtime.nested_loops import starts_asyncio_loop
+
         packages = self._packages_of(function)
+        if starts_asyncio_loop(function):
+            return Choice("trio", "the code starts an asyncio loop of its own, as asyncio.run does")
         if _cannot_run_on_asyncio(function, packages):
             return Choice("trio", "the code never awaits, and may call asyncio.run or Django's sync ORM")
         if use := packages.get("asyncio"):

@@ -22,6 +22,7 @@ from quorker.client.large_values import in_virtual_time
 from quorker.context import enter_job
 from quorker.durable.runner import durable_function
 from quorker.options import WorkerSettings
+from quorker.runtime.django_connections import connections_of_thread, with_own_connections
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost, RegisteredTask
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
@@ -240,7 +241,8 @@ class InlineExecutor:
             enter_worker_process()
         try:
             if task.runs_in == "asyncio":
-                return await self.run_on_asyncio(call)
+                of_test = connections_of_thread()  # Only they see the data of the test's transaction.
+                return await self.run_on_asyncio(partial(with_own_connections, task.name, call, of_test))
             with outside_of_loops():
                 return call()
         except KeyboardInterrupt as interrupt:  # it ends the test run, not only the task

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from quorker.filters import FilterChain, Hook
 from quorker.hooks import RunOnAsyncio
+from quorker.runtime.django_connections import with_own_connections
 from quorker.runtime.loop_choice import Loop
 from quorker.worker.loops import outcome_of
 
@@ -56,7 +57,7 @@ class _AsyncioHook:
         async def call(before: Context) -> dict[ContextVar[Any], Any]:
             for variable, value in before.items():
                 variable.set(value)
-            await self._hook(argument)
+            await with_own_connections(f"the hook {self.__name__}", partial(self._hook, argument))
             return {
                 each: value for each, value in copy_context().items() if before.get(each, _UNSET) is not value
             }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import signal
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol, cast
@@ -25,6 +26,7 @@ from quorker.filters import (
     call_hooks,
 )
 from quorker.hooks import RunOnAsyncio
+from quorker.runtime.django_connections import has_database_in_memory, with_own_connections
 from quorker.runtime.django_support import close_django_connections, django_request_scope
 from quorker.runtime.importing import locate_function
 from quorker.tasks import RegisteredTask
@@ -173,7 +175,9 @@ class Executor:
         function = (
             durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
         )
-        if runs_in == "trio":
+        if runs_in == "trio" and "django.db" in sys.modules and not has_database_in_memory():
+            result = await with_own_connections(task.name, partial(function, *args, **kwargs))
+        elif runs_in == "trio":
             result = await function(*args, **kwargs)
         elif runs_in == "asyncio":
             result = await self._run_on_asyncio(task, partial(function, *args, **kwargs))
@@ -198,6 +202,8 @@ class Executor:
             async with django_request_scope():
                 return await (watch_steps(task.name, call) if self._asyncio_loop.is_borrowed else call)
 
+        if "django.db" in sys.modules:
+            return await self._asyncio_loop.run(partial(with_own_connections, task.name, attempt))
         return await self._asyncio_loop.run(attempt)
 
     async def _run_in_thread(self, call: Callable[[], Any]) -> Any:

@@ -208,3 +208,68 @@ def test_sync_code_in_an_async_task_keeps_working(project, imports, body, expect
     assert tasks.seven.runs_in == expected
     with tasks.app.testing():
         assert tasks.seven.enqueue().result() == 7
+
+
+NESTED = """
+import asyncio
+from asgiref.sync import async_to_sync
+from shop import app
+
+async def nothing(): return 7
+def wrapper(): return asyncio.run(asyncio.sleep(0, 7))
+def indirect(): return wrapper()
+async def async_helper(): return indirect()
+
+def own_loop():
+    loop = asyncio.new_event_loop()
+    result = loop.run_until_complete(nothing())
+    loop.close()
+    return result
+
+def imports_late():
+    from asyncio import run
+    return run(nothing())
+
+def knows_of_loops():
+    if asyncio.get_running_loop():
+        return 7
+    return asyncio.run(nothing())
+
+def recursive(depth): return recursive(depth - 1) if depth else 7
+
+class Client:
+    def fetch(self): return wrapper()
+    def run(self): return 7
+
+client, clients, is_legacy = Client(), [asyncio], False
+
+@app.task
+async def seven():
+    await nothing()
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("return asyncio.run(nothing())", "trio"),
+        ("return indirect()", "trio"),
+        ("return await async_helper()", "trio"),
+        ("return own_loop()", "trio"),
+        ("return imports_late()", "trio"),
+        ("return client.fetch()", "trio"),
+        ("return async_to_sync(nothing)()", "trio"),
+        ("return 0 if is_legacy else wrapper()", "trio"),
+        ("return await asyncio.to_thread(wrapper)", "asyncio"),
+        ("return await asyncio.to_thread(lambda: asyncio.run(nothing()))", "asyncio"),
+        ("return wrapper() if is_legacy else await clients[0].sleep(0, 7)", "asyncio"),
+        ("return knows_of_loops()", "asyncio"),
+        ("return client.run()", "asyncio"),
+        ("return recursive(3)", "asyncio"),
+    ],
+)
+def test_task_that_awaits_may_start_a_loop_of_its_own(project, body, expected):
+    tasks = project({"shop/tasks.py": f"{NESTED}    {body}"})
+    assert tasks.seven.runs_in == expected
+    with tasks.app.testing():
+        assert tasks.seven.enqueue().result() == 7

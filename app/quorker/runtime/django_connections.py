@@ -1,0 +1,137 @@
+"""Lets async tasks call Django's sync ORM, each job on database connections of its own.
+
+Such a call blocks the event loop, so it is a mistake, but released programs make it. Two things
+stand in its way. On asyncio, Django raises `SynchronousOnlyOperation`. On trio, Django sees no
+event loop, and gives all jobs the one connection of their thread. A job that awaits inside `atomic`
+would then roll back the writes of other jobs.
+
+Django has no setting for either problem, except an environment variable that turns the check off
+for the views of the process too. So this module replaces the function with which Django looks for
+an event loop, and the storage of its connections. Both replacements behave like the originals
+outside of `with_own_connections`, and in the threads to which a job hands work.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import cache, partial
+from importlib import import_module
+from types import SimpleNamespace
+from typing import Any, Final, TypeVar
+
+from quorker.runtime.django_support import close_django_connections, uses_django_databases
+
+logger = logging.getLogger("quorker.worker")
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class _Owner:
+    """A job or a hook. `thread` is None when it has ended, because its subtasks may outlive it."""
+
+    name: str
+    thread: int | None
+    connections: SimpleNamespace
+
+
+_owner: Final[ContextVar[_Owner | None]] = ContextVar("quorker_owner_of_connections", default=None)
+_installing: Final = threading.Lock()
+
+
+async def with_own_connections(
+    name: str, call: Callable[[], Awaitable[T]], lent: Mapping[str, object] | None = None
+) -> T:
+    """Await a call. It and its subtasks get new connections, which are closed afterwards.
+
+    `name` is that of the task or hook. `lent` has connections of this thread by alias, which the
+    call uses instead of new ones and leaves open.
+    """
+    if not uses_django_databases():
+        return await call()
+    _install()
+    owner = _Owner(name, threading.get_ident(), SimpleNamespace(**lent or {}))
+    token = _owner.set(owner)
+    try:
+        return await call()
+    finally:
+        for alias in lent or ():
+            vars(owner.connections).pop(alias, None)
+        close_django_connections()
+        owner.thread = None
+        _owner.reset(token)
+
+
+def connections_of_thread() -> dict[str, object]:
+    """Return the connections that this thread has, by alias."""
+    opened: list[Any] = _handler().all(initialized_only=True) if uses_django_databases() else []
+    return {each.alias: each for each in opened}
+
+
+def has_database_in_memory() -> bool:
+    """Return whether SQLite keeps a database in memory, where a new connection may not find it."""
+    databases: Mapping[str, Any] = _handler().settings if uses_django_databases() else {}
+    names = [str(each.get("NAME")) for each in databases.values()]
+    return any(":memory:" in name or "mode=memory" in name for name in names)
+
+
+def _handler() -> Any:
+    return sys.modules["django.db"].connections
+
+
+def _current_owner() -> _Owner | None:
+    owner = _owner.get()
+    return owner if owner is not None and owner.thread == threading.get_ident() else None
+
+
+def _install() -> None:
+    with _installing:
+        if not isinstance(_handler()._connections, _Storage):
+            _handler()._connections = _Storage(_handler()._connections)
+            check: Any = import_module("django.utils.asyncio")
+            check.get_running_loop = partial(_loop_unless_owned, check.get_running_loop)
+
+
+def _loop_unless_owned(get_running_loop: Callable[[], object]) -> object:
+    """Return the running asyncio loop, or raise `RuntimeError` where the sync ORM is allowed."""
+    loop = get_running_loop()
+    if (owner := _current_owner()) is None:
+        return loop
+    _warn_once(owner.name)
+    raise RuntimeError("no running event loop")
+
+
+@cache
+def _warn_once(name: str) -> None:
+    logger.warning(
+        "%s calls Django's sync ORM, which blocks the event loop: make it a sync function, or use "
+        "sync_to_async or the async methods of the ORM",
+        name,
+    )
+
+
+class _Storage:
+    """Holds Django's connections as attributes: the current owner's, or else the usual ones."""
+
+    __slots__ = ("_original",)
+    _original: object
+
+    def __init__(self, original: object) -> None:
+        object.__setattr__(self, "_original", original)
+
+    def _current(self) -> object:
+        owner = _current_owner()
+        return self._original if owner is None else owner.connections
+
+    def __getattr__(self, alias: str) -> object:
+        return getattr(self._current(), alias)
+
+    def __setattr__(self, alias: str, connection: object) -> None:
+        setattr(self._current(), alias, connection)
+
+    def __delattr__(self, alias: str) -> None:
+        delattr(self._current(), alias)

@@ -11,6 +11,7 @@ from string import Formatter
 from typing import Any, Final, Literal, TypeAlias
 
 from quorker.values.checks import UNIT_MS, Duration, checked_option, milliseconds
+from quorker.values.key_order import in_fixed_order
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -272,20 +273,26 @@ class KeyMaker:
         self._defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
         self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters)
         if callable(self.key):
+            self._names = _keywords_of(self.key)
             return
         if not _is_text(self.key):
             raise InvalidInput(
                 f"task {self.task}: the {self.what} is {self.key!r}: give a format string such as '{{customer}}' or a function"
             )
-        self._check_template(self.key)
+        self._names = self._checked_names(self.key)
 
     def key_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
         """Return the key of a valid call. Raises `InvalidInput` if it cannot be made of the
         arguments."""
         try:
             if isinstance(self.key, str):
-                return self.key.format_map(self._by_name(args, kwargs))
-            made = self.key(*args, **kwargs)
+                values = self._by_name(args, kwargs)
+                for name in self._names & values.keys():
+                    values[name] = in_fixed_order(values[name])
+                return self.key.format_map(values)
+            omitted = (self._names & self._defaults.keys()) - {*self._positional[: len(args)]}
+            keywords = {name: self._defaults[name] for name in omitted} | dict(kwargs)
+            made = self.key(*map(in_fixed_order, args), **in_fixed_order(keywords))
         except Exception as error:
             raise InvalidInput(
                 f"the {self.what} of this call cannot be made: {type(error).__name__}: {error}"
@@ -303,7 +310,8 @@ class KeyMaker:
         bound.apply_defaults()
         return _with_keywords(bound, self.signature)
 
-    def _check_template(self, template: str) -> None:
+    def _checked_names(self, template: str) -> set[str]:
+        """Return the arguments that a format string names."""
         subject = f"task {self.task}: the {self.what} {template!r}"
         try:
             fields = [(name, form) for _, name, form, _ in Formatter().parse(template) if name is not None]
@@ -321,6 +329,16 @@ class KeyMaker:
         unfit = [field for name, form in fields if _UNFIT.search(field := f"{name}:{form}")]
         if unfit:
             raise InvalidInput(f"{subject}: {{{unfit[0]}}} is no field for a key")
+        return set(names)
+
+
+def _keywords_of(function: Callable[..., object]) -> set[str]:
+    """Return the parameters of a key function that can be given by name."""
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except ValueError:  # as for `str`
+        return set()
+    return {each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)}
 
 
 def _is_text(key: object) -> bool:

@@ -22,6 +22,7 @@ from quorker.admin.rows import JobDetailRow
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
 from quorker.values.hidden import SHOWN, without_hidden
+from quorker.values.marks import marks_in, with_marks_again
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput, Rejected
@@ -85,6 +86,11 @@ class StoredArguments:
     def _value_to_store(self, position: Position, value: Any) -> Any:
         if _text(value) == self._shown_texts.get(position):
             return self._values[position]
+        for mark in marks_in(self._values.get(position)):
+            raise InvalidInput(
+                f"{_name(position)} contains a {mark.classes[0]}, which would become another object if it were "
+                "edited as JSON: leave this argument as it is shown, or cancel the job and enqueue a new one"
+            )
         if position in self._inexact and isinstance(value, (str, list, dict)):
             raise _inexact_error(position)
         stand_ins = {self._shown_texts[each]: each for each in (*self._hidden, *self._inexact)}
@@ -161,7 +167,7 @@ def edit_job(
         raise not_editable(job_id, why)
     encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)  # refuses too deep nesting
     call = StoredArguments(job).edited(args, kwargs)
-    packed = encode_call(*call, bytes_max=PAYLOAD_BYTES_MAX)
+    packed = encode_call(*map(with_marks_again, call), bytes_max=PAYLOAD_BYTES_MAX)
     yield from check_arguments(job.task, *call)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")

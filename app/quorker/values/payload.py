@@ -14,6 +14,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker.errors import BadPayload
 from quorker.values.folders import LARGE_BYTES_MAX
+from quorker.values.marks import LABEL_BYTES, Marked, decoded_map
 from quorker.values.references import LargeValue, reference_in
 from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
 
@@ -31,7 +32,7 @@ PRIMITIVE_TYPES: Final = (
 )
 _NUMBERS: Final = frozenset({int, float, bool, type(None)})
 _TEXT: Final = frozenset({str})
-_NESTING: Final = frozenset({list, dict})
+_NESTING: Final = frozenset({list, dict, Marked})
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**64 - 1
 # A float64 whose exponent is all ones is a NaN or an infinity; only then is the slow walk worth it.
@@ -127,6 +128,14 @@ def decode_result(data: bytes) -> Any:
     return _unpack(data, "the result of this job") if data else None
 
 
+def as_decoded(data: object) -> Any:
+    """Return primitive data as its receiver gets it. Raises `BadPayload`."""
+    packed = _packed(_codec.packb, data)
+    if packed is None:
+        _refuse(_first_fault(data, "the value", 0), "the value", "cannot be encoded")
+    return _unpack(packed, "the value")
+
+
 def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
     """Return how many containers lie inside each other, counted up to a little beyond the limit.
 
@@ -202,7 +211,7 @@ def _is_too_deep(value: Any) -> bool:
     level: list[Any] = [value]
     for _ in range(_LEVELS_MAX):
         inside: list[Any] = [
-            each.values() if type(each) is dict else each for each in level if type(each) in _NESTING
+            each if type(each) is list else each.values() for each in level if type(each) in _NESTING
         ]
         if not inside:
             return False
@@ -211,8 +220,11 @@ def _is_too_deep(value: Any) -> bool:
 
 
 def _unpack(data: bytes, what: str) -> Any:
+    packed = data.data if type(data) is LargeValue else data
     try:
-        return _codec.unpackb(data.data if type(data) is LargeValue else data, strict_map_key=False)
+        if LABEL_BYTES in packed:
+            return _codec.unpackb(packed, strict_map_key=False, object_pairs_hook=decoded_map)
+        return _codec.unpackb(packed, strict_map_key=False)
     except (ValueError, TypeError, _codec.exceptions.UnpackException) as error:
         if reference := reference_in(data):
             raise BadPayload(f"{what}: the large value {reference} is not available here") from None

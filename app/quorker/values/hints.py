@@ -1,0 +1,186 @@
+"""Reads type annotations, and the fields of the classes that they name."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import sys
+from collections.abc import Generator, Mapping
+from datetime import date, time, timedelta
+from enum import Enum
+from functools import lru_cache
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+
+UNIONS: Final = (Union, UnionType)
+URL_MARK: Final = "unicode_string"  # Only the URL classes of pydantic have this method.
+_VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # a datetime is a date
+_IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))  # code that names one has imported it
+_RECORD_ATTRIBUTES: Final = (
+    *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # of attrs, msgspec and pydantic
+    "_fields",  # of named tuples
+)
+_CLASSES_MAX: Final = 4096
+
+
+def is_object(leaf: Any) -> bool:
+    """Return whether this is a class whose values are converted to primitive data and back."""
+    if not inspect.isclass(leaf):
+        return False
+    values = (*_VALUES, *[getattr(sys.modules.get(module), name, ()) for module, name in _IMPORTED_VALUES])
+    return is_record(leaf) or issubclass(leaf, values)
+
+
+def is_record(kind: Any) -> bool:
+    """Return whether the objects of this class consist of named fields."""
+    return _is_record(kind)
+
+
+@lru_cache(_CLASSES_MAX)
+def _is_record(kind: Any) -> bool:
+    return dataclasses.is_dataclass(kind) or any(hasattr(kind, name) for name in _RECORD_ATTRIBUTES)
+
+
+def leaves(hint: Any) -> Generator[Any]:
+    """Yield the types that an annotation consists of."""
+    kind, parts = split(hint)
+    yield kind
+    for part in parts:
+        yield from leaves(part)
+
+
+def split(wanted: Any) -> tuple[Any, tuple[Any, ...]]:
+    """Return `list` and `(int,)` for `list[int]`."""
+    if get_origin(wanted) is Annotated:
+        wanted = get_args(wanted)[0]
+    return get_origin(wanted) or wanted, get_args(wanted)
+
+
+def members(wanted: Any) -> list[Any]:
+    """Return the members of a union, or else the annotation itself. Aliases are resolved."""
+    kind, parts = split(wanted)
+    if kind in UNIONS:
+        return [each for part in parts for each in members(part)]
+    if type(kind).__name__ in ("NewType", "TypeAliasType") and not parts:
+        return members(getattr(kind, "__supertype__", None) or kind.__value__)
+    return [wanted]
+
+
+def object_classes(wanted: Any) -> dict[type[Any], Any]:
+    """Return the annotation of each member that is an object, by its class. Sets do not count."""
+    kinds = [(split(each)[0], each) for each in members(wanted)]
+    return {kind: each for kind, each in kinds if is_object(kind) and kind not in (set, frozenset)}
+
+
+def item_types(parts: tuple[Any, ...], count: int) -> tuple[Any, ...]:
+    """Return the types of `count` items of `tuple[parts]`; `Any` for items without one."""
+    if parts[1:] == (Ellipsis,):
+        return parts[:1] * count
+    return (*parts, *(Any,) * count)[:count]
+
+
+def content_types(wanted: Any, container: Any) -> list[Any] | None:
+    """Return the type of each item of a collection, or of each value of a dict. Return None if the
+    annotation is not for such a container."""
+    kind, parts = split(wanted)
+    if not inspect.isclass(kind) or is_record(kind):
+        return None
+    if issubclass(kind, Mapping) != issubclass(container.__class__, dict):
+        return None
+    if hasattr(kind, "__required_keys__"):  # a TypedDict
+        return [_hints_of(split(wanted)[0]).get(key, Any) for key in container]
+    if kind is tuple:
+        return list(item_types(parts, len(container)))
+    return [parts[-1]] * len(container) if parts else None
+
+
+def with_tuples(value: Any, wanted: Any) -> Any:
+    """Return the value with tuples instead of lists where the annotation has tuples. Other plain
+    data is unchanged."""
+    kind, parts = split(wanted)
+    if kind in UNIONS:
+        return with_tuples(value, _part_for(value, parts))
+    given = value.__class__
+    if given is list and kind is tuple:
+        return tuple(map(with_tuples, value, item_types(parts, len(value))))
+    if given is list and len(parts) == 1:
+        return [with_tuples(each, parts[0]) for each in value]
+    if given is dict and len(parts) == 2 and kind is not tuple:
+        return {key: with_tuples(each, parts[1]) for key, each in value.items()}
+    return value
+
+
+def _part_for(value: Any, parts: tuple[Any, ...]) -> Any:
+    """Return the part of a union that fits. A list stays a list if the union has lists."""
+    kinds = {split(part)[0]: part for part in parts if part is not NoneType}
+    return next(iter(kinds.values())) if len(kinds) == 1 else kinds.get(type(value), kinds.get(tuple))
+
+
+def type_name(wanted: Any) -> str:
+    return str(getattr(wanted, "__name__", wanted))
+
+
+# ---------------------------------------- fields
+
+
+class Field(NamedTuple):
+    """A stored field of a record."""
+
+    name: str
+    key: str  # in the stored data
+    hint: Any
+    is_argument: bool = True  # of the constructor
+
+
+def fields_of(wanted: Any) -> list[Field]:
+    """Return the fields of a record class, with the type arguments of `Box[int]` filled in."""
+    kind, parts = split(wanted)
+    given = dict(zip(getattr(kind, "__parameters__", ()), parts, strict=False))
+    fields = _own_fields(kind)
+    return [each._replace(hint=_filled(each.hint, given)) for each in fields] if given else fields
+
+
+def with_fields(record: Any, values: Mapping[str, Any]) -> Any:
+    """Set fields without calling validators, also in frozen classes. Use the returned record."""
+    if issubclass(record.__class__, tuple):
+        return record._replace(**values)
+    is_struct = hasattr(record, "__struct_fields__")
+    set_field = sys.modules["msgspec"].structs.force_setattr if is_struct else object.__setattr__
+    for name, value in values.items():
+        set_field(record, name, value)
+    return record
+
+
+def _filled(hint: Any, given: Mapping[Any, Any]) -> Any:
+    if isinstance(hint, TypeVar):
+        return given.get(hint, Any)
+    variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+    return hint[tuple([given.get(each, Any) for each in variables])] if variables else hint
+
+
+@lru_cache(_CLASSES_MAX)
+def _own_fields(kind: Any) -> list[Field]:
+    if hasattr(kind, "model_validate"):
+        return [
+            Field(name, each.serialization_alias or name, each.annotation)
+            for name, each in getattr(kind, "model_fields", {}).items()
+            if not each.exclude
+        ]
+    if hasattr(kind, "__struct_fields__"):
+        keys = zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True)
+        found = [(name, key, True) for name, key in keys]
+    elif hasattr(kind, "__attrs_attrs__"):
+        found = [(each.name, each.name, each.init) for each in kind.__attrs_attrs__ if each.name[0] != "_"]
+    elif dataclasses.is_dataclass(kind):
+        found = [(each.name, each.name, each.init) for each in dataclasses.fields(kind)]
+    else:
+        found = [(name, name, True) for name in kind._fields]
+    return [Field(name, key, _hints_of(kind).get(name, Any), init) for name, key, init in found]
+
+
+@lru_cache(_CLASSES_MAX)
+def _hints_of(kind: Any) -> dict[str, Any]:
+    try:
+        return get_type_hints(kind, include_extras=not hasattr(kind, "__required_keys__"))
+    except (NameError, TypeError):  # msgspec reports it when it converts to this class.
+        return {}

@@ -1,0 +1,195 @@
+"""Marks the objects that would not arrive as they were sent.
+
+The sender converts its data back, as the receiver will, and compares the outcome with the original.
+Usually they agree, and the data is stored as it is. An object gets a `Mark` if it would arrive as
+another member of a union or as its base class, or if a validator would change a field again.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final, Union
+
+from quorker.errors import BadPayload
+from quorker.values.conversion import to_data, to_field, to_type, warn_once
+from quorker.values.hints import content_types, fields_of, is_object, is_record, members, object_classes
+from quorker.values.marks import Mark, class_name, has_room_for_mark, with_mark
+from quorker.values.payload import as_decoded
+
+_PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
+_COLLECTIONS: Final = (list, tuple, set, frozenset)
+_FAILED: Final = object()
+
+
+def marked_data(value: Any, wanted: Any, where: str) -> Any:
+    """Return the primitive data of a value that has this annotation, with the marks that it needs.
+    Raises `BadPayload`."""
+    data = to_data(value, wanted, where)
+    if _is_same(value, _arrival(data, wanted), data):
+        return data
+    return _marked(value, data, wanted, where, is_forced=False)
+
+
+def marked_for_any_type(value: Any, data: Any, where: str) -> Any:
+    """Return the data with a mark on each record, because only the receiver has an annotation."""
+    return _marked(value, data, Any, where, is_forced=True)
+
+
+def _marked(value: Any, data: Any, wanted: Any, where: str, *, is_forced: bool) -> Any:
+    """Return the data with marks. `is_forced` adds them even where `wanted` does not need them."""
+    kind: Any = value.__class__
+    if kind in _PLAIN:
+        return data
+    if is_record(kind) or not issubclass(kind, (dict, *_COLLECTIONS)):
+        return _marked_object(value, data, wanted, where, is_forced=is_forced)
+    choices = [types for each in members(wanted) if (types := content_types(each, value)) is not None]
+    hints: list[Any] = [Union[each] for each in zip(*choices, strict=True)] or [Any] * len(value)  # noqa: UP007
+
+    def marked_item(item: Any, hint: Any) -> Any:
+        own = to_data(item, hint, where, "deterministic" if wanted is Any else None)
+        return _marked(item, own, hint, where, is_forced=is_forced or len(choices) > 1)
+
+    if issubclass(kind, dict):
+        _require_clear_keys(value, data, wanted, where)
+        items = zip(value.items(), hints, strict=True)
+        return {**data, **{to_data(key, Any, where): marked_item(item, hint) for (key, item), hint in items}}
+    marked = list(map(marked_item, value, hints))
+    # The items of a set stay in the order that they have in `data`.
+    return marked if issubclass(kind, (list, tuple)) else _in_order_of(data, marked)
+
+
+def _in_order_of(data: Any, marked: list[Any]) -> list[Any]:
+    positions = {repr(as_decoded(each)): position for position, each in enumerate(data)}
+    return sorted(marked, key=lambda each: positions.get(repr(as_decoded(each)), 0))
+
+
+def _require_clear_keys(value: Any, data: Any, wanted: Any, where: str) -> None:
+    """Raise `BadPayload` if a key of a dict would arrive as another class. It has no room for a
+    mark."""
+    hints = [each.__args__[0] for each in members(wanted) if len(getattr(each, "__args__", ())) == 2]
+    if len(hints) != 1 or len(object_classes(hints[0])) < 2:
+        return
+    for key in value:
+        stored = to_data(key, hints[0], where)
+        if len(data) < len(value) or _marked(key, stored, hints[0], where, is_forced=False) is not stored:
+            raise BadPayload(
+                f"{where}: the key {key!r} would arrive as another class: use one class for all keys"
+            )
+
+
+def _marked_object(value: Any, data: Any, wanted: Any, where: str, *, is_forced: bool) -> Any:
+    kind: Any = value.__class__
+    declared = object_classes(wanted)
+    is_forced = is_forced and is_record(kind) and (has_room_for_mark(data) or data == {})
+    if not is_forced and not issubclass(kind, tuple(declared)):
+        return data  # It is converted to the annotated type, like a dict.
+    arrived = _arrival(data, wanted)
+    if not is_record(kind):
+        is_other_member = kind in declared and arrived.__class__ is not kind and is_object(arrived.__class__)
+        return with_mark(data, Mark([class_name(kind)], {})) if is_other_member else data
+    if not is_forced and _is_same(value, arrived, data):
+        return data
+    classes = [
+        each for each in kind.__mro__ if is_record(each) and (is_forced or issubclass(each, tuple(declared)))
+    ]
+    classes = [
+        each for each in classes if each.__module__.partition(".")[0] not in ("pydantic", "msgspec")
+    ] or [kind]
+    own = _arrival(data, declared.get(kind, kind))
+    if own is _FAILED and kind not in declared and arrived is not _FAILED and not is_forced:
+        warn_once(
+            f"a {kind.__qualname__} cannot be made of its data, so it arrives as {arrived.__class__.__qualname__}"
+        )
+        return data
+    fields = {} if own is _FAILED else _wrong_fields(value, own, data, declared.get(kind, kind), where)
+    if not is_forced and not fields and arrived.__class__ is own.__class__:
+        return data
+    return with_mark(data, Mark([*map(class_name, classes)], fields))
+
+
+def _wrong_fields(value: Any, arrived: Any, data: Any, wanted: Any, where: str) -> dict[str, Any]:
+    """Return the data of the fields that a record does not get back from its own constructor."""
+    again = to_data(arrived, wanted, where)
+    wrong: dict[str, Any] = {}
+    has_changed_field = False
+    for field in fields_of(wanted):
+        sent, got = getattr(value, field.name, None), getattr(arrived, field.name, None)
+        # The stored data decides first, because a serializer may mask a field on purpose.
+        is_equal = again == data or _has_same_entry(again, data, field.key) or _is_equal(sent, got)
+        if is_equal and _classes(sent) == _classes(got):
+            continue
+        place = f"{where}.{field.name}"
+        exact = marked_data(sent, field.hint, place)
+        restored = to_field(as_decoded(exact), field.hint, place)
+        if _classes(restored) != _classes(got) or not _is_equal(restored, got):
+            wrong[field.name] = exact
+            has_changed_field |= field.is_argument and _classes(restored) == _classes(got)
+    if has_changed_field:
+        _require_same_state(value, arrived, wanted, where)
+    return wrong
+
+
+def _has_same_entry(one: Any, other: Any, key: str) -> bool:
+    return one.__class__ is other.__class__ is dict and key in one and one[key] == other.get(key)
+
+
+def _require_same_state(value: Any, arrived: Any, wanted: Any, where: str) -> None:
+    """Raise `BadPayload` if the constructor has derived an attribute from a field that it got
+    wrong."""
+    sent, got = _attributes(value), _attributes(arrived)
+    fields = {*[each.name for each in fields_of(wanted)], *getattr(value.__class__, "model_fields", ())}
+    for name in (sent.keys() & got.keys()) - fields:
+        is_data = type(got[name]) in (*_PLAIN, dict, *_COLLECTIONS) or is_object(type(got[name]))
+        if is_data and not _is_equal(sent[name], got[name]):
+            raise BadPayload(
+                f"{where}: {type(value).__name__} changes its fields each time that it is created, and {name!r} "
+                f"would arrive with another value: make {name!r} a field, or leave converted values unchanged"
+            )
+
+
+def _attributes(record: Any) -> dict[str, Any]:
+    return {**getattr(record, "__dict__", {}), **(getattr(record, "__pydantic_private__", None) or {})}
+
+
+def _arrival(data: Any, wanted: Any) -> Any:
+    """Return what the receiver makes of the data, or `_FAILED`."""
+    with suppress(Exception):  # Validators may raise anything. The receiver reports it.
+        return to_type(as_decoded(data), wanted, "the value")
+    return _FAILED
+
+
+def _is_same(value: Any, arrived: Any, data: Any) -> bool:
+    return _classes(value) == _classes(arrived) and _has_data(arrived, data)
+
+
+def _has_data(value: Any, data: Any) -> bool:
+    with suppress(BadPayload):
+        return bool(to_data(value, Any, "the value") == data)
+    return False
+
+
+def _is_equal(one: Any, other: Any) -> bool:
+    """Compare by data if possible, because `==` of a class may ignore fields."""
+    try:
+        return bool(to_data(one, Any, "", "deterministic") == to_data(other, Any, "", "deterministic"))
+    except BadPayload:
+        with suppress(Exception):  # as for arrays
+            return bool(one == other)
+    return False
+
+
+def _classes(value: Any) -> Any:
+    """Return the classes of all objects in a value, in a structure that can be compared."""
+    kind: Any = value.__class__
+    if kind in _PLAIN:
+        return None
+    if is_record(kind):
+        return kind, *[_classes(getattr(value, each.name, None)) for each in fields_of(kind)]
+    if issubclass(kind, dict):
+        return _classes([*value, *value.values()])
+    if issubclass(kind, (set, frozenset)):
+        return frozenset(map(_classes, value)) - {None} or None
+    if issubclass(kind, (list, tuple)):
+        found = tuple(map(_classes, value))
+        return found if any(found) else None
+    return kind

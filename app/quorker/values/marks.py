@@ -1,0 +1,110 @@
+"""Stores the class of an object beside its data, where the data alone would give another object.
+
+The mark is an extra entry at the start of the object's msgpack map, under the same key as the first
+field. A decoder that does not know marks overwrites it with that field. So earlier releases and
+other programs read the same data as without the mark, even if their classes forbid unknown fields.
+
+Data that is no map with a field, such as the value of an enum, is wrapped in a map first. Only that
+wrapper is visible to other programs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+_LABEL: Final = "quorker:class"
+_WRAPPED: Final = "quorker:value"
+LABEL_BYTES: Final = _LABEL.encode()
+
+
+class Mark(NamedTuple):
+    """Says how to get the object that was sent."""
+
+    classes: Sequence[str]
+    """The `module:qualname` of its class, and then of its base classes."""
+    fields: Mapping[str, Any]
+    """The data of the fields that its constructor gets wrong. They are set afterwards."""
+
+
+class Marked(dict[Any, Any]):
+    """A decoded map that had a mark. `data` is what was marked."""
+
+    mark: Mark
+    data: Any
+
+
+class _SecondKey(str):
+    """A string that a dict holds beside an equal one."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+
+def with_mark(data: Any, mark: Mark) -> dict[Any, Any]:
+    """Return what to encode for this data with a mark."""
+    entries: dict[Any, Any] = data if has_room_for_mark(data) else {_WRAPPED: data}
+    return {_SecondKey(next(iter(entries))): [_LABEL, *mark], **entries}
+
+
+def has_room_for_mark(data: Any) -> bool:
+    """Return whether the data can be marked without a wrapper."""
+    return data.__class__ is dict and type(next(iter(data), None)) is str
+
+
+def decoded_map(pairs: Sequence[tuple[Any, Any]]) -> dict[Any, Any]:
+    """Return the dict for the entries of a msgpack map: a `Marked` if it has a mark."""
+    entries = dict(pairs)
+    first: Any = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
+    if first.__class__ is not list or [*map(type, first[:3])] != [str, list, dict] or first[0] != _LABEL:
+        return entries
+    data = entries.get(_WRAPPED, entries)
+    marked = Marked({} if data == {} else entries)
+    marked.mark, marked.data = Mark([*map(str, first[1])] or [""], first[2]), data
+    return marked
+
+
+def marks_in(data: Any) -> Iterator[Mark]:
+    """Yield the marks in decoded data."""
+    waiting: list[Any] = [data]
+    for each in waiting:
+        kind: Any = each.__class__
+        if kind is Marked:
+            yield each.mark
+        elif kind in (list, dict):
+            waiting += each if kind is list else each.values()
+
+
+def with_marks_again(data: Any) -> Any:
+    """Return what to encode, so that decoded data keeps its marks."""
+    if data.__class__ is Marked:
+        return with_mark(data.data, Mark(data.mark.classes, with_marks_again(data.mark.fields)))
+    if data.__class__ is dict:
+        return {key: with_marks_again(each) for key, each in data.items()}
+    return [*map(with_marks_again, data)] if data.__class__ is list else data
+
+
+def class_name(kind: type[Any]) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def named_class(mark: Mark, known: Sequence[type[Any]]) -> type[Any] | None:
+    """Return the most specific class of the mark among the known ones and their subclasses.
+
+    Nothing is imported, so data cannot choose code. The module only decides between classes of the
+    same name, because classes move, and a script has another name in a worker process.
+    """
+    family = list(known)
+    for kind in family:
+        family += type.__subclasses__(kind)
+    for name in mark.classes:
+        # A class with slots has an older twin, which its decorator has replaced.
+        namesakes = {
+            class_name(each): each for each in (*family, *known) if name.endswith(f":{each.__qualname__}")
+        }
+        if name in namesakes or len(namesakes) == 1:
+            return namesakes.get(name) or namesakes.popitem()[1]
+    return None

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
 
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
@@ -15,7 +16,7 @@ from quorker.admin.restoring import restore_job
 from quorker.client.app_audit import audited_by_app
 from quorker.client.bulk_enqueue import require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
-from quorker.client.large_values import load
+from quorker.client.large_values import load, load_patiently
 from quorker.client.operations import (
     Host,
     Operation,
@@ -59,6 +60,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
+from quorker_transport.machine import this_machine
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -350,10 +352,12 @@ def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
         return (yield body.results([job_id], timeout, read, False))[0]
     if running := current_job.get():
         yield from _refuse_own_line(job_id, running.id)
+    clock = this_machine().job_clock
+    deadline = clock.monotonic() + timeout
     found = yield from _wait(job_id, timeout)
     if found["state"] not in ENDED:  # this member had not applied the enqueueing yet
         found = yield from _wait(job_id, timeout)
-    return (yield from result_of(found, read))
+    return (yield from result_of(found, read, partial(load, seconds=deadline - clock.monotonic())))
 
 
 def _refuse_own_line(job_id: str, running_id: str) -> Operation[None]:
@@ -399,11 +403,13 @@ def _read_pending(job_id: str, pending: JobPending) -> Operation[dict[str, Any]]
         raise pending from None
 
 
-def result_of(found: Mapping[str, Any], read: ReadResult) -> Operation[Any]:
+def result_of(
+    found: Mapping[str, Any], read: ReadResult, load_result: Callable[[bytes | None], Operation[bytes]]
+) -> Operation[Any]:
     """Return the result of a finished job. Raises `JobFailed` or `JobCancelled`."""
     job_id = found["id"]
     if found["state"] == "Succeeded":
-        return read(found["task"], decode_result((yield from load(found["result"]))))
+        return read(found["task"], decode_result((yield from load_result(found["result"]))))
     state = yield QueryRequest("state", {"job_id": job_id})
     if state is None:
         raise JobNotFound(f"job {job_id} expired while its result was read")
@@ -418,6 +424,10 @@ def error_of(job_id: str, state: str, details: Mapping[str, Any]) -> JobFailed |
         return JobCancelled(f"job {job_id} was deleted" + (f": {reason}" if reason else ""))
     message = data.get("message") or reason or "no reason was recorded"
     return JobFailed(job_id, data.get("error_type") or state, message, data.get("trace") or "")
+
+
+def _job_goes_on() -> bool:
+    return current_job.get() is not None and not current_job.is_cancelled
 
 
 class Parent:
@@ -456,7 +466,7 @@ class Parent:
             raise JobNotFound(f"{about} has expired: give it a longer retention")
         if found["state"] not in ENDED:
             raise JobPending(f"{about} is {found['state']}: one of them was requeued")
-        return (yield from result_of(found, self._read))
+        return (yield from result_of(found, self._read, partial(load_patiently, may_wait=_job_goes_on)))
 
 
 # ---------------------------------------- unfinished jobs

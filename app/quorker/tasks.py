@@ -254,9 +254,9 @@ class Task(Generic[P, R]):
         if not host.large_values:
             return self._maker.make(args, kwargs, host.payload_bytes_max)
         job = self._maker.make(args, kwargs, LARGE_BYTES_MAX)
-        return (
-            job if len(job.args) <= host.payload_bytes_max else with_large_arguments(job, host.large_values)
-        )
+        if len(job.args) <= host.payload_bytes_max:
+            return job
+        return with_large_arguments(job, host.large_values, host.enqueue_seconds)
 
     def _require_block(self) -> None:
         """Raise `InvalidInput` unless this job joins an open batch. That is necessary because its

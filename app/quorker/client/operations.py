@@ -142,7 +142,7 @@ def submit_jobs(
     """Send one command with jobs that have passed their filters. Returns the ids in order, and
     appends the value of `JobHandle.existed` for each job to `existed`."""
     if LargeValue in map(type, map(_args_of, jobs)):
-        jobs = yield from store_arguments(jobs)
+        jobs = yield from store_arguments(jobs, timeout)
     answers: list[bool | None] = [False] * len(jobs)
     try:
         if any(job.unique_key for job in jobs):

@@ -53,7 +53,8 @@ def read_results(
             rows |= yield from _read_rows([row["id"] for row in unfinished])
         row = rows[job_id]
         if row is not None and row["state"] == SUCCEEDED:
-            results.append(read(row["task"], decode_result((yield from load(row["result"])))))
+            packed = yield from load(row["result"], seconds=deadline - time.monotonic())
+            results.append(read(row["task"], decode_result(packed)))
             continue
         error = no_such_job(job_id) if row is None else error_of(job_id, row["state"], row)
         if not return_exceptions:

@@ -18,7 +18,7 @@ from typing import Any, Final
 import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
-from quorker.client.large_values import in_virtual_time
+from quorker.client.file_threads import in_virtual_time
 from quorker.context import enter_job
 from quorker.durable.runner import durable_function
 from quorker.options import WorkerSettings

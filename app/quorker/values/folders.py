@@ -1,12 +1,17 @@
 """Reads and writes the files of large values in a folder or bucket, through fsspec.
 
 All reads and writes here block. `quorker.client.large_values` runs them in threads.
+
+Each driver of fsspec has its own errors, but all use the standard ones for a missing file and for
+missing permissions. Waiting does not fix these. Any other error counts as an outage, and becomes
+`FolderUnavailable`.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Final
@@ -16,7 +21,12 @@ from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 
 LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
 READ_BY: Final = ".read-by-"  # between the name of a file and the id of a job that needs it
+_LASTING: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
 _urls: list[str] = []  # of all Apps in this process
+
+
+class FolderUnavailable(OSError):
+    """The folder or bucket has failed or does not answer. A later call may work."""
 
 
 def register_folder(location: object) -> str:
@@ -37,44 +47,62 @@ def register_folder(location: object) -> str:
 
 def write(url: str, path: str, data: bytes) -> Reference:
     """Write a new file durably. No job refers to it yet, so nobody reads a partial file."""
-    files, root = _open(url)
-    name = f"{root}/{path}"
-    files.makedirs(name.rpartition("/")[0], exist_ok=True)
-    files.pipe_file(name, data)
-    if getattr(files, "local_file", False):
-        for levels in range(path.count("/") + 2):
-            _fsync(name.rsplit("/", levels)[0])
+    with _open(url) as (files, root):
+        name = f"{root}/{path}"
+        if root.startswith("/"):
+            files.makedirs(name.rpartition("/")[0], exist_ok=True)
+            files.pipe_file(name, data)
+        else:
+            _write_to_bucket(files, name, data)
+        if getattr(files, "local_file", False):
+            for levels in range(path.count("/") + 2):
+                _fsync(name.rsplit("/", levels)[0])
     return Reference(path, len(data), _checksum(data))
+
+
+def _write_to_bucket(files: Any, name: str, data: bytes) -> None:
+    """Make directories only if the driver needs them, because `makedirs` would also create a bucket
+    whose name is misspelt."""
+    try:
+        files.pipe_file(name, data)
+    except FileNotFoundError:
+        if not files.exists(bucket := name.partition("/")[0]):
+            raise FileNotFoundError(
+                f"the bucket {bucket!r} does not exist: create it, or correct App(large_values=...)"
+            ) from None
+        files.makedirs(name.rpartition("/")[0], exist_ok=True)
+        files.pipe_file(name, data)
 
 
 def load(packed: bytes, reader: str = "") -> bytes:
     """Return stored arguments or a stored result in a form that can be decoded. Raises `OSError`
-    if the file of a large value is missing or damaged. The file is kept while the job with the id
-    `reader` exists."""
+    if the file of a large value is missing or damaged, and `FolderUnavailable` in an outage. The
+    file is kept while the job with the id `reader` exists."""
     reference = reference_in(packed)
     if reference is None:
         return packed
-    problem = "this process has no App(large_values=...)"
+    problem, outage = "this process has no App(large_values=...)", None
     for url in _urls:  # File names are random, so only the right folder has this one.
         try:
             return LargeValue.of(packed, _read(url, reference, reader))
         except FileNotFoundError:
             problem = "the file is missing; do all processes share the folder of App(large_values=...)?"
-    raise FileNotFoundError(f"the large value {reference} cannot be read: {problem}")
+        except FolderUnavailable as error:
+            outage = error
+    raise outage or FileNotFoundError(f"the large value {reference} cannot be read: {problem}")
 
 
 def paths_below(url: str, directory: str) -> list[str]:
     """Return the paths of all files below a directory of the folder."""
-    files, root = _open(url)
-    files.invalidate_cache()
-    return [name.removeprefix(f"{root}/") for name in files.find(f"{root}/{directory}")]
+    with _open(url) as (files, root):
+        files.invalidate_cache()
+        return [name.removeprefix(f"{root}/") for name in files.find(f"{root}/{directory}")]
 
 
 def remove(url: str, paths: list[str]) -> None:
     """Remove files in this order, and the directory of a job's result once it is empty."""
-    files, root = _open(url)
     for path in paths:
-        with suppress(FileNotFoundError):
+        with _open(url) as (files, root), suppress(FileNotFoundError):
             files.rm_file(f"{root}/{path}")
         if "/result=" in path and getattr(files, "local_file", False):
             with suppress(OSError):
@@ -82,21 +110,38 @@ def remove(url: str, paths: list[str]) -> None:
 
 
 def _read(url: str, reference: Reference, reader: str) -> bytes:
-    files, root = _open(url)
-    data: bytes = files.cat_file(
-        f"{root}/{reference.path}", start=0, end=min(reference.size, LARGE_BYTES_MAX)
-    )
+    with _open(url) as (files, root):
+        name = f"{root}/{reference.path}"
+        data: bytes = files.cat_file(name, start=0, end=min(reference.size, LARGE_BYTES_MAX))
+        needs_marker = reader and not files.exists(name + READ_BY + reader)
     if _checksum(data) != reference.sha256:
         raise OSError(f"the large value {reference} is damaged: restore the file, or enqueue the job again")
-    if reader and not files.exists(f"{root}/{reference.path}{READ_BY}{reader}"):
+    if needs_marker:
         write(url, reference.path + READ_BY + reader, b"")
     return data
 
 
-def _open(url: str) -> tuple[Any, str]:
-    """Return the file system and the folder's path in it. fsspec caches it for each process."""
-    files, root = import_module("fsspec").url_to_fs(url)
-    return files, root.rstrip("/")
+def import_drivers() -> None:
+    """Import fsspec and the drivers of all folders. That can take seconds, which are no outage."""
+    for url in _urls:
+        with suppress(ImportError, ValueError):  # `_open` reports it
+            import_module("fsspec").get_filesystem_class(url.partition("://")[0] if "://" in url else "file")
+
+
+@contextmanager
+def _open(url: str) -> Generator[tuple[Any, str]]:
+    """Yield the file system and the folder's path in it, and translate the errors of the block.
+    fsspec caches the file system for each process."""
+    files = None
+    try:
+        files, root = import_module("fsspec").url_to_fs(url)
+        yield files, root.rstrip("/")
+    except _LASTING:
+        raise
+    except Exception as error:  # each driver has its own errors
+        if files is None and isinstance(error, ImportError | ValueError | TypeError):
+            raise OSError(f"App(large_values=...) cannot be opened: {error}") from error
+        raise FolderUnavailable(f"the folder of App(large_values=...) is unavailable: {error!r}") from error
 
 
 def _checksum(data: bytes) -> str:

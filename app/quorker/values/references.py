@@ -41,16 +41,18 @@ class LargeValue(bytes):
     """Holds the bytes of a reference, together with the encoded value as `data`.
 
     Code that sends or measures a job sees the short reference, and code that decodes it sees the
-    value. `url` is the folder to which the value must be written before its job is enqueued.
+    value. `url` is the folder to which the value must be written before its job is enqueued, and
+    `seconds` is how long the App lets that take.
     """
 
     data: bytes
     url: str
+    seconds: float | None
 
     @classmethod
-    def of(cls, reference: bytes, data: bytes, url: str = "") -> Self:
+    def of(cls, reference: bytes, data: bytes, url: str = "", seconds: float | None = None) -> Self:
         value = cls(reference)
-        value.data, value.url = data, url
+        value.data, value.url, value.seconds = data, url, seconds
         return value
 
 

@@ -11,8 +11,8 @@ from typing import Any, Final, Protocol, cast
 
 import trio
 
-from quorker.client.gateway import Gateway
-from quorker.client.large_values import in_virtual_time
+from quorker.client.gateway import Gateway, wait_for
+from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
 from quorker.context import JobContext, Notes, StopState, enter_job, timeout_seconds
 from quorker.durable.runner import durable_function
 from quorker.filters import (
@@ -30,8 +30,7 @@ from quorker.runtime.django_connections import has_database_in_memory, with_own_
 from quorker.runtime.django_support import close_django_connections, django_request_scope
 from quorker.runtime.importing import locate_function
 from quorker.tasks import RegisteredTask
-from quorker.values.failure import Failure
-from quorker.values.folders import load
+from quorker.values.failure import Failure, qualified_name
 from quorker.values.payload import NO_RESULT, decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
@@ -64,7 +63,7 @@ class FilteredAttempt:
         enter_job(self._job)
         self._began = trio.current_time()
         args = self._grant.args
-        performing = Performing(self._job, await _load(args) if args[:1] == MARK else args)
+        performing = Performing(self._job, await _load(self._grant) if args[:1] == MARK else args)
         for before, after in self._chain.around_attempts:
             if before is not None:
                 await call_hook(before, performing)
@@ -168,9 +167,12 @@ class Executor:
         runs_in = task.runs_in
         if runs_in == "process":
             call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
-            return await self._pool.run(call, answer, partial(_add_notes, job), run)
+            ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
+            if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
+                raise ArgumentsUnavailable(ended.message)
+            return ended
         enter_job(job.context)
-        packed = await _load(job.grant.args) if job.grant.args[:1] == MARK else job.grant.args
+        packed = await _load(job.grant) if job.grant.args[:1] == MARK else job.grant.args
         args, kwargs = typed_arguments(task.function, *decode_call(packed))
         function = (
             durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
@@ -232,12 +234,9 @@ class Executor:
         )
 
 
-async def _load(reference: bytes) -> bytes:
-    if in_virtual_time.get():
-        return load(reference)
-    return await trio.to_thread.run_sync(
-        load, reference, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1)
-    )
+async def _load(grant: JobGrant) -> bytes:
+    with reading_arguments(grant.args, grant.timeout_ms) as reading:
+        return reading.result() if reading.done() else await wait_for(reading)
 
 
 def _add_notes(job: GrantedJob, notes: Notes) -> None:

@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from quorker.client.gateway import Request, disinherit_gateway, inherit_gateway
+from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import Held, why_over
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.run import BodyCode
@@ -38,7 +39,7 @@ from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, l
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
 from quorker.values.failure import describe, error_line, failure_to_wire, raised_failure, timed_out
-from quorker.values.folders import load, register_folder
+from quorker.values.folders import register_folder
 from quorker.values.payload import decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
@@ -352,7 +353,7 @@ class WorkerProcess:
             task, read_result = find_task(call, self._app)
             if call.large_values:  # An App that a factory makes may not exist in this process.
                 register_folder(call.large_values)
-            packed = load(grant.args) if grant.args[:1] == MARK else grant.args
+            packed = _load_arguments(grant) if grant.args[:1] == MARK else grant.args
             args, kwargs = typed_arguments(task, *decode_call(packed))
             parent = Parent(grant, self._gateway, read_result)
             stopping = WorkerShutdown(self._gateway)
@@ -372,6 +373,11 @@ class WorkerProcess:
         if stopping.knows_time_is_up:  # it may have returned early, and the worker has not killed it yet
             return "failed", *timed_out(grant.task, call.timeout)
         return "done", result
+
+
+def _load_arguments(grant: JobGrant) -> bytes:
+    with reading_arguments(grant.args, grant.timeout_ms) as reading:
+        return reading.result()
 
 
 def find_task(call: ChildCall, app: Any) -> tuple[Callable[..., Any], ReadResult]:

@@ -14,27 +14,31 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Callable
+from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 import trio
 
 from quorker.client.gateway import Gateway, QueryRequest
-from quorker.client.large_values import HASH, cluster_directory, in_thread, replace_field, store
+from quorker.client.large_values import cluster_directory, in_thread, replace_field, store
 from quorker.client.operations import PAGE_ROWS, Operation, run_operation
 from quorker.errors import ResultNotStored
-from quorker.filters import Fail, Succeed
+from quorker.filters import Fail, GiveBack, Succeed
 from quorker.values import folders
 from quorker.values.failure import describe
 from quorker.values.references import PATH, PREFIX, LargeValue, reference_in
-from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
+from quorker_core.member.restore_keys import LARGE_VALUES_KEY
 
 logger = logging.getLogger("quorker.worker")
 
 SWEEP_MS: Final = 3_600_000
 CHECK_SECONDS: Final = 60.0
 WRITE_PAUSES: Final = (0.0, 1.0, 5.0, 25.0)  # seconds before each attempt to write a result
+OUTAGE_PAUSE_SECONDS: Final = 10.0
 _FILE: Final = re.compile(rf"({PATH})(?:\.unused-(\d+)|{re.escape(folders.READ_BY)}([\w-]+))?")
 
 
@@ -49,17 +53,23 @@ class _Markers(NamedTuple):
         return bool(self.unused_lts) and max(self.unused_lts) <= lt
 
 
-async def store_result(gateway: Gateway, url: str, job_id: str, packed: bytes) -> Succeed | Fail:
+async def store_result(
+    gateway: Gateway, url: str, job_id: str, packed: bytes, is_stopped: Callable[[], bool]
+) -> Succeed | Fail | GiveBack:
     """Write a result to a file, and return the outcome to report. The job has done its work, so
-    only the write is retried."""
-    why = ""
-    for pause in WRITE_PAUSES:
-        await trio.sleep(pause)
+    only the write is retried. During an outage, that goes on until the job is stopped."""
+    why, failures, pauses = "", 0, chain(WRITE_PAUSES, repeat(OUTAGE_PAUSE_SECONDS))
+    while failures < len(WRITE_PAUSES):
+        await trio.sleep(next(pauses))
         try:
             reference = await run_operation(store(url, "result", job_id, packed), gateway)
             return Succeed(LargeValue.of(reference, packed))
-        except Exception as error:  # noqa: BLE001  # each file system has its own errors
-            why = f"its result could not be written to App(large_values=...): {error!r}"
+        except folders.FolderUnavailable as error:
+            if is_stopped():
+                return GiveBack(0)
+            logger.warning("job %s waits to store its result, because %s", job_id, error)
+        except (OSError, QuorkerError) as error:
+            why, failures = f"its result could not be written to App(large_values=...): {error}", failures + 1
     return Fail(describe(ResultNotStored(f"the job did its work, but {why}")), may_retry=False)
 
 
@@ -76,7 +86,7 @@ async def sweep_regularly(gateway: Gateway, url: str, grace_ms: int) -> None:
 def sweep_if_due(url: str, grace_ms: int) -> Operation[None]:
     """Sweep the folder, unless a worker has begun to do so recently."""
     now_lt = (yield QueryRequest("clock", {}))["lt"]
-    last = yield QueryRequest("hash_value", {"key": HASH, "field": "swept"})
+    last = yield QueryRequest("hash_value", {"key": LARGE_VALUES_KEY, "field": "swept"})
     if now_lt - int(last or 0) < min(SWEEP_MS, grace_ms):
         return
     try:
@@ -89,7 +99,8 @@ def sweep_if_due(url: str, grace_ms: int) -> Operation[None]:
 def sweep(url: str, grace_ms: int) -> Operation[None]:
     """Mark the unused files of this cluster, and remove those that were marked `grace_ms` ago."""
     directory = yield from cluster_directory()
-    for owner, files in _by_owner((yield from in_thread(folders.paths_below, url, directory))).items():
+    paths = yield from in_thread(folders.paths_below, url, directory, seconds=SWEEP_MS / 1000)
+    for owner, files in _by_owner(paths).items():
         now_lt = (yield QueryRequest("clock", {}, "linearizable"))["lt"]
         others = yield from _other_members()
         used = yield from _paths_in_use(owner, files, None)
@@ -99,7 +110,7 @@ def sweep(url: str, grace_ms: int) -> Operation[None]:
         if (yield from _other_members()) != others or (yield from cluster_directory()) != directory:
             return  # The answers may be from another member, or from a cluster with other jobs.
         now_lt = (yield QueryRequest("clock", {}))["lt"]
-        yield from in_thread(_mark_or_remove, url, files, used, due, now_lt)
+        yield from in_thread(_mark_or_remove, url, files, used, due, now_lt, seconds=SWEEP_MS / 1000)
 
 
 def _by_owner(paths: list[str]) -> dict[str, dict[str, _Markers]]:

@@ -407,7 +407,7 @@ class Worker:
             else:
                 outcome = await self._decide(job, chain, ended)
             if self._app.large_values and isinstance(outcome, Succeed):
-                outcome = await self._within_limit(grant, outcome)
+                outcome = await self._within_limit(job, outcome)
             self._count(job, outcome, began)
             self._job_logs.close(grant)
             if isinstance(outcome, Succeed) and not chain.applied:
@@ -422,11 +422,12 @@ class Worker:
         finally:
             self._forget(grant)
 
-    async def _within_limit(self, grant: JobGrant, outcome: Succeed) -> Outcome:
+    async def _within_limit(self, job: GrantedJob, outcome: Succeed) -> Outcome:
         """Return the outcome to report, after moving a large result to a file."""
         if len(outcome.packed) <= self._app.payload_bytes_max:
             return outcome
-        return await store_result(self._gateway, self._app.large_values, grant.job_id, outcome.packed)
+        url, job_id = self._app.large_values, job.grant.job_id
+        return await store_result(self._gateway, url, job_id, outcome.packed, lambda: bool(job.stop_reason))
 
     def _make_context(self, job: GrantedJob) -> JobContext:
         """Return the context of a job. The job's threads call this too, even after its end."""

@@ -34,9 +34,9 @@ from quorker_core.jobs.rules.sessions import end_session
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import AWAITING, SCHEDULED
 from quorker_core.jobs.tables.tables import EPOCH_MAX, INDEX_MAX
+from quorker_core.member.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_core.raft.messages import ConfState, NodeId
 
-RESTORE_KEY: Final = "quorker:restore"
 PAUSED_BY: Final = "quorker restore"  # the author of the pauses that `pause_all` makes
 PLACEHOLDER_INDEX: Final = 2  # a snapshot at index 1 counts as empty
 
@@ -107,12 +107,13 @@ def first_position(backup: JobStore, made_wt: int, now_wt: int, epoch: int | Non
 def begin_anew(store: JobStore, first: Position) -> None:
     """Turn the state of a backup into the first state of the founder.
 
-    All sessions are lost, and the member table is empty.
+    All sessions are lost, the member table is empty, and the cluster has no directory of large
+    values yet.
     """
     _set_mark(store, RestoreMark(_backup_id(store), first.log_index))
     store.epoch, store.applied_index = first.epoch, first.log_index - 1
     store.begin(store.applied_index, ApplyResult())
-    for key in (ADDRESSES_KEY, MEMBERS_KEY):
+    for key in (ADDRESSES_KEY, MEMBERS_KEY, LARGE_VALUES_KEY):
         store.collections.hashes.drop(key)
     for session in list(store.sessions.values()):
         end_session(store, session, "ended before the restore of a backup", lost=True)

@@ -9,6 +9,7 @@ import pytest
 from quorker import App, Retry, current_job
 from quorker.admin.editing import edit_job
 from quorker.admin.reads import find_job
+from quorker.cli.backups import restore
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import run_sync
 from quorker.errors import BadPayload, JobFailed
@@ -176,6 +177,22 @@ def test_a_restored_cluster_reads_but_never_removes_former_files(app, task, jobs
     jobs.advance(3 * 3600)
     sweep(app)
     assert files(folder) == former
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keeps_name", [False, True], ids=["this version", "as 0.3.0"])
+def test_each_restore_gets_its_own_directory(app, task, folder, tmp_path, monkeypatch, keeps_name):
+    if keeps_name:
+        monkeypatch.setattr("quorker_core.member.restore.LARGE_VALUES_KEY", "another key")
+    made = []
+    for number in range(3):
+        with app.node(tmp_path / f"n{number}", profile="fast", workers=0):
+            made.append(task.enqueue(LARGE).id)
+            for job_id in made:
+                stored = app.gateway().request_blocking(QueryRequest("job_details", {"job_id": job_id}))
+                assert LARGE in folders.load(stored["args"]).data
+        restore(tmp_path / f"n{number}", tmp_path / f"n{number + 1}")
+    assert len([*folder.iterdir()]) == 3
 
 
 def test_a_url_works_and_the_event_loop_does_not_write(folder, monkeypatch):

@@ -1,0 +1,8 @@
+"""Names the hashes that a restore changes. Clients import this without the rest of the member."""
+
+from __future__ import annotations
+
+from typing import Final
+
+RESTORE_KEY: Final = "quorker:restore"  # has the fields of `RestoreMark`
+LARGE_VALUES_KEY: Final = "quorker:large-values"  # names the directory that this cluster owns

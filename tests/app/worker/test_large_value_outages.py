@@ -1,0 +1,149 @@
+"""An outage of the folder of large values respects timeouts and spends no attempt.
+
+A file that links to itself stands for a bucket that is down, and a named pipe for a frozen one.
+"""
+
+import os
+import threading
+from contextlib import contextmanager
+
+import fsspec
+import pytest
+from fsspec.implementations.memory import MemoryFileSystem
+
+from quorker import NO_RETRY, App, current_job
+from quorker.client import large_values
+from quorker.errors import BadPayload
+from quorker.values import folders
+from quorker.worker import large_values as results
+from quorker_core.errors import NotApplied
+
+LARGE = b"x" * 100_000
+
+
+def measure(data):
+    return len(data), current_job.attempt
+
+
+def make():
+    return LARGE
+
+
+def measure_parent():
+    return measure(current_job.parent_result())
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    monkeypatch.setattr(folders, "_urls", [])
+    monkeypatch.setattr(large_values, "CALL_SECONDS_MIN", 0.1)
+    return App("large", large_values=tmp_path / "values")
+
+
+@contextmanager
+def outage(path, kind):
+    aside = path.rename(path.with_name("aside"))
+    if kind == "down":
+        path.symlink_to(path)
+    else:
+        os.mkfifo(path)
+    try:
+        yield
+    finally:
+        writer = os.open(path, os.O_RDWR) if kind == "frozen" else None  # It wakes the readers.
+        aside.replace(path)
+        if writer is not None:
+            os.close(writer)
+
+
+def signal_of(monkeypatch, owner, name):
+    """Return an event that is set when this function is called."""
+    event, function = threading.Event(), getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args: event.set() or function(*args))
+    return event
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("runs_in", "kind"), [("process", "down"), ("thread", "frozen")])
+def test_job_waits_for_its_arguments(app, tmp_path, monkeypatch, runs_in, kind):
+    monkeypatch.setattr(large_values, "CALL_SECONDS", 0.5 if kind == "frozen" else 30)
+    postponed = signal_of(monkeypatch, large_values.ArgumentsUnavailable, "__init__")
+    task = app.task(retry=NO_RETRY, runs_in=runs_in)(measure)
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        job = task.using(delay="1d", enqueue_timeout=60).enqueue(LARGE)
+        with outage(*tmp_path.glob("values/*/*/*"), kind):
+            job.requeue()
+            assert postponed.wait(90)
+        assert tuple(job.result(90)) == (len(LARGE), 1)
+
+
+def test_reading_arguments_ends_before_the_timeout_of_the_job(app, tmp_path):
+    reference = folders.write(app.large_values, f"{'0' * 32}/arguments=task/{'0' * 32}", LARGE)
+    with (
+        outage(tmp_path / "values" / reference.path, "frozen"),
+        pytest.raises(large_values.ArgumentsUnavailable, match=r"within 0\.09 s"),
+        large_values.reading_arguments(reference.encode(), 100) as reading,
+    ):
+        reading.result()
+
+
+@pytest.mark.slow
+def test_result_is_written_and_read_by_a_continuation_after_the_outage(app, tmp_path, monkeypatch):
+    monkeypatch.setattr(results, "WRITE_PAUSES", (0,))
+    monkeypatch.setattr(results, "OUTAGE_PAUSE_SECONDS", 0)
+    monkeypatch.setattr(large_values, "RETRY_SECONDS", 0)
+    for name in ("pipe_file", "cat_file"):
+        monkeypatch.setattr(MemoryFileSystem, name, failing_at_first(getattr(MemoryFileSystem, name)))
+    app = App("large", large_values=f"memory://{tmp_path}")
+    first, second = (app.task(retry=NO_RETRY, runs_in="thread")(each) for each in (make, measure_parent))
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        assert tuple(first.call().then(second).enqueue().result(90)) == (len(LARGE), 1)
+
+
+def failing_at_first(method):
+    errors = [RuntimeError("an error of the driver")] * 5
+
+    def call(*args, **kwargs):
+        if errors:
+            raise errors.pop()
+        return method(*args, **kwargs)
+
+    return call
+
+
+@pytest.mark.parametrize(("kind", "why"), [("down", "is unavailable"), ("frozen", "did not answer")])
+def test_callers_get_errors_of_quorker(app, tmp_path, kind, why):
+    task = app.task(make)
+    with app.testing() as jobs:
+        job = task.enqueue()
+        jobs.drain()
+        with outage(*tmp_path.glob("values/*/*/*"), kind):
+            for read in (job.result, lambda timeout: app.results([job], timeout=timeout)):
+                with pytest.raises(BadPayload, match=why):
+                    read(timeout=0.5)
+        assert job.result() == LARGE
+
+
+def test_enqueue_timeout_covers_the_write(app, monkeypatch):
+    thawed = threading.Event()
+    monkeypatch.setattr(folders, "write", lambda *_: thawed.wait())
+    task = app.task(measure).using(enqueue_timeout=0.25)
+    with app.testing(), pytest.raises(NotApplied, match=r"did not answer within 0\.25 s"):
+        task.enqueue(LARGE)
+    thawed.set()
+
+
+def test_misspelt_bucket_is_not_created(monkeypatch):
+    class Buckets(fsspec.AbstractFileSystem):
+        protocol = "buckets"
+        makedirs = pytest.fail
+
+        def pipe_file(self, *_):
+            raise FileNotFoundError
+
+        def exists(self, path):
+            return path == "jobs"
+
+    monkeypatch.setattr(fsspec, "url_to_fs", lambda _: (Buckets(), "jbos/quorker"))
+    with pytest.raises(FileNotFoundError, match="bucket 'jbos' does not exist"):
+        folders.write("buckets://jbos/quorker", "name", LARGE)

@@ -7,31 +7,47 @@ are stopped, so no running member could perform it for another front end.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from quorker.admin import changes, kinds, reads
 from quorker.client.operations import Operation
 from quorker_core.errors import NotApplied, Rejected
+from quorker_core.history.archive import Copy
 from quorker_core.member.backup import BackupEncoder, Origin
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
+from quorker_transport.history.backup import MemberHistory
 from quorker_transport.member.health import no_leader_remedy
 from quorker_transport.network.reachability import out_of_reach
 
 Send: TypeAlias = Callable[[bytes], Awaitable[None]]
 Warn: TypeAlias = Callable[[str], None]
+SendPart: TypeAlias = Callable[[Copy], Awaitable[None]]
 
 
-async def back_up(connection: Client, send: Send, warn: Warn, *, stale: bool) -> tuple[int, int]:
-    """Pass a backup to `send` in chunks, and return its last log index and its size in bytes.
+class Saved(NamedTuple):
+    """Describes a backup that was written. `missing` is the number of finished jobs that its
+    history may lack, because the member has gaps."""
+
+    origin: Origin
+    log_index: int
+    size: int
+    missing: int
+
+
+async def back_up(
+    connection: Client, send: Send, warn: Warn, *, stale: bool, history: bool | SendPart = True
+) -> Saved:
+    """Pass a backup to `send` in chunks. `history` says whether it includes the finished jobs on
+    disk, or is a function that gets them instead.
 
     If the member refuses, nothing is sent, and the error says what works instead. `warn` is called
     before the last chunk if the backup may be incomplete.
     """
     try:
-        return await _copy(connection, send, warn, stale=stale)
+        return await _copy(connection, send, warn, stale=stale, history=history)
     except NotApplied as error:
         if stale or (status := await connection.status()).leader:
             raise
@@ -50,24 +66,36 @@ async def back_up(connection: Client, send: Send, warn: Warn, *, stale: bool) ->
         ) from error
 
 
-async def _copy(connection: Client, send: Send, warn: Warn, *, stale: bool) -> tuple[int, int]:
-    encoder = BackupEncoder(Origin((await connection.status()).cluster_id, wall_ms()), has_log_tail=stale)
-    index = size = 0
+async def _copy(
+    connection: Client, send: Send, warn: Warn, *, stale: bool, history: bool | SendPart
+) -> Saved:
+    origin, size = Origin((await connection.status()).cluster_id, wall_ms()), 0
 
-    async def send_chunks(pieces: AsyncIterator[Answer]) -> None:
-        nonlocal index, size
-        async for piece in pieces:
-            if not size:
-                await send(encoder.header)
-            await send(encoder.chunk(piece.value))
-            index, size = piece.applied_index, size + len(piece.value)
+    async def write(data: bytes) -> None:
+        nonlocal size
+        size += len(data)
+        await send(data)
 
-    await send_chunks(connection.copy_store(consistency="local" if stale else "linearizable"))
+    pieces = connection.copy_store(consistency="local" if stale else "linearizable")
+    piece = await anext(pieces)
+    on_disk = await MemberHistory.begin(connection) if history else None
+    is_included = on_disk is not None and history is True
+    encoder = BackupEncoder(origin, has_log_tail=stale, has_history=is_included)
+    await write(encoder.header + encoder.chunk(piece.value))
+    async for piece in pieces:
+        await write(encoder.chunk(piece.value))
+    if stale or is_included:
+        await write(encoder.end_of_store())
     if stale:
-        await send(encoder.end_of_store())
-        await send_chunks(_log_tail(connection, warn))
-    await send(encoder.footer())
-    return index, size
+        async for piece in _log_tail(connection, warn):
+            await write(encoder.chunk(piece.value))
+    if is_included:
+        await write(encoder.end_of_log_tail())
+    if on_disk is not None:
+        async for part in on_disk.parts():
+            await (history(part) if callable(history) else write(encoder.history(part)))
+    await write(encoder.footer())
+    return Saved(origin, piece.applied_index, size, on_disk.missing if on_disk else 0)
 
 
 async def _log_tail(connection: Client, warn: Warn) -> AsyncIterator[Answer]:

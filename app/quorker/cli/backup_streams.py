@@ -6,17 +6,18 @@ from __future__ import annotations
 import os
 import stat
 import sys
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
-from typing import Annotated, BinaryIO, Final, TypeAlias
+from typing import Annotated, BinaryIO, Final, NamedTuple, TypeAlias
 
 from cyclopts import Parameter, Token
 
 from quorker_core.errors import InvalidInput
+from quorker_core.history.ranges import union
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.backup import Origin, read_backup
-from quorker_transport.member.backup import Write, new_file, read_stopped_member
+from quorker_core.member.backup import Backup, Origin, open_backup
+from quorker_transport.member.backup import Write, new_file, open_stopped_member
 
 DASH: Final = Path("-")
 
@@ -81,13 +82,39 @@ def _stream(descriptor: int, name: str) -> Generator[Write]:
         os.fsync(descriptor)
 
 
-def read_input(file: Path) -> tuple[Origin, JobStore, int]:
-    """Read and check a backup or a data directory. Return its origin, state and size in bytes."""
+class Contents(NamedTuple):
+    """Describes a backup. `on_disk` counts the jobs of its history, or is None if the history was
+    left out. `missing` is the number of finished jobs that the history may lack."""
+
+    origin: Origin
+    store: JobStore
+    size: int
+    on_disk: int | None
+    missing: int
+
+
+def read_input(file: Path) -> Contents:
+    """Read and check a whole backup or a data directory."""
+    with open_input(file) as (backup, size):
+        jobs, covered = 0, union([(1, backup.store.history.unwanted + 1)])
+        for part in backup.parts():
+            jobs += sum(not record.replaces for record in part.records)
+            covered = union([*covered, *part.covered])
+        if backup.lacks_history:
+            return Contents(backup.origin, backup.store, size(), None, 0)
+        return Contents(backup.origin, backup.store, size(), jobs, backup.count_missing(covered))
+
+
+@contextmanager
+def open_input(file: Path) -> Generator[tuple[Backup, Callable[[], int]]]:
+    """Open a backup or a data directory. The function returns its size in bytes, once all of it has
+    been read."""
     if file != DASH and file.is_dir():
-        origin, store = read_stopped_member(file)
-        return origin, store, sum(each.stat().st_size for each in file.rglob("*") if each.is_file())
+        with open_stopped_member(file) as backup:
+            yield backup, lambda: sum(each.stat().st_size for each in file.rglob("*") if each.is_file())
+        return
     size = 0
-    with _open_input(file) as stream:
+    with _open_stream(file) as stream:
 
         def read(count: int, offset: int) -> bytes:
             nonlocal size
@@ -96,11 +123,10 @@ def read_input(file: Path) -> tuple[Origin, JobStore, int]:
             size += len(data)
             return data
 
-        origin, store = read_backup(read, "standard input" if file == DASH else str(file))
-    return origin, store, size
+        yield open_backup(read, "standard input" if file == DASH else str(file)), lambda: size
 
 
-def _open_input(file: Path) -> AbstractContextManager[BinaryIO]:
+def _open_stream(file: Path) -> AbstractContextManager[BinaryIO]:
     if file != DASH:
         return file.open("rb")
     if sys.stdin.isatty():

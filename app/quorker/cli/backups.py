@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import deque
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -11,27 +12,29 @@ from typing import Annotated, Any
 import trio
 from cyclopts import App as Program
 
-from quorker.admin.backups import back_up, resume_restored
+from quorker.admin.backups import Saved, SendPart, back_up, resume_restored
 from quorker.admin.reads import run
 from quorker.admin.text import count_text, instant_text
-from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_output, read_input
+from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_input, open_output, read_input
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Fields, print_note, print_one, print_result
 from quorker.cli.status import jobs_text
 from quorker.cli.values import option, read_members
 from quorker_core.errors import InvalidInput
-from quorker_core.member.backup import PIECE_BYTES, BackupEncoder
+from quorker_core.history.archive import Archive
+from quorker_core.history.ranges import union
+from quorker_core.member.backup import PIECE_BYTES, Backup, BackupEncoder
 from quorker_core.member.restore import (
-    begin_anew,
     clock_position,
     first_position,
     pause_all,
     placeholder_for,
 )
 from quorker_transport.clock import wall_ms
-from quorker_transport.history.backup import back_up_history, open_history, restore_history
-from quorker_transport.member.backup import Write, read_stopped_member, write_directory
+from quorker_transport.history.backup import new_database, read_history_file
+from quorker_transport.member.backup import Write, open_stopped_member, write_directory
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.threads import in_thread
 
 backup_program = client_program("backup")
 
@@ -44,49 +47,82 @@ async def backup(
         bool, option("Copy all that one member has, even without a majority and even if it is not committed.")
     ] = False,
     data: Annotated[Path | None, option("Copy all that a stopped member has in this data directory.")] = None,
-    history: Annotated[Path | None, option("Also copy the finished jobs on disk, to this file.")] = None,
+    history: Annotated[
+        Path | None, option("Put the finished jobs on disk into this second file instead.")
+    ] = None,
+    no_history: Annotated[bool, option("Leave out the finished jobs on disk.", negative="")] = False,
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Back up the running cluster to FILE, to a pipe, or to standard output with -.
 
-    The backup contains the arguments and results of all jobs. A file gets its name when it is
-    complete. In a pipeline, use `set -o pipefail`, or the shell hides a failure of this command.
+    The backup contains the arguments and results of all jobs, including the history on disk. A file
+    gets its name when it is complete. In a pipeline, use `set -o pipefail`, or the shell hides a
+    failure of this command.
     """
-    if history and data:
-        raise InvalidInput(f"--history needs a running member: copy {data}/history/jobs.sqlite instead")
+    if history and no_history:
+        raise InvalidInput("--history and --no-history contradict each other: give one of them")
     if history and await trio.Path(history).resolve() == await trio.Path(file).resolve():
         raise InvalidInput(f"{history} is given twice: --history needs a file of its own")
     uses_standard_output = is_standard_output(file)
-    with open_output(file) as write:  # first, so that the reader of a pipe sees its end if we cannot connect
+    # The output comes first, so that the reader of a pipe sees its end if we cannot connect.
+    with open_output(file) as write, new_database(history) if history else nullcontext() as database:
+        where = not no_history if database is None else Archive(database)
         if data is None:
-            index, size = await _copy_cluster(client, write, stale=stale)
+            saved = await _copy_cluster(client, write, where, stale=stale)
         else:
-            index, size = _copy_directory(data, client.cluster, write)
-    if history:
-        async with client.connect() as connection:
-            if not await back_up_history(connection, history):
-                print_note(f"warning: {history} is incomplete, because the history of this member has gaps")
-    text = f"backup as of log index {index}: {size / 2**20:.1f} MiB"
+            saved = _copy_directory(data, client.cluster, write, where)
+        if database is not None:
+            database.set_origin(saved.origin)
+    if saved.missing:
+        _warn(f"{_lack_text(saved.missing)}: back up a member without the finding history_gap")
+    text = f"backup as of log index {saved.log_index}: {saved.size / 2**20:.1f} MiB"
     if uses_standard_output:
         print_note(text)
     else:
-        print_result(client.output, {"file": str(file), "index": index, "bytes": size}, text)
+        print_result(client.output, {"file": str(file), "index": saved.log_index, "bytes": saved.size}, text)
 
 
-def _copy_directory(data: Path, cluster: str | None, write: Write) -> tuple[int, int]:
-    """Back up a stopped member. Return the last log index and the size in bytes."""
-    origin, store = read_stopped_member(data, cluster)
-    encoder, size = BackupEncoder(origin), 0
-    write(encoder.header)
-    for chunk in store.snapshot().chunks(PIECE_BYTES):
-        write(encoder.chunk(chunk))
-        size += len(chunk)
-    write(encoder.footer())
-    return store.applied_index, size
+def _warn(text: str) -> None:
+    print_note(f"warning: {text}")
 
 
-async def _copy_cluster(client: ClientOptions, write: Write, *, stale: bool) -> tuple[int, int]:
-    """Back up the running cluster, and return the last log index and the size in bytes."""
+def _lack_text(missing: int) -> str:
+    return f"the history of the backup lacks up to {count_text(missing, 'finished job')}"
+
+
+def _copy_directory(data: Path, cluster: str | None, write: Write, history: bool | Archive) -> Saved:
+    """Back up a stopped member. `history` says whether to include the history, or receives it."""
+    with open_stopped_member(data, cluster) as source:
+        store, size = source.store, 0
+        is_included = history is True and store.history.last > 0
+        encoder, covered = BackupEncoder(source.origin, has_history=is_included), union([])
+
+        def count_and_write(data: bytes) -> None:
+            nonlocal size
+            size += len(data)
+            write(data)
+
+        count_and_write(encoder.header)
+        for chunk in store.snapshot().chunks(PIECE_BYTES):
+            count_and_write(encoder.chunk(chunk))
+        if is_included:
+            count_and_write(encoder.end_of_store() + encoder.end_of_log_tail())
+        for part in source.parts() if history and store.history.last else ():
+            covered = union([*covered, *part.covered])
+            if isinstance(history, Archive):
+                history.store(part)
+            else:
+                count_and_write(encoder.history(part))
+        count_and_write(encoder.footer())
+        return Saved(
+            source.origin, store.applied_index, size, source.count_missing(covered) if history else 0
+        )
+
+
+async def _copy_cluster(
+    client: ClientOptions, write: Write, history: bool | Archive, *, stale: bool
+) -> Saved:
+    """Back up the running cluster. `history` is as for `_copy_directory`."""
     written = 0
 
     async def send(data: bytes) -> None:
@@ -97,7 +133,11 @@ async def _copy_cluster(client: ClientOptions, write: Write, *, stale: bool) -> 
         _show_progress(written)
 
     async with client.connect() as connection:
-        return await back_up(connection, send, lambda why: print_note(f"warning: {why}"), stale=stale)
+        return await back_up(connection, send, _warn, stale=stale, history=_receiver(history))
+
+
+def _receiver(history: bool | Archive) -> bool | SendPart:
+    return history if isinstance(history, bool) else lambda part: in_thread(history.store, part)
 
 
 def _show_progress(size: int) -> None:
@@ -111,7 +151,9 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
 
     Exit code 3 means damage: the message names the location.
     """
-    origin, store, size = read_input(file)
+    origin, store, size, on_disk, missing = read_input(file)
+    if missing:
+        _warn(_lack_text(missing))
     counts: Any = store.query("statistics", {})
     stored: Any = store.query("state_counts", {})
     document = {
@@ -120,18 +162,22 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
         "epoch": store.epoch,
         "index": store.applied_index,
         "jobs": counts,
+        "history_jobs": on_disk,
         "bytes": size,
     }
     print_one(client.output, document, partial(_fields, stored))
 
 
 def _fields(stored: dict[str, int], found: Fields) -> Fields:
+    on_disk = found["history_jobs"]
+    history = {"history": "left out" if on_disk is None else count_text(on_disk, "finished job")}
     return {
         "cluster": found["cluster"],
         "made": instant_text(found["made_wt"], " UTC"),
         "epoch": found["epoch"],
         "log index": found["index"],
         "jobs": jobs_text(stored),
+        **(history if on_disk != 0 else {}),
         "size": f"{found['bytes'] / 2**20:.1f} MiB",
     }
 
@@ -172,26 +218,26 @@ def restore(
         parse_endpoint(address, what=f"address of node {node}")
     if addresses and id not in addresses:
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
-    origin, store, _ = read_input(file)
-    now_wt, founder = wall_ms(), min(addresses, default=id)
-    first = first_position(store, origin.made_wt, now_wt, epoch)  # checks --epoch on every member
+    with open_input(file) as (source, _):
+        origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
+        first = first_position(source.store, origin.made_wt, now_wt, epoch)  # checks --epoch on every member
+        if id == founder:
+            _choose_history(source, history)
+            if paused:
+                pause_all(source.store)
+            source.begin_anew(first)
+            fill = partial(_fill_history, source) if source.store.history.last or history else None
+            write_directory(data, origin.cluster, id, addresses, source.store, fill)
+        else:
+            deque(source.parts(), maxlen=0)  # It checks the rest, and lets the writer of a pipe finish.
+            write_directory(data, origin.cluster, id, addresses, placeholder_for(source.store))
     if id != founder:
-        write_directory(data, origin.cluster, id, addresses, placeholder_for(store))
         print(
             f"member {id} of cluster {origin.cluster}, filled by member {founder}: start it with --data {data}"
         )
         if paused:
             print_note(f"the cluster starts paused only if member {founder} is restored with --paused too")
         return
-    if paused:
-        pause_all(store)
-    begin_anew(store, first)
-    if history is None:
-        store.history.forgotten = store.history.last
-    with open_history(history) if history else nullcontext() as archive:
-        write_directory(data, origin.cluster, id, addresses, store)
-        if archive and not restore_history(archive, data, store.history.last):
-            print_note(f"warning: some jobs in {history} are damaged, and were not restored")
     print(f"member {id} of cluster {origin.cluster}, epoch {first.epoch}: start it with --data {data}")
     if paused:
         print_note("queues and schedules are paused until you run `quorker restore resume`")
@@ -200,6 +246,24 @@ def restore(
             f"warning: epoch {first.epoch} is ahead of the clock. Give the next restore of this cluster "
             f"an --epoch above {first.epoch}, or its job ids and tokens may repeat"
         )
+
+
+def _choose_history(source: Backup, file: Path | None) -> None:
+    if file is not None and source.saved is None:
+        source.saved = read_history_file(file, source, _warn)
+    elif file is not None:
+        _warn(f"{file} is not used, because the backup contains its own history")
+    elif source.lacks_history:
+        _warn(
+            "the backup does not contain the finished jobs that were in the history on disk. If they "
+            "were saved to a second file, restore again with --history"
+        )
+
+
+def _fill_history(source: Backup, archive: Archive) -> None:
+    source.restore_history(archive)
+    if missing := source.count_missing(archive.covered):
+        _warn(f"{_lack_text(missing)}, which the cluster will report as history_gap")
 
 
 resume_program = client_program("resume")

@@ -7,6 +7,7 @@ A backup has everything in the store, including hidden arguments. So it is reque
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -29,7 +30,7 @@ STALLED_SECONDS: Final = 60.0  # the member keeps its copy of the store until th
 
 
 async def download(request: SiteRequest) -> Response:
-    """Return the backup that the parameters `member` and `stale` select."""
+    """Return the backup that the parameters `member`, `stale` and `no_history` select."""
     status, stale = await request.connection.status(), request.flag("stale")
     addresses = dict(status.addresses)
     if not addresses:
@@ -63,6 +64,7 @@ class _Download(Response):
         self._node = node
         self._addresses = addresses
         self._stale = stale
+        self._has_history = not request.flag("no_history")
         self._what = f"Download: {'stale ' if stale else ''}backup from member {node}"
         self._has_begun = False
 
@@ -72,7 +74,8 @@ class _Download(Response):
                 assert isinstance(member, Client)
                 if (await member.status()).node_id != self._node:
                     raise NotApplied(f"another member answered for member {self._node}: check its address")
-                await back_up(member, lambda data: self._send(send, data), _abort, stale=self._stale)
+                write = partial(self._send, send)
+                await back_up(member, write, _abort, stale=self._stale, history=self._has_history)
         await send({"type": "http.response.body", "body": b""})
 
     async def _send(self, send: Send, data: bytes) -> None:

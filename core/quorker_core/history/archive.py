@@ -16,6 +16,7 @@ from quorker_core.jobs.tables.history import RetentionRule
 T = TypeVar("T")
 
 UNWRITTEN_BYTES_MAX: Final = 48 << 20
+WRITE_BYTES: Final = 4 << 20  # of queued records, in one transaction
 COPY_RECORDS: Final = 2000
 COPY_BYTES: Final = 1 << 20
 REMOVED_MAX: Final = 5000  # in one transaction
@@ -33,6 +34,16 @@ class Copy(NamedTuple):
         rows, covered = value
         return cls(_records_of(rows), union((start, stop) for start, stop in covered))
 
+    def without(self, removed: Ranges) -> Copy:
+        covered = without(self.covered, removed)
+        if covered == self.covered:
+            return self
+        return Copy([record for record in self.records if contains(covered, record.number)], covered)
+
+    @classmethod
+    def of(cls, records: Sequence[Record]) -> Copy:
+        return cls(records, ranges_of(record.number for record in records))
+
 
 class Found(NamedTuple):
     """Holds the newest records of some jobs. Unless `is_complete`, older ones did not fit."""
@@ -45,9 +56,6 @@ class Found(NamedTuple):
         rows, is_complete = value
         return cls(_records_of(rows), is_complete)
 
-    def as_copy(self) -> Copy:
-        return Copy(self.records, _ranges_of(record.number for record in self.records))
-
 
 def _records_of(rows: Any) -> list[Record]:
     return [each._replace(labels=tuple(each.labels)) for each in map(Record._make, rows)]
@@ -56,8 +64,8 @@ def _records_of(rows: Any) -> list[Record]:
 class Archive:
     """Holds one member's history.
 
-    `add` and `gaps` never block, and belong to the member's event loop. All other methods use the
-    database. Call them inside `perform`, from one thread at a time.
+    `add`, `gaps` and `is_behind` never block, and belong to the member's event loop. All other
+    methods use the database. Call them inside `perform`, from one thread at a time.
     """
 
     def __init__(self, database: Database) -> None:
@@ -65,7 +73,14 @@ class Archive:
         self.covered: Ranges = ()  # the records that are stored, or were removed on purpose
         self.has_space = True
         self.trouble = ""  # the last failure
+        self.has_removed = True  # since the last `sync`, or perhaps before a crash
+        self.next_expiry_lt = INT64_MAX  # as of the last `trim`
+        self.watchers: tuple[Callable[[Archive, Sequence[Record]], None], ...] = ()
+        """These see the records that are about to be stored, before tombstones take effect."""
         self._is_open = False
+        self._deleted = 0
+        self._is_stuck = False  # the queued records could not be written
+        self._stuck: dict[int, Record] = {}  # those of them that the current `perform` may see
         self._unwritten: deque[tuple[Sequence[Record], int]] = deque()
         self._added_bytes = self._taken_bytes = 0  # two counters, so that each has one writer
 
@@ -78,64 +93,110 @@ class Archive:
         self._added_bytes += size
         self._unwritten.append((records, size))
 
+    @property
+    def is_behind(self) -> bool:
+        """Return whether the disk does not take the queued records, or takes them too slowly."""
+        return self._is_stuck or self._added_bytes - self._taken_bytes > UNWRITTEN_BYTES_MAX // 3
+
     def gaps(self, forgotten: int, last: int) -> Ranges:
-        """Return the numbers after `forgotten` and up to `last` that this member lacks."""
-        queued = [(records[0].number, records[-1].number + 1) for records, _ in self._unwritten.copy()]
+        """Return the numbers after `forgotten` and up to `last` that this member lacks. Queued
+        records count as missing while they cannot be written."""
+        queued = () if self._is_stuck else _numbers_in(records for records, _ in self._unwritten.copy())
         return without(((forgotten + 1, last + 1),), union([*queued, *self.covered]))
 
-    def perform(self, work: Callable[[Archive], T], as_of: int = INT64_MAX) -> T:
+    def perform(self, work: Callable[[Archive], T], as_of: int = INT64_MAX, deleted: int = 0) -> T:
         """Write the queued records up to number `as_of`, and then call `work`. So a read still
-        finds a job that has returned to memory since the caller looked there.
+        finds a job that has returned to memory since the caller looked there. The records up to
+        number `deleted` are removed first, so that no call sees them.
 
         Raises `HistoryUnavailable`. A damaged database is replaced, which turns all of it into a
         gap.
         """
         try:
-            if not self._is_open:
-                self.covered, self._is_open = self.database.covered(), True
+            self._prepare(deleted)
             self._write_queued(as_of)
             return work(self)
         except HistoryUnavailable as error:
             self.trouble = str(error)
             if isinstance(error, HistoryDamaged):
-                self.covered, self._is_open = (), False
+                self.covered, self._is_open, self._deleted = (), False, 0
                 with suppress(HistoryUnavailable):
                     self.database.reset()
             raise
 
-    def _write_queued(self, as_of: int) -> None:
-        """Write the queued records. If that fails, they become a gap, and reads still work."""
-        batches = [records for records, _ in self._unwritten.copy() if records[0].number <= as_of]
-        numbers = union((records[0].number, records[-1].number + 1) for records in batches)
+    def _prepare(self, deleted: int) -> None:
+        """Open the database, and catch up on a deletion of the history."""
         try:
-            self.store(Copy([record for records in batches for record in records], numbers))
+            if not self._is_open:
+                self.covered, self._is_open = self.database.covered(), True
+            if deleted > self._deleted:
+                self._delete(deleted)
+        except HistoryUnavailable:
+            self._is_stuck = True
+            raise
+
+    def _delete(self, last: int) -> None:
+        """Remove the records up to number `last`. Later ones are written only after this call, so
+        the whole database can go, which takes no time even if it is large."""
+        has_later = without(self.covered, [(1, last + 1)])
+        if not has_later or self.database.scan(Scan("number", 1, below=last + 1)):
+            self.database.clear()
+            self.covered, self.has_removed = (), True
+        if without(((1, last + 1),), self.covered):
+            self._write((), (), union([(1, last + 1), *self.covered]))
+        self._deleted = last
+
+    def _write_queued(self, as_of: int) -> None:
+        """Write the queued records. If that fails, they stay queued for the next call, and reads
+        by job id still find them."""
+        batches = deque(each for each in self._unwritten.copy() if each[0][0].number <= as_of)
+        try:
+            while batches:
+                self._write_first(batches)
         except HistoryDamaged:
             raise
         except HistoryUnavailable as error:
             self.trouble = str(error)
-        for _ in batches:
-            self._taken_bytes += self._unwritten.popleft()[1]
+        self._is_stuck = bool(batches)
+        self._stuck = {
+            each.number: each for records, _ in batches for each in records if each.number > self._deleted
+        }
+
+    def _write_first(self, batches: deque[tuple[Sequence[Record], int]]) -> None:
+        """Write the first batches in one transaction, and take them from the queue."""
+        first, total = list[Sequence[Record]](), 0
+        for records, size in batches:
+            first.append(records)
+            if (total := total + size) >= WRITE_BYTES:
+                break
+        self.store(Copy([record for records in first for record in records], _numbers_in(first)))
+        for _ in first:
+            batches.popleft()
+            self._unwritten.popleft()
+        self._taken_bytes += total
 
     def store(self, copy: Copy) -> None:
         """Store the records that are new here. Replaying the log thus revives no removed record."""
-        wanted = without(copy.covered, self.covered)
+        records, wanted = copy.without(self.covered)
         if not wanted:
             return
         if not self.has_space:
             raise HistoryUnavailable("the disk was nearly full")
-        records = copy.records
-        if wanted != copy.covered:
-            records = [record for record in records if contains(wanted, record.number)]
+        for watcher in self.watchers:
+            watcher(self, records)
         replaced = [record.replaces for record in records if record.replaces]
-        self._write(records, replaced, union([*self.covered, *wanted, *_ranges_of(replaced)]))
+        self._write(records, replaced, union([*self.covered, *wanted, *ranges_of(replaced)]))
 
     def _write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:
         self.database.write(records, removed, covered)
         self.covered = covered
+        self.has_removed |= bool(removed)
 
     def sync(self) -> None:
-        """Make the history durable. Call this before a snapshot replaces the log that made it."""
+        """Make the history durable. Call this before a snapshot replaces the log that made it.
+        It also erases what is left of removed records in the files."""
         self.database.sync()
+        self.has_removed = False
 
     def read(self, hits: Sequence[Hit]) -> list[Record]:
         """Return the records that a scan has found. A damaged one becomes a gap."""
@@ -143,14 +204,24 @@ class Archive:
         records = self.database.read(numbers)
         if damaged := sorted({*numbers} - {record.number for record in records}):
             self.trouble = "a record was damaged"
-            self._write((), damaged, without(self.covered, _ranges_of(damaged)))
+            self.uncover(damaged)
         return records
+
+    def uncover(self, numbers: Sequence[int]) -> None:
+        """Turn these records into a gap."""
+        self._write((), numbers, without(self.covered, ranges_of(numbers)))
 
     def find(self, job_ids: Sequence[str]) -> Found:
         """Return as many records of these jobs as fit into one message, in order of number."""
-        found = self.database.scan(Scan("number", COPY_RECORDS + 1, descending=True, job_ids=job_ids))
+        stored = self.database.scan(Scan("number", COPY_RECORDS + 1, descending=True, job_ids=job_ids))
+        wanted, replaced = {*job_ids}, {record.replaces for record in self._stuck.values()}
+        stuck = {number: record for number, record in self._stuck.items() if record.job_id in wanted}
+        queued = (Hit(number, number, size_of(record)) for number, record in stuck.items())
+        found = sorted((hit for hit in {*stored, *queued} if hit.number not in replaced), reverse=True)
         hits = up_to_bytes(found[:COPY_RECORDS], COPY_BYTES)
-        return Found(self.read(hits), len(hits) == len(found))
+        records = self.read([hit for hit in hits if hit.number not in stuck])
+        records += (stuck[hit.number] for hit in hits if hit.number in stuck)
+        return Found(sorted(records), len(hits) == len(found) and len(stored) <= COPY_RECORDS)
 
     def copy(self, wanted: Ranges) -> Copy:
         """Return the first part of what this member has of these ranges."""
@@ -162,7 +233,8 @@ class Archive:
         hits = up_to_bytes(found[:COPY_RECORDS], COPY_BYTES)
         part = ((start, found[len(hits)].number if len(hits) < len(found) else stop),)
         records = self.read(hits)
-        return Copy(records, without(part, without(part, self.covered)))
+        intact = without(part, without(part, self.covered))
+        return Copy(records, intact) if intact else self.copy(wanted)
 
     def trim(self, lt: int, max_bytes: int, rules: Mapping[tuple[str, str], RetentionRule]) -> bool:
         """Remove some records that have expired or exceed a limit, the oldest first. Return whether
@@ -185,6 +257,7 @@ class Archive:
             older = 1, hits[-1].number  # what is missing before it would not fit either
             self._write((), [hit.number for hit in hits], union([older, *self.covered]))
             has_more |= len(hits) == REMOVED_MAX
+        self.next_expiry_lt = next((hit.position for hit in database.scan(Scan("expires_lt", 1))), INT64_MAX)
         return has_more
 
 
@@ -197,5 +270,9 @@ def up_to_bytes(hits: Sequence[Hit], size: int) -> Sequence[Hit]:
     return hits
 
 
-def _ranges_of(numbers: Iterable[int]) -> Ranges:
+def _numbers_in(batches: Iterable[Sequence[Record]]) -> Ranges:
+    return union((records[0].number, records[-1].number + 1) for records in batches)
+
+
+def ranges_of(numbers: Iterable[int]) -> Ranges:
     return union((number, number + 1) for number in numbers)

@@ -76,11 +76,16 @@ class Database(Protocol):
     def count(self, label: str) -> int: ...
 
     def sync(self) -> None:
-        """Make all writes durable. Until then, a crash may undo the latest ones."""
+        """Make all writes durable. Until then, a crash may undo the latest ones, and the files may
+        still contain removed records."""
         ...
 
     def reset(self) -> None:
         """Replace a damaged database with an empty one."""
+        ...
+
+    def clear(self) -> None:
+        """Delete the database, together with a damaged one that `reset` has kept."""
         ...
 
     def close(self) -> None: ...

@@ -31,3 +31,7 @@ def without(ranges: Ranges, removed: Iterable[Range]) -> Ranges:
 
 def contains(ranges: Ranges, number: int) -> bool:
     return any(start <= number < stop for start, stop in ranges)
+
+
+def count_of(ranges: Ranges) -> int:
+    return sum(stop - start for start, stop in ranges)

@@ -70,6 +70,8 @@ class Rules:
     has_exact_quotas: bool = False  # wake-ups of durable jobs do not widen a tenant's quota
     accepts_member_rows: bool = False  # even a store beyond its reserve records changes of members
     separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
+    remembers_deleted_history: bool = False  # a member that missed the deletion catches up on it
+    recalls_parents: bool = False  # a requeued continuation brings its parent back from the history
 
     def add_limits(self, limits: Limits) -> Limits:
         """Return the limits with defaults for those that this level adds."""
@@ -143,6 +145,8 @@ LEVEL_6: Final = replace(
     commands=commands.commands_at(6),
     handlers=handlers_at(6),
     decode=commands.decode,
+    remembers_deleted_history=True,
+    recalls_parents=True,
     weights=replace(MEASURED_WEIGHTS, debounced_row=350),
     has_exact_quotas=True,
     accepts_member_rows=True,

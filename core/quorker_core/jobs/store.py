@@ -109,7 +109,8 @@ class JobStore(Tables):
         self.rules = RULES[level]
         self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
         self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
-        self.has_history = self.rules.has_history
+        self.has_history, self.recalls_parents = self.rules.has_history, self.rules.recalls_parents
+        self.remembers_deleted_history = self.rules.remembers_deleted_history
         self.evicts_results = self.rules.evicts_results
         self.evicts_failed_last = self.rules.evicts_failed_last
         self.isolates_suspects = self.rules.isolates_suspects

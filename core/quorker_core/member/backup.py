@@ -10,31 +10,44 @@ then the log tail: the entries that the member has in its log but has not applie
 a majority cannot know which of these entries are committed, and some may have been acknowledged.
 They are applied when the backup is read, so that neither the member nor the command that writes the
 backup needs memory for a second store.
+
+A backup with the history has format 3. After the log tail, which may be empty, it has another empty
+block and then the parts of the history. They come last, so that a restore can write them to disk as
+they arrive. A cluster without a history gets format 1 or 2, which older versions can restore.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import astuple, dataclass
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import astuple, dataclass, field
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from zlib import crc32
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.disk.snapshot_files import CHUNK, FOOTER, BlockEncoder, ReadAt, read_blocks
 from quorker_core.errors import ConfigurationError, CorruptionError, InvalidInput, ProtocolError
+from quorker_core.history.archive import Archive, Copy
+from quorker_core.history.backups import store_up_to
+from quorker_core.history.ranges import Ranges, count_of, union, without
+from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.restore import Position, begin_anew
 from quorker_core.raft.messages import Entry
 from quorker_core.wire.records import checked_bytes, checked_int, checked_text, list_of, pack, unpack
 
 _codec: Any = msgpack
+T = TypeVar("T")
 
 MAGIC: Final = b"QKBACK\x01\n"
 MAGIC_WITH_LOG_TAIL: Final = b"QKBACK\x02\n"
+MAGIC_WITH_HISTORY: Final = b"QKBACK\x03\n"
 PIECE_BYTES: Final = 256 << 10  # encoded in one turn of the event loop
+REPLAYED_AT_ONCE: Final = 256
 CLUSTER_CHARS_MAX: Final = 4096
 
 
@@ -46,15 +59,63 @@ class Origin:
     made_wt: int
 
 
+@dataclass(slots=True)
+class Backup:
+    """Holds a backup that is being read. Only reading `saved` to its end checks all of it.
+
+    `saved` yields the parts of the history, or is None if the backup has no history. The parts
+    count up to number `saved_last`. `replayed` has the records that applying the log has made.
+    """
+
+    origin: Origin
+    store: JobStore
+    saved: Iterator[Copy] | None = None
+    saved_last: int = 0
+    replayed: list[Record] = field(default_factory=list[Record])
+
+    @property
+    def lacks_history(self) -> bool:
+        """Return whether the cluster had a history that the backup leaves out."""
+        return self.saved is None and self.saved_last > self.store.history.unwanted
+
+    def parts(self) -> Iterator[Copy]:
+        """Yield the saved and the replayed records, each once, unless the history was deleted."""
+        seen = union([(1, self.store.history.unwanted + 1)])
+        for part in self.saved or ():
+            yield part.without(seen)
+            seen = union([*seen, *part.covered])
+        for start in range(0, len(self.replayed), REPLAYED_AT_ONCE):
+            yield Copy.of(self.replayed[start : start + REPLAYED_AT_ONCE]).without(seen)
+
+    def count_missing(self, covered: Ranges) -> int:
+        """Return the number of records that the store expects beyond those in `covered`."""
+        history = self.store.history
+        return count_of(without(((history.forgotten + 1, history.last + 1),), covered))
+
+    def begin_anew(self, first: Position) -> None:
+        """Turn the store into the first state of the founder. Call `restore_history` afterwards."""
+        if self.saved is None:
+            self.store.history.forgotten = max(self.store.history.forgotten, self.saved_last)
+        begin_anew(self.store, first)
+        self.replayed += self.store.outcome.records
+
+    def restore_history(self, archive: Archive) -> None:
+        """Fill an empty archive."""
+        archive.store(Copy((), union([(1, self.store.history.unwanted + 1)])))
+        store_up_to(archive, self.saved or (), self.saved_last)
+        archive.store(Copy.of(self.replayed))
+
+
 class BackupEncoder:
     """Encodes a backup file. Write `header` first, then the result of each `chunk` call, and
     finally the result of `footer`.
 
-    With `has_log_tail`, `end_of_store` and the chunks of the log tail come before the footer.
+    With `has_log_tail`, `end_of_store` and the chunks of the log tail come before the footer. With
+    `has_history`, these are followed by `end_of_log_tail` and the result of each `history` call.
     """
 
-    def __init__(self, origin: Origin, *, has_log_tail: bool = False) -> None:
-        magic = MAGIC_WITH_LOG_TAIL if has_log_tail else MAGIC
+    def __init__(self, origin: Origin, *, has_log_tail: bool = False, has_history: bool = False) -> None:
+        magic = MAGIC_WITH_HISTORY if has_history else MAGIC_WITH_LOG_TAIL if has_log_tail else MAGIC
         self._blocks = BlockEncoder(crc32(magic))
         self.header = magic + self._blocks.block(CHUNK, pack(astuple(origin)))
 
@@ -63,6 +124,13 @@ class BackupEncoder:
 
     def end_of_store(self) -> bytes:
         return self.chunk(b"")
+
+    def end_of_log_tail(self) -> bytes:
+        return self.chunk(b"")
+
+    def history(self, part: Copy) -> bytes:
+        data = pack(part)
+        return b"".join(self.chunk(data[at : at + PIECE_BYTES]) for at in range(0, len(data), PIECE_BYTES))
 
     def footer(self) -> bytes:
         return self._blocks.block(FOOTER, b"")
@@ -81,7 +149,14 @@ def log_tail_chunks(entries: Iterable[Entry]) -> Iterator[bytes]:
 
 
 def read_backup(read: ReadAt, path: str) -> tuple[Origin, JobStore]:
-    """Return the origin and the state of a backup. Raises `CorruptionError` if it is damaged.
+    """Check a whole backup, and return its origin and its job store."""
+    backup = open_backup(read, path)
+    deque(backup.parts(), maxlen=0)
+    return backup.origin, backup.store
+
+
+def open_backup(read: ReadAt, path: str) -> Backup:
+    """Read a backup up to its history. Raises `CorruptionError` if it is damaged.
 
     The bytes are read once and in order, so `read` may ignore the offset.
     """
@@ -95,13 +170,18 @@ def read_backup(read: ReadAt, path: str) -> tuple[Origin, JobStore]:
     except ProtocolError as error:
         raise CorruptionError(path, len(magic), f"its origin cannot be read: {error}") from error
     store = JobStore.restore(takewhile(bool, chunks))
-    apply_log_tail(store, chunks, path)
-    return origin, store
+    backup, has_history = Backup(origin, store, saved_last=store.history.last), magic == MAGIC_WITH_HISTORY
+    backup.replayed = apply_log_tail(store, takewhile(bool, chunks) if has_history else chunks, path)
+    if has_history:
+        backup.saved = _rows(chunks, f"the history of {path}", Copy.from_wire)
+    return backup
 
 
-def apply_log_tail(store: JobStore, chunks: Iterable[bytes], path: str) -> None:
-    """Apply the entries that `log_tail_chunks` has encoded. `path` names their source in errors."""
-    for index, level, batch in _log_tail_rows(chunks, path):
+def apply_log_tail(store: JobStore, chunks: Iterable[bytes], path: str) -> list[Record]:
+    """Apply the entries that `log_tail_chunks` has encoded, and return the records that they have
+    moved to the history. `path` names their source in errors."""
+    records = list[Record]()
+    for index, level, batch in _rows(chunks, f"the log tail of {path}", _log_tail_row):
         if level > NEWEST:
             raise ConfigurationError(
                 f"{path} needs level {level}, and this version of quorker supports level {NEWEST}: "
@@ -110,7 +190,8 @@ def apply_log_tail(store: JobStore, chunks: Iterable[bytes], path: str) -> None:
         if level:
             store.raise_level(index, level)
         elif batch:
-            store.apply(index, batch)
+            records += store.apply(index, batch).records
+    return records
 
 
 def _check_magic(magic: bytes, path: str) -> None:
@@ -120,20 +201,23 @@ def _check_magic(magic: bytes, path: str) -> None:
         raise InvalidInput(f"{path} is not a backup but a gzip file: decompress it first")
     if len(magic) < len(MAGIC) or magic[:6] != MAGIC[:6]:
         raise InvalidInput(f"{path} is not a backup: give a file that `quorker backup` wrote")
-    if magic not in (MAGIC, MAGIC_WITH_LOG_TAIL):
+    if magic not in (MAGIC, MAGIC_WITH_LOG_TAIL, MAGIC_WITH_HISTORY):
         raise ConfigurationError(f"{path} has another format: restore it with a newer version of quorker")
 
 
-def _log_tail_rows(chunks: Iterable[bytes], path: str) -> Iterator[tuple[int, int, bytes]]:
-    unpacker, size = _codec.Unpacker(), 0
+def _log_tail_row(row: Any) -> tuple[int, int, bytes]:
+    index, level, batch = list_of(row, 3)
+    return checked_int(index), checked_int(level), checked_bytes(batch)
+
+
+def _rows(chunks: Iterable[bytes], what: str, read_row: Callable[[Any], T]) -> Iterator[T]:
+    unpacker, size = _codec.Unpacker(max_buffer_size=0), 0
     try:
         for chunk in chunks:
             unpacker.feed(chunk)
             size += len(chunk)
-            for row in unpacker:
-                index, level, batch = list_of(row, 3)
-                yield checked_int(index), checked_int(level), checked_bytes(batch)
-    except (ProtocolError, ValueError, _codec.UnpackException) as error:
-        raise CorruptionError(f"the log tail of {path}", unpacker.tell(), str(error)) from error
+            yield from map(read_row, unpacker)
+    except (ProtocolError, ValueError, TypeError, _codec.UnpackException) as error:
+        raise CorruptionError(what, unpacker.tell(), str(error)) from error
     if unpacker.tell() != size:
-        raise CorruptionError(f"the log tail of {path}", size, "its last entry is cut off")
+        raise CorruptionError(what, size, "its last entry is cut off")

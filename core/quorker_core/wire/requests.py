@@ -243,6 +243,17 @@ class CopyLogTail:
 
 
 @record
+class CopyHistory:
+    """Requests the next part of the history, as it was when `CopyStore` began.
+
+    The first answer has the range of record numbers that the store expects. Each later one has a
+    `Copy`, and the last is empty.
+    """
+
+    request: int
+
+
+@record
 class Listen:
     """Send this connection each broadcast whose topic starts with one of `prefixes`.
 
@@ -344,7 +355,7 @@ PeerMessage: TypeAlias = (
 )
 ClientRequest: TypeAlias = (
     Attach | Submit | SubmitLater | Query | StatusRequest | Wait | Cancel
-    | ChangeMember | CopyStore | CopyLogTail | Listen | Broadcast
+    | ChangeMember | CopyStore | CopyLogTail | CopyHistory | Listen | Broadcast
 )  # fmt: skip
 ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | RelayedBroadcast
 WireRecord: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
@@ -369,6 +380,7 @@ _READ_KINDS: Final[dict[int, type[Any]]] = {
     39: CopyStore,
     40: Listen,
     43: CopyLogTail,
+    44: CopyHistory,
 }
 _WRITE_KINDS: Final[dict[int, type[Any]]] = {
     32: Attach,

@@ -81,5 +81,8 @@ class FakeDatabase:
     def sync(self) -> None:
         self._durable = self._intact(), self._covered
 
+    def clear(self) -> None:
+        self.reset()
+
     def close(self) -> None:
         self.sync()

@@ -189,3 +189,29 @@ def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
     member.call(c.EndRun(flow, member.job(flow).token, "park", (child,)))
     assert [b"Deleted" in each.value for each in member.store.steps[flow].records.values()] == [True, True]
     assert member.query("job_signals", job_id=flow) == before[1]
+
+
+@pytest.mark.parametrize("kind", [c.RequeueJob, c.RescheduleJob])
+@pytest.mark.parametrize("level", [5, 6])
+def test_continuation_that_runs_again_brings_its_parent_back(kind, level):
+    member = Member(level=level)
+    parent = member.ids[0]
+    ((child,),) = member.call(c.EnqueueJobs((JOB._replace(parent_id=parent, on="deleted"),)))[-1:]
+    member.do(c.DeleteJobs((child,)))
+    member.move_all()
+    assert parent not in member.store.jobs
+    member.call(kind(child))
+    member.move_all()
+    assert (parent in member.store.jobs) == (level == 6)
+    member.advance(Limits().succeeded_ttl_ms)
+    member.do(c.ExpireRecords())
+    assert (member.query("job", job_id=parent) is not None) == (level == 6)
+
+
+def test_record_of_a_deleted_history_is_not_recalled():
+    member = Member(careful=True)
+    recall = member.defer(c.RequeueJob(member.ids[0]))
+    member.do(c.ConfigureHistory(max_bytes=0))
+    member.do(c.ConfigureHistory(max_bytes=1 << 20))
+    member.entry((0, recall))
+    assert member.ids[0] not in member.store.jobs

@@ -75,7 +75,7 @@ def test_other_files_are_refused():
     with pytest.raises(InvalidInput, match="is not a backup"):
         restored(b"PK\x03\x04 and more")
     with pytest.raises(ConfigurationError, match="newer version"):
-        restored(MAGIC[:6] + b"\x03\n")
+        restored(MAGIC[:6] + b"\x04\n")
 
 
 def test_first_state_depends_only_on_the_backup_and_the_position():

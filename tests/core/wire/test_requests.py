@@ -26,6 +26,7 @@ from quorker_core.wire.requests import (
     ChangeMember,
     ClientAnswer,
     ClientRequest,
+    CopyHistory,
     CopyLogTail,
     CopyStore,
     Encoder,
@@ -78,6 +79,7 @@ SAMPLES: list[WireRecord] = [
     ChangeMember(1, 1, 4, "10.0.0.4:7701", True, False, 1000),
     CopyStore(1, True, True, 1000),
     CopyLogTail(1),
+    CopyHistory(1),
     Listen(("news", "")),
     Broadcast(1, "news", b"data", 1000),
     RelayedBroadcast("news", b"data"),
@@ -107,7 +109,7 @@ def test_each_role_has_its_message_kinds(role: Role) -> None:
     """An observer cannot submit, a client cannot send Raft's messages, a member cannot act as a
     client."""
     common = {Ping, Pong, Unsupported}
-    reads = {Query, StatusRequest, Wait, Cancel, CopyStore, CopyLogTail, Listen}
+    reads = {Query, StatusRequest, Wait, Cancel, CopyStore, CopyLogTail, CopyHistory, Listen}
     allowed: dict[Role, set[Any]] = {
         Role.PEER: common | {*get_args(PeerMessage)},
         Role.CLIENT: common | {*get_args(ClientRequest)},

@@ -13,14 +13,12 @@ from quorker.admin.bulk import change_matches, deleted_search
 from quorker.admin.changes import DELETE, RESTORE
 from quorker.admin.restoring import restore_jobs
 from quorker.cli import main
-from quorker.cli.backups import backup, restore
-from quorker.cli.options import ClientOptions
 from quorker.client.gateway import QueryRequest, Submit, perform
 from quorker.client.large_values import store
 from quorker.client.operations import run_operation
 from quorker.values.references import reference_in
 from quorker.worker.large_values import sweep
-from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.errors import NotApplied, Rejected
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.queries import FIND_QUERY
@@ -54,6 +52,14 @@ async def fill(cluster, args=b""):
 async def found(node, ids):
     rows = (await node.query("job_results", {"job_ids": ids}, consistency="linearizable")).value
     return [row["id"] for row in rows if row]
+
+
+def unavailable(*_):
+    raise HistoryUnavailable("the file system is read-only")
+
+
+def is_in_history_files(node, text):
+    return any(text in path.read_bytes() for path in (node.config.data_dir / "history").iterdir())
 
 
 async def add_member(cluster, number, directory):
@@ -101,20 +107,68 @@ async def test_member_that_cannot_copy_uses_the_only_copy_and_protects_it(tmp_pa
             await new.change_member(MemberChange(Action.REMOVE, 1))
 
 
-async def test_backup_includes_the_history_on_request(tmp_path):
-    file, history = tmp_path / "backup", tmp_path / "history"
-    async with local_cluster(tmp_path, 1) as cluster:
+async def test_member_whose_history_fails_uses_those_of_the_others(tmp_path, monkeypatch):
+    async with local_cluster(tmp_path, keep_entries=0) as cluster:
         ids = await fill(cluster)
-        await backup(file, history=history, client=ClientOptions(address=(cluster[1].address,)))
-        for wrong in (file, tmp_path / "missing"):
-            with pytest.raises(InvalidInput, match="backup --history"):
-                restore(file, tmp_path / "with", history=wrong)
-        for name, given, expected in (("with", history, ids), ("without", None, [])):
-            restore(file, tmp_path / name, history=given)
-            cluster.configs[1] = replace(cluster.configs[1], data_dir=tmp_path / name)
-            await cluster.restart(1)
-            assert await found(cluster[1], ids) == expected
-            assert not cluster[1].job_history.gaps
+        broken = cluster[2]
+        monkeypatch.setattr(broken.job_history.archive.database, "_connected", unavailable)
+        assert await found(broken, [*ids, "unknown"]) == ids
+        assert len((await broken.query("search_jobs", {"tag": "tag", "count": 5})).value["rows"]) == 5
+        assert await broken.submit(c.RequeueJob(ids[0]))
+        await wait_until(lambda: [*broken.job_history.findings()], "the member reports its history")
+        for node in (cluster[1], cluster[3]):
+            monkeypatch.setattr(node.job_history.archive.database, "_connected", unavailable)
+        with pytest.raises(NotApplied, match="cannot read its history"):
+            await found(broken, ids)
+
+
+@pytest.mark.parametrize("fault", ["low disk", "failing writes"])
+async def test_finished_jobs_stay_in_memory_while_the_disk_cannot_take_them(tmp_path, monkeypatch, fault):
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        old, node = await fill(cluster), cluster[1]
+        ids = list(await node.submit(c.EnqueueJobs((c.NewJob("task"),) * 600)))
+        with monkeypatch.context() as patch:
+            if fault == "low disk":
+                patch.setattr(type(node.disk), "free_bytes", 1 << 10)
+                await wait_until(lambda: not node.replica.has_space, "the disk is low")
+            else:
+                patch.setattr(node.job_history.archive.database, "write", unavailable)
+            await node.submit(c.DeleteJobs(tuple(ids[:300])))
+            await wait_until(lambda: node.replica.store.history.is_paused, "the moves are paused")
+            await node.submit(c.DeleteJobs(tuple(ids[300:])))
+            assert all(job_id in node.replica.store.jobs for job_id in ids[300:])
+            assert await found(node, old + ids) == old + ids
+        await wait_until(lambda: not node.replica.store.history.is_paused, "the moves go on")
+        assert not node.job_history.gaps
+        await cluster.restart(1)
+        assert await found(cluster[1], old + ids) == old + ids
+
+
+async def test_member_that_missed_the_deletion_of_the_history_catches_up(tmp_path):
+    async with local_cluster(tmp_path, keep_entries=0) as cluster:
+        ids = await fill(cluster, b"passport")
+        await cluster.stop(3)
+        (cluster.configs[3].data_dir / "history/jobs.damaged").write_bytes(b"passport")
+        for max_bytes in (0, 1 << 30):
+            await cluster[1].submit(c.ConfigureHistory(max_bytes=max_bytes))
+        await cluster.start(3)
+        for node in cluster.nodes:
+            assert await found(node, ids) == []
+            assert not is_in_history_files(node, b"passport")
+
+
+async def test_expired_jobs_leave_the_files_of_an_idle_member(tmp_path, monkeypatch):
+    monkeypatch.setattr("quorker_transport.member.job_history.ERASE_SECONDS", 0.1)
+    async with local_cluster(tmp_path, 1) as cluster:
+        await fill(cluster, b"stays")
+        node = cluster[1]
+        await node.submit(c.DeleteJobs(await node.submit(
+            c.EnqueueJobs((c.NewJob("task", b"passport", retention_ms=1000),) * 300)
+        )))  # fmt: skip
+        await node.job_history.sync()
+        assert node.replica.store.history.last == 600
+        await wait_until(lambda: not is_in_history_files(node, b"passport"), "the jobs are erased")
+        assert is_in_history_files(node, b"stays")
 
 
 async def test_member_opens_after_it_has_replayed_its_log(tmp_path):

@@ -43,6 +43,7 @@ from quorker_core.wire.requests import (
     Cancel,
     ChangeMember,
     ClientRequest,
+    CopyHistory,
     CopyLogTail,
     CopyStore,
     Failed,
@@ -224,6 +225,10 @@ class Client:
         """
         while (chunk := await self._read(CopyLogTail, self.default_timeout)).value:
             yield chunk
+
+    async def copy_history(self) -> bytes:
+        """Return the next answer to `CopyHistory`. Raises `Rejected` as `copy_log_tail` does."""
+        return (await self._read(CopyHistory, self.default_timeout)).value
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:
         def wait(number: int) -> Wait:

@@ -1,69 +1,150 @@
-"""Copies the history from a member to a file, and from that file to a restored data directory."""
+"""Downloads the history of a member for a backup, and reads and writes files of a history."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.history.archive import Archive, Copy
+from quorker_core.history.backups import foreign_test, parts_of
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.queries import COPY_QUERY, GAPS_MAX, STATUS_QUERY
-from quorker_core.history.ranges import without
+from quorker_core.history.ranges import Ranges, count_of, union, without
+from quorker_core.member.backup import Backup
+from quorker_core.wire.records import unpack
 from quorker_transport.client.client import Client
 from quorker_transport.directory.disk import fsync_directory
-from quorker_transport.history.sqlite import FILE, SqliteDatabase
-from quorker_transport.threads import in_thread
+from quorker_transport.history.sqlite import SqliteDatabase
+
+
+class MemberHistory:
+    """Receives the history that belongs to a copy of the job store. Use `begin` to create it."""
+
+    def __init__(self, source: Client, start: int, stop: int, *, is_pinned: bool) -> None:
+        self._source = source
+        self._stop = stop
+        self._is_pinned = is_pinned
+        self._lacking: Ranges = union([(start, stop)])
+        self._returned = 0
+
+    @classmethod
+    async def begin(cls, source: Client) -> MemberHistory | None:
+        """Return None if no job has left memory. Call this after `copy_store` has begun."""
+        try:
+            (start, stop), is_pinned = unpack(await source.copy_history()), True
+        except Rejected as error:
+            if error.reason != "unsupported":
+                raise
+            (start, stop), is_pinned = await _expected_numbers(source), False
+        return cls(source, start, stop, is_pinned=is_pinned) if stop > 1 else None
+
+    @property
+    def missing(self) -> int:
+        """Return how many records may be missing, after `parts` has ended."""
+        return count_of(self._lacking) + self._returned
+
+    async def parts(self) -> AsyncIterator[Copy]:
+        async for part in self._pinned_parts() if self._is_pinned else self._changing_parts():
+            self._lacking = without(self._lacking, part.covered)
+            self._returned += sum(bool(each.replaces) for each in part.records if each.number >= self._stop)
+            yield part
+
+    async def _pinned_parts(self) -> AsyncIterator[Copy]:
+        while answer := await self._source.copy_history():
+            yield Copy.from_wire(unpack(answer))
+
+    async def _changing_parts(self) -> AsyncIterator[Copy]:
+        """Copy from a member of 0.3.0, which removes the record of a job that returns to memory.
+        The second pass gets the tombstones of these jobs, so that the loss is noticed."""
+        start = 1
+        for _ in range(2):
+            _, stop = await _expected_numbers(self._source)
+            wanted, start = union([(start, stop)]), stop
+            while wanted and (part := await self._copy(wanted)).covered:
+                wanted = without(wanted, part.covered)
+                yield part
+
+    async def _copy(self, wanted: Ranges) -> Copy:
+        return Copy.from_wire((await self._source.query(COPY_QUERY, {"ranges": wanted[:GAPS_MAX]})).value)
+
+
+async def _expected_numbers(source: Client) -> tuple[int, int]:
+    try:
+        status = (await source.query(STATUS_QUERY, {})).value
+    except (InvalidInput, Rejected):  # Members before 0.3.0 have no history.
+        return 1, 1
+    return status["forgotten"] + 1, status["last"] + 1
 
 
 @contextmanager
-def _new_archive(path: Path) -> Generator[Archive]:
-    """Yield an empty archive, whose file gets the name `path` when the block succeeds."""
+def new_database(path: Path) -> Generator[SqliteDatabase]:
+    """Yield an empty database, whose file gets the name `path` when the block succeeds."""
     if path.exists() and not path.is_file():
         raise InvalidInput(f"{path} is not a regular file: name a file for the history")
+    if not path.parent.is_dir():
+        raise InvalidInput(f"the history cannot be copied to {path}: its directory does not exist")
     try:
         with TemporaryDirectory(dir=path.parent, prefix=".quorker-history-") as directory:
             with closing(SqliteDatabase(Path(directory, "partial"))) as database:
                 database.write((), (), ())
-                yield Archive(database)
+                yield database
                 database.sync()
             Path(directory, "partial").replace(path)
-        fsync_directory(str(path.parent))
-    except (HistoryUnavailable, OSError) as error:
+    except HistoryUnavailable as error:
         raise InvalidInput(f"the history cannot be copied to {path}: {error}") from error
+    fsync_directory(str(path.parent))
 
 
-async def back_up_history(source: Client, path: Path) -> bool:
-    """Copy a member's history to a file, and return whether the copy has no gaps."""
-    status = (await source.query(STATUS_QUERY, {})).value
-    with _new_archive(path) as archive:
-        while gaps := archive.gaps(0, status["last"])[:GAPS_MAX]:
-            copy = Copy.from_wire((await source.query(COPY_QUERY, {"ranges": gaps})).value)
-            if not copy.covered:
-                break
-            await in_thread(archive.store, copy)
-        return not archive.gaps(status["forgotten"], status["last"])
-
-
-@contextmanager
-def open_history(path: Path) -> Generator[Archive]:
-    """Open a history file for reading. Raises `InvalidInput` if it is none."""
+def read_member_history(path: Path) -> Iterator[Copy]:
+    """Yield the history of a stopped member. What cannot be read is left out, and so is a gap."""
     with closing(SqliteDatabase(path, read_only=True)) as database:
-        archive = Archive(database)
         try:
-            archive.covered = database.covered()
+            yield from _parts(database)
+        except HistoryUnavailable:
+            return
+
+
+def _parts(database: SqliteDatabase) -> Iterator[Copy]:
+    archive = Archive(database)
+    archive.covered = database.covered()
+    return parts_of(archive)
+
+
+def read_history_file(path: Path, backup: Backup, warn: Callable[[str], None]) -> Iterator[Copy]:
+    """Return the parts of a separate history file. Call this before the backup's store changes.
+
+    Reading them raises `InvalidInput` for the history of another cluster, because clusters use the
+    same job ids.
+    """
+    is_foreign = foreign_test(backup.store)
+
+    def checked_parts(database: SqliteDatabase) -> Iterator[Copy]:
+        origin = database.origin()
+        if origin is not None and origin.cluster != backup.origin.cluster:
+            raise _of_another_cluster(path)
+        if origin != backup.origin:
+            why = "does not name its backup" if origin is None else "was written with another backup"
+            warn(f"{path} {why}: make sure that it is from the same cluster")
+        for part in _parts(database):
+            if any(map(is_foreign, part.records)):
+                raise _of_another_cluster(path)
+            yield part
+
+    def read() -> Iterator[Copy]:
+        try:
+            with closing(SqliteDatabase(path, read_only=True)) as database:
+                yield from checked_parts(database)
         except HistoryUnavailable as error:
             raise InvalidInput(f"{error}: give a file that `quorker backup --history` wrote") from error
-        yield archive
+
+    return read()
 
 
-def restore_history(source: Archive, directory: Path, last: int) -> bool:
-    """Copy the records up to number `last`, and return whether none of them was damaged. The jobs
-    of later records are still in the restored store, which will use these numbers again."""
-    (directory / FILE).parent.mkdir(0o700, exist_ok=True)
-    with _new_archive(directory / FILE) as archive:
-        while without(gaps := archive.gaps(0, last), source.gaps(0, last)):
-            archive.store(source.copy(gaps))
-    return not source.trouble
+def _of_another_cluster(path: Path) -> InvalidInput:
+    return InvalidInput(
+        f"{path} is the history of another cluster than the backup: give the file that was written "
+        "together with the backup, or restore without --history"
+    )

@@ -11,6 +11,7 @@ import json
 import sqlite3
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
+from dataclasses import astuple
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -20,6 +21,7 @@ from zlib import crc32
 from quorker_core.history.database import Group, HistoryDamaged, HistoryUnavailable, Hit, Scan, size_of
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.history_record import Record
+from quorker_core.member.backup import Origin
 
 FILE: Final = "history/jobs.sqlite"  # in a data directory
 ROWS_AT_ONCE: Final = 256
@@ -76,9 +78,7 @@ class SqliteDatabase:
         """Yield the connection for one transaction, and translate its errors."""
         try:
             if self._connection is None and self._read_only:
-                self._connection = sqlite3.connect(
-                    f"{self._path.resolve().as_uri()}?mode=ro&immutable=1", uri=True
-                )
+                self._connection = _open_unchanged(self._path.resolve())
             if self._connection is None:
                 self._path.parent.mkdir(0o700, exist_ok=True)
                 self._path.touch(0o600)
@@ -171,6 +171,16 @@ class SqliteDatabase:
     def count(self, label: str) -> int:
         return sum(count for (count,) in self._rows("SELECT count(*) FROM labels WHERE label = ?", label))
 
+    def set_origin(self, origin: Origin) -> None:
+        """Record the backup to which this file belongs."""
+        with self._connected() as connection:
+            connection.execute("CREATE TABLE origin AS SELECT ? AS cluster, ? AS made_wt", astuple(origin))
+
+    def origin(self) -> Origin | None:
+        """Return the backup to which this file belongs, or None if the file does not say."""
+        has_table = self._rows("SELECT 1 FROM sqlite_master WHERE name = 'origin'")
+        return Origin(*self._rows("SELECT cluster, made_wt FROM origin")[0]) if has_table else None
+
     def sync(self) -> None:
         self._rows("PRAGMA wal_checkpoint(TRUNCATE)")
 
@@ -183,10 +193,29 @@ class SqliteDatabase:
         except OSError as error:
             raise HistoryUnavailable(str(error)) from error
 
+    def clear(self) -> None:
+        self.close()
+        try:
+            for path in (Path(f"{self._path}-wal"), self._path, self._path.with_suffix(".damaged")):
+                path.unlink(missing_ok=True)
+        except OSError as error:
+            raise HistoryUnavailable(str(error)) from error
+
     def close(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+
+
+def _open_unchanged(path: Path) -> sqlite3.Connection:
+    """Open a database for reading, without creating or changing a file. A killed member leaves a
+    write-ahead log, which SQLite reads without a shared index only in exclusive locking mode."""
+    log = Path(f"{path}-wal")
+    if not log.exists() or not log.stat().st_size:
+        return sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)
+    connection = sqlite3.connect(f"{path.as_uri()}?mode=ro&vfs=unix-none", uri=True)
+    connection.execute("PRAGMA locking_mode = EXCLUSIVE")
+    return connection
 
 
 def _group_id(connection: sqlite3.Connection, key: tuple[str, str, str]) -> Any:

@@ -19,9 +19,11 @@ from quorker_core.disk.snapshot_files import SYNC_BYTES, SnapshotStore
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.disk.storage_open import read_directory, read_identity, require_known_level
 from quorker_core.errors import InvalidInput
+from quorker_core.history.archive import Archive
+from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.backup import Origin, apply_log_tail, log_tail_chunks
+from quorker_core.member.backup import Backup, Origin, apply_log_tail, log_tail_chunks
 from quorker_core.member.restore import first_configuration, is_placeholder
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.handshake import cluster_id_of
@@ -34,6 +36,8 @@ from quorker_transport.directory.disk import (
 )
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
+from quorker_transport.history.backup import new_database, read_member_history
+from quorker_transport.history.sqlite import FILE
 from quorker_transport.member.sharing_terms import last_cluster
 from quorker_transport.network.address_book import AddressBook
 
@@ -113,8 +117,10 @@ def _remove_partial_files(directory: Path) -> None:
                 path.unlink()
 
 
-def read_stopped_member(directory: Path, cluster: str | None = None) -> tuple[Origin, JobStore]:
-    """Return the state after the whole log of a stopped member, and leave its data unchanged.
+@contextmanager
+def open_stopped_member(directory: Path, cluster: str | None = None) -> Generator[Backup]:
+    """Yield the state after the whole log of a stopped member, and leave its data unchanged. The
+    member cannot start during the block.
 
     Like a stale backup, the state includes entries that the member does not know to be committed.
     `cluster` is needed only if the lock file of the directory no longer has the cluster's name.
@@ -128,15 +134,16 @@ def read_stopped_member(directory: Path, cluster: str | None = None) -> tuple[Or
         raise InvalidInput(f"{error}: stop that member, or use `quorker backup FILE --stale`") from error
     try:
         with errors_naming(files.root):
-            store = _read_store(GuardedFileSystem(files), cluster, directory)
+            store, replayed = _read_store(GuardedFileSystem(files), cluster, directory)
+        if store.applied_index <= BOOTSTRAP_INDEX or is_placeholder(store):
+            raise InvalidInput(f"the member in {directory} has not received any data: use another member")
+        saved = read_member_history(directory / FILE)
+        yield Backup(Origin(cluster, store.wt), store, saved, store.history.last, replayed)
     finally:
         files.leave_as_found()
-    if store.applied_index <= BOOTSTRAP_INDEX or is_placeholder(store):
-        raise InvalidInput(f"the member in {directory} has not received any data: use another member")
-    return Origin(cluster, store.wt), store
 
 
-def _read_store(fs: GuardedFileSystem, cluster: str, directory: Path) -> JobStore:
+def _read_store(fs: GuardedFileSystem, cluster: str, directory: Path) -> tuple[JobStore, list[Record]]:
     require_known_level(fs, NEWEST)
     identity = read_identity(fs)
     if identity.cluster_id != cluster_id_of(cluster):
@@ -148,14 +155,19 @@ def _read_store(fs: GuardedFileSystem, cluster: str, directory: Path) -> JobStor
     if found.snapshot is not None and found.snapshot.meta.index > BOOTSTRAP_INDEX:
         store = JobStore.restore(SnapshotStore(fs, identity.cluster_id).chunks(found.snapshot))
     store.epoch = max(store.epoch, identity.restore_epoch)
-    apply_log_tail(store, log_tail_chunks(found.durable.entries), str(directory))
-    return store
+    return store, apply_log_tail(store, log_tail_chunks(found.durable.entries), str(directory))
 
 
 def write_directory(
-    directory: Path, cluster: str, node_id: NodeId, members: Mapping[NodeId, str], store: JobStore
+    directory: Path,
+    cluster: str,
+    node_id: NodeId,
+    members: Mapping[NodeId, str],
+    store: JobStore,
+    fill_history: Callable[[Archive], None] | None = None,
 ) -> None:
-    """Create the data directory of a member whose cluster begins with this state.
+    """Create the data directory of a member whose cluster begins with this state. If `fill_history`
+    fails, the directory stays empty.
 
     Raises `InvalidInput` unless the directory is empty or new.
     """
@@ -167,6 +179,10 @@ def write_directory(
     try:
         settings = StorageSettings(reserve_bytes=0, level=store.level, supports=NEWEST)
         write_first_state(aside, identity, members, store, settings)
+        if fill_history is not None:
+            (aside / FILE).parent.mkdir(DIRECTORY_MODE)
+            with new_database(aside / FILE) as database:
+                fill_history(Archive(database))
         for name in (*{*os.listdir(aside)} - {IDENT}, IDENT):  # last: it makes the rest a member's
             (aside / name).rename(directory / name)
         fsync_directory(str(directory))

@@ -1,5 +1,8 @@
 """Runs a member's history: writes and reads it in a thread, and fills its gaps from other members.
 
+A member whose history fails passes reads on to the others. If it leads, it also pauses the moves to
+disk, because its own copy may be the only one.
+
 A member copies from another one as an ordinary client that only reads. Until the first job has
 left memory, this module uses no file, thread or connection.
 """
@@ -19,14 +22,29 @@ import trio
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history import reads
 from quorker_core.history.archive import Archive, Copy, Found
+from quorker_core.history.backups import HistoryCopy
 from quorker_core.history.database import HistoryUnavailable
-from quorker_core.history.queries import AT_MEMBER_QUERY, COPY_QUERY, FIND_QUERY, GAPS_MAX, STATUS_QUERY
-from quorker_core.history.ranges import Ranges, union, without
+from quorker_core.history.queries import (
+    AT_MEMBER_QUERY,
+    COPY_QUERY,
+    FIND_QUERY,
+    GAPS_MAX,
+    OWN_ANSWER_QUERY,
+    STATUS_QUERY,
+)
+from quorker_core.history.ranges import Ranges, count_of, union, without
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.batch import encode_group
+from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, ExpireRecords, encode
+from quorker_core.jobs.commands.history import PAUSE_LEVEL
 from quorker_core.jobs.queries import catalogue
+from quorker_core.jobs.tables.history import HistoryState
 from quorker_core.member.findings import HISTORY_GAP, Finding
 from quorker_core.member.replica import Replica
+from quorker_core.wire.records import pack
 from quorker_transport.client.client import Client, open_client
+from quorker_transport.clock import monotonic_ms
+from quorker_transport.connection import Consistency
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.threads import in_thread
@@ -37,8 +55,45 @@ T = TypeVar("T")
 WRITE_SECONDS: Final = 0.25
 REPAIR_SECONDS: Final = 5.0  # between two attempts to fill the same gaps
 STALL_SECONDS: Final = 10.0
+ERASE_SECONDS: Final = 5.0  # how long removed or expired jobs may stay in the files
+UNTRIMMED_BYTES: Final = 64 << 20  # Memory would hold this much, so a lack of space does not remove it.
 _JOB_IDS: Final = bounds.many("job_ids", bounds.MEMBER, 0, bounds.VALUES_PER_COMMAND_MAX)
 _RANGES: Final = bounds.many("ranges", bounds.many("range", bounds.TOKEN, 2, 2), 0, GAPS_MAX)
+
+
+class HistoryNotRead(NotApplied):
+    """A member cannot read its history."""
+
+
+class HistoryDownload:
+    """Answers the `CopyHistory` requests of one backup."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        state: HistoryState,
+        perform: Callable[[Callable[[Archive], Copy]], Awaitable[Copy]],
+    ) -> None:
+        self._archive = archive
+        self._perform = perform
+        self._copy = HistoryCopy(state.last)
+        self._first_answer = pack((state.forgotten + 1, state.last + 1))
+        archive.watchers += (self._copy.watch,)
+
+    async def next_answer(self) -> bytes:
+        """If the history cannot be read, the copy ends early. The backup then reports a gap, but it
+        has all other jobs."""
+        answer, self._first_answer = self._first_answer, b""
+        if answer:
+            return answer
+        with suppress(NotApplied):
+            if (part := await self._perform(self._copy.next_part)).covered:
+                return pack(part)
+        self.close()
+        return b""
+
+    def close(self) -> None:
+        self._archive.watchers = tuple(each for each in self._archive.watchers if each != self._copy.watch)
 
 
 class HistoryService:
@@ -67,7 +122,7 @@ class HistoryService:
         return self.archive.gaps(state.forgotten, state.last)
 
     def findings(self) -> Iterator[Finding]:
-        if self._has_looked and (missing := sum(stop - start for start, stop in self.gaps)):
+        if self._has_looked and (missing := count_of(self.gaps)):
             node, trouble = self._config.node_id, self.archive.trouble
             summary = f"the history of member {node} lacks up to {missing:,} finished jobs"
             yield HISTORY_GAP.found(f"{summary} ({trouble})" if trouble else summary, node)
@@ -75,29 +130,29 @@ class HistoryService:
     async def _perform(self, work: Callable[[Archive], T]) -> T:
         """Call `work` in a thread, on the history as it is at this moment: calls take turns in
         their order. Raises `NotApplied` if the history fails or stalls."""
-        as_of = self._replica.store.history.last
+        as_of, deleted = self._replica.store.history.last, self._replica.store.history.unwanted
         try:
             with trio.fail_after(STALL_SECONDS):
                 async with self._turn:
-                    return await in_thread(self._perform_alone, work, as_of, may_abandon=True)
+                    return await in_thread(self._perform_alone, work, as_of, deleted, may_abandon=True)
         except Exception as error:  # damage can cause any error, and must not stop the member
             if not isinstance(error, HistoryUnavailable | trio.TooSlowError) and not self._has_logged_bug:
                 self._has_logged_bug = True
                 log.exception("node %s cannot use its history", self._config.node_id)
             why = str(error) or "the disk does not answer"
-            raise NotApplied(
+            raise HistoryNotRead(
                 f"member {self._config.node_id} cannot read its history ({why}): try again"
             ) from error
         finally:
             self._has_looked = True
 
-    def _perform_alone(self, work: Callable[[Archive], T], as_of: int) -> T:
+    def _perform_alone(self, work: Callable[[Archive], T], as_of: int, deleted: int) -> T:
         if not self._in_use.acquire(timeout=STALL_SECONDS):
             raise HistoryUnavailable
         try:
             if self._is_closed:
                 raise HistoryUnavailable("the member has stopped")
-            return self.archive.perform(work, as_of)
+            return self.archive.perform(work, as_of, deleted)
         finally:
             self._in_use.release()
 
@@ -106,6 +161,10 @@ class HistoryService:
         if self._replica.store.history.last:
             with suppress(NotApplied):
                 await self._perform(Archive.sync)
+
+    def download(self) -> HistoryDownload:
+        """Begin a copy of the history that matches the store as it is now."""
+        return HistoryDownload(self.archive, self._replica.store.history, self._perform)
 
     # ------------------------------------------------------------------ queries
 
@@ -120,18 +179,33 @@ class HistoryService:
             return await self._ask_member(args)
         if name == FIND_QUERY:
             return await self._find_here(_argument(args, "job_ids", _JOB_IDS))
+        if name == OWN_ANSWER_QUERY:
+            name, args = _inner_query(args)
+            return await self._answer_here(name, args, lambda: self._replica.store.query(name, args))
+        try:
+            return await self._answer_here(name, args, from_memory)
+        except NotApplied:
+            if name in reads.COUNTS:  # the status of a member must not depend on its history
+                return from_memory()
+            for address in self._peers().values():
+                with suppress(QuorkerError):
+                    return await self._answer_at(address, name, args)
+            raise
+
+    async def _answer_here(self, name: str, args: Any, from_memory: Callable[[], Any]) -> Any:
         read = reads.plan(self._replica.store, name, args)
         if read and self.gaps and (job_ids := [args["job_id"]] if "job_id" in args else args.get("job_ids")):
             await self._copy_early(job_ids)
             read = reads.plan(self._replica.store, name, args)
-        if read is None:
-            return from_memory()
-        try:
-            return await self._perform(read)
-        except NotApplied:
-            if name in reads.COUNTS:  # the status of a member must not depend on its history
-                return from_memory()
-            raise
+        return from_memory() if read is None else await self._perform(read)
+
+    async def _answer_at(self, address: str, name: str, args: Any) -> Any:
+        async with self._connect(address) as client:
+            ask = partial(client.query, consistency="linearizable")
+            try:
+                return (await ask(OWN_ANSWER_QUERY, {"name": name, "args": args})).value
+            except (InvalidInput, Rejected):  # Members of 0.3.0 lack this query, and pass nothing on.
+                return (await ask(name, args)).value
 
     async def _status(self) -> dict[str, Any]:
         state = self._replica.store.history
@@ -154,50 +228,49 @@ class HistoryService:
 
     async def _ask_member(self, given: Any) -> Any:
         """Pass a query on to another member, whose disk may have room for older jobs."""
-        member, name = _argument(given, "member", bounds.TOKEN), _argument(given, "name", bounds.NAME)
-        catalogue.check(name, args := given.get("args", {}))
+        member, (name, args) = _argument(given, "member", bounds.TOKEN), _inner_query(given)
         if (address := self._peers().get(member)) is None:
             raise NotApplied(
                 f"member {self._config.node_id} cannot reach member {member}: see `quorker status`"
             )
-        async with self._connect(address) as client:
-            return (await client.query(name, args, consistency="linearizable")).value
+        return await self._answer_at(address, name, args)
 
     async def _copy_early(self, job_ids: Sequence[str]) -> None:
         """Copy the jobs that a caller asks for from the other members, if they are in a gap. Raises
         `NotApplied` if a member that may have one of them does not answer."""
         wanted = [job_id for job_id in job_ids if job_id not in self._replica.store.jobs]
-        wanted, failure = await self._collect(wanted, self._find_here), ""
+        wanted, failure = await _collect(wanted, self._find_here), ""
         for address in self._peers().values():
             if not wanted or not self.gaps:
                 return
             try:
                 async with self._connect(address) as client:
-                    wanted = await self._collect(wanted, partial(_find_at, client))
+                    wanted = await _collect(wanted, partial(self._copy_jobs, client))
             except QuorkerError as error:
                 failure = f"copying it from {address} failed: {error}"
         if wanted and failure:
             raise NotApplied(f"member {self._config.node_id} may lack job {wanted[0]}, and {failure}")
 
-    async def _collect(self, job_ids: list[str], find: Callable[[list[str]], Awaitable[Found]]) -> list[str]:
-        """Store the records that `find` has of these jobs, and return the jobs that have none."""
-        while job_ids:
-            found = await find(job_ids)
-            await self._perform(partial(Archive.store, copy=found.as_copy()))
-            job_ids = sorted({*job_ids} - {record.job_id for record in found.records})
-            if found.is_complete:
-                break
-        return job_ids
+    async def _copy_jobs(self, source: Client, job_ids: Sequence[str]) -> Found:
+        found = await _find_at(source, job_ids)
+        await self._perform(partial(Archive.store, copy=Copy.of(found.records)))
+        return found
 
     async def _find_here(self, job_ids: Sequence[str]) -> Found:
         return await self._perform(partial(Archive.find, job_ids=job_ids))
 
     async def find(self, job_ids: Sequence[str]) -> list[Found]:
-        """Return this member's records of these jobs, and those of the others if it has gaps."""
-        results = [await self._find_here(job_ids)]
-        for address in self._peers().values() if self.gaps else ():
+        """Return this member's records of these jobs, and those of the others if it has gaps or
+        cannot read its history."""
+        try:
+            results = [await self._find_here(job_ids)]
+        except NotApplied:
+            if not self._peers():
+                raise
+            results = []
+        for address in self._peers().values() if self.gaps or not results else ():
             async with self._connect(address) as client:
-                results.append(await _find_at(client, job_ids))
+                results.append(await _find_at(client, job_ids, "linearizable"))
         return results
 
     # ------------------------------------------------------------------ in the background
@@ -205,12 +278,17 @@ class HistoryService:
     async def run(self) -> None:
         """Write new records and enforce the retention, until cancelled."""
         done: object = None
+        erase_at = 0.0
         try:
             while True:
                 store = self._replica.store
                 now = store.history.last and (store.applied_index, self.archive.covered)
                 del store  # a snapshot may replace it
-                if not now or now == done or not await self._trim():
+                if now and self.archive.has_removed and trio.current_time() >= erase_at:
+                    await self.sync()
+                    erase_at = trio.current_time() + ERASE_SECONDS
+                is_due = now and (now != done or self.archive.is_behind)
+                if not is_due or not await self._trim():
                     done = now
                     await trio.sleep(WRITE_SECONDS)
         finally:
@@ -224,25 +302,48 @@ class HistoryService:
 
     async def _trim(self) -> bool:
         """Enforce the limits, and return whether there may be more to remove. The history takes at
-        most half of the space that would be free without it."""
+        most half of the space that would be free without it, unless it is small."""
         store, free = self._replica.store, self._free_bytes()
         lt, max_bytes, rules = store.lt, store.history.max_bytes, store.history.rules.copy()
 
         def trim(archive: Archive) -> bool:
             used = sum(group.size for group in archive.database.groups())
-            return archive.trim(lt, min(max_bytes, (used + free) // 2), rules)
+            return archive.trim(lt, min(max_bytes, max(UNTRIMMED_BYTES, (used + free) // 2)), rules)
 
-        self.archive.has_space = self._replica.has_space
+        # A follower can copy its records later, but those of a leader may exist nowhere else.
+        self.archive.has_space = self._replica.has_space or self._replica.is_leader
         try:
             return await self._perform(trim)
         except NotApplied:
             return False
 
+    async def lead(self, wake_driver: Callable[[], None]) -> None:
+        """Send the commands that a leader's history needs, until cancelled."""
+        while True:
+            await trio.sleep(WRITE_SECONDS)
+            if self._replica.is_leader and (command := self._due_command()):
+                self._replica.submit(encode_group(0, 0, [(0, encode(command))]), self._config.node_id)
+                wake_driver()
+
+    def _due_command(self) -> Command | None:
+        replica, store = self._replica, self._replica.store
+        must_pause = not replica.has_space or self.archive.is_behind
+        if must_pause != store.history.is_paused and store.level >= PAUSE_LEVEL:
+            return ConfigureHistory(paused=must_pause)
+        lt = replica.clock.lt(monotonic_ms())
+        is_idle = lt - store.lt > ERASE_SECONDS * 1000
+        # Only entries advance the log time, so without one an idle cluster would keep expired jobs.
+        return ExpireRecords() if is_idle and self.archive.next_expiry_lt <= lt else None
+
     async def repair(self) -> None:
         """Fill gaps from the other members, until cancelled."""
         while True:
             await trio.sleep(WRITE_SECONDS)
-            addresses = [*self._peers().values()] if self._has_looked and self.gaps else []
+            addresses = (
+                [*self._peers().values()]
+                if self._has_looked and self._replica.has_space and self.gaps
+                else []
+            )
             for address in addresses:
                 await self._fill_from(address)
             if addresses and self.gaps:
@@ -294,8 +395,27 @@ class HistoryService:
         return bool(copy.covered)
 
 
-async def _find_at(source: Client, job_ids: Sequence[str]) -> Found:
-    return Found.from_wire((await source.query(FIND_QUERY, {"job_ids": job_ids})).value)
+async def _collect(job_ids: list[str], find: Callable[[list[str]], Awaitable[Found]]) -> list[str]:
+    """Return the jobs of which `find` has no record."""
+    while job_ids:
+        found = await find(job_ids)
+        job_ids = sorted({*job_ids} - {record.job_id for record in found.records})
+        if found.is_complete:
+            break
+    return job_ids
+
+
+def _inner_query(given: Any) -> tuple[str, Any]:
+    """Return the name and the arguments of the store's query that another query carries."""
+    name, args = _argument(given, "name", bounds.NAME), given.get("args", {})
+    catalogue.check(name, args)
+    return name, args
+
+
+async def _find_at(source: Client, job_ids: Sequence[str], consistency: Consistency = "local") -> Found:
+    return Found.from_wire(
+        (await source.query(FIND_QUERY, {"job_ids": job_ids}, consistency=consistency)).value
+    )
 
 
 def _argument(args: Any, name: str, check: bounds.Check[T]) -> T:

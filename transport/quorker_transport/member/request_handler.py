@@ -32,6 +32,7 @@ from quorker_core.wire.requests import (
     Cancel,
     ChangeMember,
     ClientRequest,
+    CopyHistory,
     CopyLogTail,
     CopyStore,
     Failed,
@@ -53,11 +54,13 @@ from quorker_core.wire.requests import (
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.member.broadcasts import Broadcasts
+from quorker_transport.member.job_history import HistoryDownload, HistoryNotRead
 from quorker_transport.member.node import Node
 from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.reachability import explained
 
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
+COPY_LOST: Final = "the connection to the member that made the copy ended: begin again"
 NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyond that
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
 
@@ -178,6 +181,7 @@ class ConnectedClient:
         self._last_submit = 0
         self._store_copy: Copy | None = None
         self._log_tail_copy: Copy | None = None
+        self._history_copy: HistoryDownload | None = None
         self._notices: deque[Notice] = deque()  # while the client is behind
 
     # ------------------------------------------------------------------ requests
@@ -199,6 +203,8 @@ class ConnectedClient:
                 self._begin(request.request, lambda: self._copy(request))
             case CopyLogTail(number):
                 self._begin(number, lambda: self._next_chunk(number, self._log_tail_copy))
+            case CopyHistory(number):
+                self._begin(number, lambda: self._next_history_part(number))
             case StatusRequest(number):
                 self._begin(number, lambda: self._status(number))
             case ChangeMember():
@@ -229,6 +235,8 @@ class ConnectedClient:
             fail(Failure.REJECTED, error.reason, error.detail)
         except InvalidInput as error:
             fail(Failure.REJECTED, "invalid_input", error)
+        except HistoryNotRead as error:
+            fail(Failure.NOT_APPLIED, "history_unreadable", error)
         except NotApplied as error:
             fail(Failure.NOT_APPLIED, "no_leader", error, self._node.replica.raft.leader)
         except (OperationError, trio.TooSlowError) as error:
@@ -265,6 +273,8 @@ class ConnectedClient:
             tail = () if request.linearizable else log.entries(replica.store_index + 1, log.last_index + 1)
             self._store_copy = view.applied_index, view.chunks(PIECE_BYTES)
             self._log_tail_copy = log.last_index, log_tail_chunks(tail)
+            self._end_history_copy()
+            self._history_copy = self._node.job_history.download()
         return await self._next_chunk(request.request, self._store_copy)
 
     def _require_data(self) -> None:
@@ -278,10 +288,19 @@ class ConnectedClient:
 
     async def _next_chunk(self, number: int, copy: Copy | None) -> Answer:
         if copy is None:
-            raise Rejected("copy_lost", "the connection to the member that made the copy ended: begin again")
+            raise Rejected("copy_lost", COPY_LOST)
         index, chunks = copy
         self._node.snapshots.disk_thread.on_copy_sent()
         return Answer(number, index, 0, next(chunks, b""))
+
+    async def _next_history_part(self, number: int) -> Answer:
+        if self._history_copy is None:
+            raise Rejected("copy_lost", COPY_LOST)
+        return Answer(number, 0, 0, await self._history_copy.next_answer())
+
+    def _end_history_copy(self) -> None:
+        if self._history_copy is not None:
+            self._history_copy.close()
 
     async def _broadcast(self, request: Broadcast) -> Answer:
         """Broadcast a message once this member knows a leader. Without one, it may be cut off from
@@ -316,6 +335,7 @@ class ConnectedClient:
     def close(self) -> None:
         self._node.submit_kept()
         self._node.member.detach(self)
+        self._end_history_copy()
         self._notices.clear()
         self._broadcasts.listen(self._link, ())
         for scope in self._requests.values():

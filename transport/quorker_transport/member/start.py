@@ -479,6 +479,7 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
         nursery.start_soon(_join, prepared)
     nursery.start_soon(node.job_history.run)
     nursery.start_soon(node.job_history.repair)
+    nursery.start_soon(node.job_history.lead, node.wake)
     nursery.start_soon(node.recalls.run)
     if node.replica.raft.conf_state.voters == (config.node_id,):
         node.replica.campaign()  # the only voter need not wait for a timeout

@@ -29,6 +29,7 @@ from quorker_core.wire.requests import (
     ChangeMember,
     ClientAnswer,
     ClientRequest,
+    CopyHistory,
     CopyLogTail,
     CopyStore,
     Encoder,
@@ -52,7 +53,17 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream
 
 log = logging.getLogger("quorker.transport.listener")
 
-NUMBERED: Final = (Submit, Query, StatusRequest, Wait, ChangeMember, CopyStore, CopyLogTail, Broadcast)
+NUMBERED: Final = (
+    Submit,
+    Query,
+    StatusRequest,
+    Wait,
+    ChangeMember,
+    CopyStore,
+    CopyLogTail,
+    CopyHistory,
+    Broadcast,
+)
 LOGGED_MAX: Final = 1_000
 LOCAL: Final = "local"  # the address of a connection that is not TCP
 

@@ -119,6 +119,7 @@ ADDRESS: Final = Parameter("address", "`HOST:PORT`, as other members reach it.")
 BACKUP: Final = (
     Parameter("stale", "Copy all that one member has, even without a majority.", FLAG),
     Parameter("member", "Id of the member to copy. Default: the member that the dashboard uses.", WHOLE),
+    Parameter("no_history", "Leave out the finished jobs on disk.", FLAG),
 )
 EXAMPLE_JOB: Final = {"task": "welcome", "args": [42]}
 

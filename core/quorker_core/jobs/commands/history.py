@@ -6,11 +6,13 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.declaration import Command, Urgency, declare
+from quorker_core.jobs.commands.wire_form import FromLevel
 
 RetentionScope: TypeAlias = Literal["queue", "task"]
 
 NOT_RECALLED: Final = "not_recalled"
 """A command is refused for this reason if a job that it needs cannot return from the history."""
+PAUSE_LEVEL: Final = 6
 RECORDS_MAX: Final = 250  # in one `RecallJobs`
 RECORD_BYTES_MAX: Final = 2 * bounds.WIDE_VALUE_MAX
 _RECORD: Final = bounds.binary("record", RECORD_BYTES_MAX)
@@ -39,11 +41,13 @@ class RecallJobs(Command):
 @declare(121, level=5, urgency=Urgency.CLEANUP)
 class ConfigureHistory(Command):
     """Change the limits of the history. None keeps a value. With `forget_gaps`, members stop
-    looking for the records that they lack now."""
+    looking for the records that they lack now. The leader sets `paused` while its disk cannot take
+    finished jobs, so that they stay in memory."""
 
     memory_jobs: Annotated[int | None, bounds.maybe(bounds.whole("memory_jobs", 0, 10**9))] = None
     max_bytes: Annotated[int | None, bounds.maybe(bounds.whole("max_bytes", 0, 2**60))] = None
     forget_gaps: Annotated[bool, bounds.flag("forget_gaps")] = False
+    paused: Annotated[bool | None, bounds.maybe(bounds.flag("paused")), FromLevel(PAUSE_LEVEL)] = None
 
 
 @declare(122, level=5, urgency=Urgency.CLEANUP)

@@ -43,7 +43,7 @@ def move_surplus(tables: Tables, most: int) -> None:
     history, kept = tables.history, tables.history.memory_jobs
     if tables.jobs.size() + tables.steps.size() > CROWDED_BYTES:
         kept = min(kept, CROWDED_JOBS)
-    if len(tables.jobs) <= kept or not history.max_bytes:
+    if len(tables.jobs) <= kept or not history.max_bytes or history.is_paused:
         return
     finished = [tables.index.states[state] for state in (SUCCEEDED, DELETED)]
     count = min(most, sum(map(len, finished)) - kept)
@@ -138,7 +138,11 @@ def configure_history(tables: Tables, command: ConfigureHistory) -> Reply:
     history = tables.history
     if command.memory_jobs is not None:
         history.memory_jobs = command.memory_jobs
+    if command.paused is not None:
+        history.is_paused = command.paused
     if command.max_bytes is not None:
+        if tables.remembers_deleted_history and 0 in (history.max_bytes, command.max_bytes):
+            history.deleted = history.last
         history.max_bytes = command.max_bytes
     if command.forget_gaps or command.max_bytes == 0:
         history.forgotten = history.last

@@ -60,7 +60,8 @@ def _needed_jobs(tables: Tables, command: Any) -> Iterator[str]:
         yield from _awaited_jobs(tables, command.job_id)
     else:
         yield getattr(command, "job_id", "")
-    if isinstance(command, c.RestoreJob) and command.job_id in tables.jobs:
+    continues = tables.recalls_parents and isinstance(command, c.RequeueJob | c.RescheduleJob)
+    if (continues or isinstance(command, c.RestoreJob)) and command.job_id in tables.jobs:
         yield tables.jobs[command.job_id].spec.parent_id
 
 
@@ -90,7 +91,8 @@ def recall_jobs(tables: Tables, command: c.RecallJobs) -> Reply:
         )
     for job, number, data in zip(jobs, command.numbers, command.records, strict=True):
         is_current = not _may_be_replaced(tables.history.recalled, number, command.as_of)
-        if is_current and job.id not in tables.jobs and job.expires_lt > tables.lt:
+        exists = number > tables.history.deleted and job.expires_lt > tables.lt
+        if is_current and exists and job.id not in tables.jobs:
             _load(tables, number, data)
     return OK
 

@@ -29,6 +29,8 @@ class HistoryState(Table):
         self.max_bytes = MAX_BYTES  # 0 turns the history off
         self.last = 0  # the number of the newest record
         self.forgotten = 0  # missing records up to this number are not a gap
+        self.deleted = 0  # the records up to this number were deleted with the whole history
+        self.is_paused = False  # finished jobs stay in memory, unless a full store evicts them
         self.cursor = 0  # the `order` of the last job that was considered for moving
         self.resting_lt = 0  # until when the cursor does not return, to spare recalled jobs
         self.states: set[str] = set()  # in which jobs have moved
@@ -39,6 +41,11 @@ class HistoryState(Table):
     @property
     def may_have_jobs(self) -> bool:
         return self._is_kept and self.last > 0 and self.max_bytes > 0
+
+    @property
+    def unwanted(self) -> int:
+        """Return the number up to which no member may keep a record."""
+        return self.deleted if self.max_bytes else self.last
 
     def assume_empty(self) -> None:
         """Never defer a command. This is for simulated clusters whose members discard the records.
@@ -52,7 +59,8 @@ class HistoryState(Table):
 
     def _row(self) -> Row:
         numbers = self.memory_jobs, self.max_bytes, self.last, self.forgotten, self.cursor, self.resting_lt
-        return HISTORY_ROW, numbers, sorted(self.states), [*self.rules.items()], [*self.recalled.items()]
+        row = HISTORY_ROW, numbers, sorted(self.states), [*self.rules.items()], [*self.recalled.items()]
+        return (*row, self.deleted, self.is_paused) if self.deleted or self.is_paused else row  # level 6
 
     def freeze(self) -> FrozenRows:
         rows = [] if self._row() == HistoryState()._row() else [self._row()]
@@ -61,7 +69,10 @@ class HistoryState(Table):
     def readers(self) -> RowReaders:
         return {HISTORY_ROW: self._read}
 
-    def _read(self, numbers: Row, states: Row, rules: Row, recalled: Row) -> None:
+    def _read(
+        self, numbers: Row, states: Row, rules: Row, recalled: Row, deleted: int = 0, is_paused: bool = False
+    ) -> None:
+        self.deleted, self.is_paused = deleted, is_paused
         self.memory_jobs, self.max_bytes, self.last, self.forgotten, self.cursor, self.resting_lt = numbers
         self.states, self.recalled = set(states), dict(recalled)
         self.rules = {key: RetentionRule(*rule) for key, rule in rules}

@@ -42,6 +42,7 @@ class Tables:
     has_history = follows_clock = makes_room = knows_waits = keeps_unique_jobs = False
     evicts_failed_last = evicts_results = isolates_suspects = records_deleted_deadlines = False
     has_exact_quotas = accepts_member_rows = separates_debounces = False
+    remembers_deleted_history = recalls_parents = False
 
     def __init__(self, limits: Limits, epoch: int) -> None:
         self.limits = limits

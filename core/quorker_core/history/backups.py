@@ -1,0 +1,91 @@
+"""Copies the history into a backup, and from a backup into a new archive.
+
+A backup has the job store as of one log index, and the records up to the store's newest number. The
+store is copied at once, but the records take time. A job that returns to memory meanwhile loses its
+record, and is not in the copy of the store either. So `HistoryCopy` keeps such records until it has
+sent them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from quorker_core.history.archive import COPY_BYTES, UNWRITTEN_BYTES_MAX, Archive, Copy, ranges_of
+from quorker_core.history.database import size_of
+from quorker_core.history.ranges import Ranges, contains, without
+from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.tables.records import number_of
+from quorker_core.jobs.tables.tables import Tables
+
+
+class HistoryCopy:
+    """Reads the history in parts, as it was when `last` was the newest record. While the history
+    changes, `watch` must be one of the archive's watchers."""
+
+    def __init__(self, last: int = INT64_MAX - 1) -> None:
+        self._last = last
+        self._wanted: Ranges = ((1, last + 1),)
+        self._kept = deque[Record]()
+        self._kept_bytes = 0
+
+    def watch(self, archive: Archive, records: Sequence[Record]) -> None:
+        """Keep the records that later tombstones are about to remove. One that is missing or does
+        not fit into memory becomes a gap of the copy."""
+        later = (each.replaces for each in records if each.replaces and each.number > self._last)
+        numbers = {number for number in later if contains(self._wanted, number)}
+        if not numbers:
+            return
+        found = {each.number: each for each in (*archive.database.read([*numbers]), *records)}
+        self._wanted = without(self._wanted, ranges_of(numbers))
+        for number in sorted(numbers & found.keys()):
+            if self._kept_bytes < UNWRITTEN_BYTES_MAX:
+                self._kept.append(found[number])
+                self._kept_bytes += size_of(found[number])
+
+    def next_part(self, archive: Archive) -> Copy:
+        """Return the next part, which covers nothing at the end."""
+        records, bytes_left = list[Record](), self._kept_bytes - COPY_BYTES
+        while self._kept and self._kept_bytes > bytes_left:
+            records.append(self._kept.popleft())
+            self._kept_bytes -= size_of(records[-1])
+        part = Copy.of(records) if records else archive.copy(self._wanted)
+        self._wanted = without(self._wanted, part.covered)
+        return part
+
+
+def parts_of(archive: Archive) -> Iterator[Copy]:
+    """Yield all of an archive that does not change."""
+    copy = HistoryCopy()
+    while (part := copy.next_part(archive)).covered:
+        yield part
+
+
+def store_up_to(archive: Archive, parts: Iterable[Copy], last: int) -> None:
+    """Store the records up to number `last`. The jobs of later records are still in the restored
+    store, which will use these numbers again.
+
+    Parts from a later moment lack the jobs that have returned to memory since. These become a gap.
+    """
+    returned = list[int]()
+    for part in parts:
+        archive.store(part.without(((last + 1, INT64_MAX),)))
+        returned += (each.replaces for each in part.records if 0 < each.replaces <= last < each.number)
+    if lost := {*returned} - {record.number for record in archive.database.read(returned)}:
+        archive.uncover(sorted(lost))
+
+
+def foreign_test(tables: Tables) -> Callable[[Record], bool]:
+    """Return a function that says whether the store, as it is now, cannot have made a record whose
+    number it has used. It finds many records of other clusters, but not all."""
+    last, order, future_token = tables.history.last, tables.order, tables.first_future_token
+
+    def is_foreign(record: Record) -> bool:
+        if record.replaces or record.number > last:
+            return False
+        if (namesake := tables.jobs.get(record.job_id)) is not None:
+            return (namesake.created, namesake.created_wt) != (record.created, record.created_wt)
+        return record.changed > order or number_of(record.job_id) >= future_token
+
+    return is_foreign

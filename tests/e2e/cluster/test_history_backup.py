@@ -1,0 +1,131 @@
+"""A backup has the finished jobs on disk, from the same cluster and moment as its job store."""
+
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from quorker.admin.backups import back_up
+from quorker.cli.backup_streams import read_input
+from quorker.cli.backups import backup, restore
+from quorker.cli.options import ClientOptions
+from quorker_core.errors import CorruptionError, InvalidInput, Rejected
+from quorker_core.jobs.commands import catalogue as c
+from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.client.client import Client
+from tests.e2e.cluster.test_job_history import fill, found, unavailable
+from tests.support.local_cluster import local_cluster
+
+pytestmark = [pytest.mark.trio, pytest.mark.slow]
+
+
+def options(cluster):
+    return ClientOptions(address=(cluster[1].address,))
+
+
+async def restored(cluster, file, **given):
+    """Replace the cluster's only member with one that is restored from the file."""
+    directory = file.with_name("restored")
+    if cluster.running:
+        await cluster.stop(1)
+    shutil.rmtree(directory, ignore_errors=True)
+    restore(file, directory, **given)
+    cluster.configs[1] = replace(cluster.configs[1], data_dir=directory)
+    await cluster.start(1)
+    return cluster[1]
+
+
+async def finish_more(node):
+    ids = await node.submit(c.EnqueueJobs((c.NewJob("task"),) * 300))
+    await node.submit(c.DeleteJobs(ids))
+    return list(ids)
+
+
+async def test_each_kind_of_backup_has_the_history_unless_it_is_left_out(tmp_path, capsys):
+    async with local_cluster(tmp_path, 1) as cluster:
+        ids = await fill(cluster) + await finish_more(cluster[1])
+        await cluster[1].job_history.find(ids[-1:])  # The write-ahead log has the newer jobs.
+        killed = tmp_path / "killed"
+        shutil.copytree(cluster.configs[1].data_dir, killed, ignore=shutil.ignore_patterns("*.sock"))
+        before = {path: path.read_bytes() for path in killed.glob("history/*")}
+        await backup(tmp_path / "plain", client=options(cluster))
+        await backup(tmp_path / "stale", stale=True, client=options(cluster))
+        await backup(tmp_path / "pair", history=tmp_path / "second", client=options(cluster))
+        await backup(tmp_path / "small", no_history=True, client=options(cluster))
+        await backup(tmp_path / "stopped", data=killed)
+        assert read_input(tmp_path / "plain").on_disk == 600
+        for name in ("plain", "stale", "pair", "stopped", "killed"):
+            node = await restored(
+                cluster, tmp_path / name, history=tmp_path / "second" if name == "pair" else None
+            )
+            assert (await found(node, ids), node.job_history.gaps) == (ids, ()), name
+        assert before == {path: path.read_bytes() for path in killed.glob("history/*")}
+        assert "warning" not in capsys.readouterr().err
+        node = await restored(cluster, tmp_path / "small")
+        assert (await found(node, ids), node.job_history.gaps) == ([], ())
+        assert "does not contain the finished jobs" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_old_member", [False, True])
+async def test_job_that_returns_to_memory_during_a_backup_is_not_lost_silently(
+    tmp_path, monkeypatch, is_old_member
+):
+    async def unsupported(_):
+        raise Rejected("unsupported", "")
+
+    if is_old_member:
+        monkeypatch.setattr(Client, "copy_history", unsupported)
+    async with local_cluster(tmp_path, 1) as cluster:
+        ids, chunks = await fill(cluster), []
+
+        async def send(data):
+            if not chunks:
+                await cluster[1].submit(c.RequeueJob(ids[7]))
+                await finish_more(cluster[1])
+            chunks.append(data)
+
+        async with options(cluster).connect() as client:
+            saved = await back_up(client, send, pytest.fail, stale=False)
+        await wait_until(lambda: not cluster[1].job_history.archive.watchers, "the member has let go")
+        (tmp_path / "backup").write_bytes(b"".join(chunks))
+        node = await restored(cluster, tmp_path / "backup")
+        lost = {*ids} - {*await found(node, ids)}
+        expected = ({ids[7]}, 1, ((8, 9),)) if is_old_member else (set(), 0, ())
+        assert (lost, saved.missing, node.job_history.gaps) == expected
+        assert (await node.query("state_counts", {})).value["Deleted"] == 300 - len(lost)
+
+
+async def test_history_file_of_another_cluster_or_moment_is_noticed(tmp_path, capsys):
+    async with local_cluster(tmp_path / "other", 1, cluster="other") as other:
+        await fill(other)
+        await backup(tmp_path / "unused", history=tmp_path / "foreign", client=options(other))
+    async with local_cluster(tmp_path, 1) as cluster:
+        ids = await fill(cluster)
+        await backup(tmp_path / "first", history=tmp_path / "first.history", client=options(cluster))
+        await cluster[1].submit(c.RequeueJob(ids[0]))
+        await backup(tmp_path / "second", history=tmp_path / "second.history", client=options(cluster))
+        for wrong, why in (("foreign", "another cluster"), ("first", "--history` wrote"), ("none", "wrote")):
+            with pytest.raises(InvalidInput, match=why):
+                restore(tmp_path / "first", tmp_path / "refused", history=tmp_path / wrong)
+            assert not [*(tmp_path / "refused").iterdir()]
+        for file, history, gap in (("first", "second", (1, 2)), ("second", "first", (301, 302))):
+            node = await restored(cluster, tmp_path / file, history=tmp_path / f"{history}.history")
+            await found(node, ids)
+            assert node.job_history.gaps == (gap,)
+            assert "was written with another backup" in capsys.readouterr().err
+
+
+async def test_damaged_or_unreadable_history_is_reported(tmp_path, monkeypatch, capsys):
+    file = tmp_path / "backup"
+    async with local_cluster(tmp_path, 1) as cluster:
+        await fill(cluster)
+        await backup(file, client=options(cluster))
+        file.write_bytes(file.read_bytes()[:-1000])
+        for member in (1, 2):
+            with pytest.raises(CorruptionError):
+                restore(file, tmp_path / "new", id=member, members=("1=a:1,2=b:1",))
+            assert not [*(tmp_path / "new").iterdir()]
+        monkeypatch.setattr(cluster[1].job_history.archive.database, "scan", unavailable)
+        await backup(file, client=options(cluster))
+        assert "lacks up to 300 finished jobs" in capsys.readouterr().err
+        assert read_input(file).missing == 300

@@ -386,10 +386,12 @@ def _wait(job_id: str, timeout: float) -> Operation[dict[str, Any]]:
 
 
 def wait_finished(job_id: str, timeout: float) -> WaitFinished:
-    """Return the request to wait for a job. If the caller is itself a job, its slot may be lent
-    meanwhile."""
+    """Return the request to wait for a job. If the caller is itself a job, its slot and its place
+    under a concurrency limit may be lent meanwhile."""
     waiting = current_job.get()
-    return WaitFinished(job_id, timeout, waiting.queue if waiting else "")
+    if waiting is None:
+        return WaitFinished(job_id, timeout)
+    return WaitFinished(job_id, timeout, waiting.queue, (waiting.id, waiting.fence))
 
 
 def _read_pending(job_id: str, pending: JobPending) -> Operation[dict[str, Any]]:

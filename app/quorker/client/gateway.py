@@ -15,6 +15,7 @@ from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
+from quorker.client.lending import lend_place
 from quorker.client.lock_requests import Held, Hold, LockRequest, hold_lock, take_lock, why_lost
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
@@ -73,11 +74,14 @@ class WaitFinished:
 
     If the caller is itself a job, `slot_of` names its queue. After a second, the worker takes an
     extra job from that queue. Otherwise jobs that wait for other jobs could fill all slots.
+    `lease` is the caller's job id and token, with which it lends its place under a concurrency
+    limit.
     """
 
     job_id: str
     timeout: float
     slot_of: str = ""
+    lease: tuple[str, int] | None = None
 
 
 @record
@@ -184,6 +188,22 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
 
 
 async def _wait_finished(connection: Connection, request: WaitFinished) -> None:
+    if not request.slot_of or request.lease is None or request.timeout <= KEEP_SLOT_SECONDS:
+        return await _wait_lending_slot(connection, request)
+    failure = None
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lend_place, connection, *request.lease, request.job_id)
+        try:
+            await _wait_lending_slot(connection, request)
+        except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+            failure = error
+        nursery.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+    return None
+
+
+async def _wait_lending_slot(connection: Connection, request: WaitFinished) -> None:
     timeout = request.timeout
     if request.slot_of and timeout > KEEP_SLOT_SECONDS:
         with suppress(trio.TooSlowError):

@@ -21,6 +21,7 @@ from quorker_core.jobs.rules import (
     enqueue,
     history,
     leases,
+    lending,
     locks,
     prefetch,
     recall,
@@ -39,8 +40,8 @@ Decode: TypeAlias = Callable[[Any, Mapping[int, type[commands.Command]]], comman
 
 
 HANDLER_MODULES: Final = (
-    audit, control, enqueue, history, leases, locks, maintenance, prefetch, recall, recurring, restore,
-    run_rules, sessions, steps, storage_api,
+    audit, control, enqueue, history, leases, lending, locks, maintenance, prefetch, recall, recurring,
+    restore, run_rules, sessions, steps, storage_api,
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
 

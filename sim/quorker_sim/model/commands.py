@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
-from quorker_sim.model import job_logs, tenants
+from quorker_sim.model import job_logs, lending, tenants
 from quorker_sim.model.batches import (
     finish_creating,
     join_batch,
@@ -69,6 +69,7 @@ class ModelCommands:
         self.nonces: dict[int, int] = {}
         self.promise = ANY_ANSWER
         self.actual: Reply = (0, None)
+        self.grants: list[tuple[int, c.JobGrant]] = []  # the store's in this entry, until they are judged
         self.limits = DEFAULT_LIMITS
         self._newest_tokens: dict[str, int] = {}
         self._session = 0
@@ -84,6 +85,7 @@ class ModelCommands:
             c.Subscribe: self._subscribe,
             c.FetchJobs: self._fetch,
             c.PrefetchJobs: self._prefetch,
+            c.LendPlace: self._lend,
             c.EnqueueJobs: self._enqueue,
             c.EnqueueFollowUps: self._enqueue_follow_ups,
             c.EnqueueUnique: self._enqueue_unique,
@@ -311,6 +313,22 @@ class ModelCommands:
         if self.state.lost_max > 1:
             self.state.prefetches[self._own().id] = command
         return (0, None)
+
+    def _lend(self, command: c.LendPlace) -> Reply:
+        return self._report(command, lambda job: self._start_borrower(job, command.borrower_id))
+
+    def _start_borrower(self, lender: ModelJob, borrower_id: str) -> int | None:
+        """Return the token of a job that starts in the place of another one, or None."""
+        self.promise = "within its limit [J21]"
+        session = lending.lend(self.state, lender, borrower_id)
+        if session is None:
+            return None
+        to, grant = self.grants.pop(0) if self.grants else (0, None)
+        if grant is None or (to, grant.job_id) != (session.id, borrower_id):
+            raise self.differ("borrower", (to, grant), (session.id, borrower_id))
+        self.learn(grant)
+        self.state.lent[lender.token] = grant.token
+        return grant.token
 
     def learn(self, grant: c.JobGrant) -> None:
         """Check a grant of the store against the model's job, and adopt its token."""

@@ -30,7 +30,7 @@ def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
         if able is None:
             defer(state, job)
             continue
-        if _is_suspect(state, job) and (able := _without_suspect(state, able, queue, job)) is None:
+        if is_suspect(state, job) and (able := _without_suspect(state, able, queue, job)) is None:
             _isolate(state, job)
             continue
         session = able
@@ -116,7 +116,7 @@ def defer(state: ModelState, job: ModelJob) -> None:
     job.deferred = state.index, since
 
 
-def _is_suspect(state: ModelState, job: ModelJob) -> bool:
+def is_suspect(state: ModelState, job: ModelJob) -> bool:
     return state.level >= 5 and job.lost > 0 and job.lost >= state.lost_max // 2
 
 
@@ -128,7 +128,7 @@ def _without_suspect(
     free = [state.sessions[session_id] for session_id in state.turns]
     takers = [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
     for session in [first, *(each for each in takers if not each.tasks or job.spec.task in each.tasks)]:
-        if not any(_is_suspect(state, state.jobs[job_id]) for job_id in session.dispatched):
+        if not any(is_suspect(state, state.jobs[job_id]) for job_id in session.dispatched):
             return session
     return None
 

@@ -67,9 +67,10 @@ class ReferenceModel(ModelCommands):
             self.recurring.set_back(back_ms, state.wt, index)
         state.begin_entry()
         open_keys(state)
-        state.taken_in_turn = iter(outcome.taken_in_turn)
+        state.taken_in_turn = [*outcome.taken_in_turn]
         state.evicted = iter(outcome.evicted)
         self.collections.lt = state.lt
+        self.grants = [(to, each) for to, _, each in outcome.notices if isinstance(each, JobGrant)]
         replies = iter(outcome.replies)
         for group in map(decode_group, batch.groups):
             self._renew(group.session, group.acked_below)
@@ -131,7 +132,7 @@ class ReferenceModel(ModelCommands):
         actual: dict[str, list[tuple[int, Any]]] = {"job": [], "cancel": [], "lock": [], "session_closed": []}
         for notice in outcome.notices:
             actual[notice.kind].append((notice.session, notice.payload))
-        self._judge_grants(actual["job"])
+        self._judge_grants(self.grants)
         self._agree("cancels", [(to, cancel.job_id) for to, cancel in actual["cancel"]], state.cancelled)
         self._agree("locks", [(to, lock.resource) for to, lock in actual["lock"]], state.lock_granted)
         self._agree("ends of sessions", [to for to, _ in actual["session_closed"]], list(state.closed))

@@ -179,9 +179,10 @@ class ModelState:
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
         self.too_late: set[str] = set()  # jobs that ended unstarted
         self.rules: dict[tuple[str, str], dict[str, Any]] = {}  # settings by kind and name
+        self.lent: dict[int, int] = {}  # by the token of a waiting job: that of its last borrower
         self.has_tenants = False
         self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # all that have used a key
-        self.taken_in_turn: Iterator[str] = iter(())  # the store's choices among tenants
+        self.taken_in_turn: list[str] = []  # the store's choices among tenants
         self.passed: dict[str, dict[tuple[str, str, QueueEntry], Counter[str]]] = defaultdict(dict)
         """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
         self.evicts = False

@@ -17,7 +17,13 @@ TURNS: Final = "tenants take turns [F1]"
 
 
 def are_turns_taken(state: ModelState, queue: str) -> bool:
-    return state.has_tenants and any(_party(state, entry)[0] for entry in startable(state, queue))
+    """Return whether the store chooses by turns. A key keeps its own turn for a while after its
+    last job with a tenant has left, so for such a key the store's next choice tells."""
+    if not state.has_tenants:
+        return False
+    parties = {entry[2]: _party(state, entry) for entry in startable(state, queue)}
+    has_choice = bool(state.taken_in_turn) and state.taken_in_turn[0] in parties
+    return any(tenant or (shared_key and has_choice) for tenant, shared_key in parties.values())
 
 
 def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
@@ -29,7 +35,7 @@ def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
     oldest: dict[tuple[str, str], QueueEntry] = {}
     for entry in [each for each in entries if each[0] == entries[0][0]]:
         oldest.setdefault(_party(state, entry), entry)
-    job_id = next(state.taken_in_turn, "")
+    job_id = state.taken_in_turn.pop(0) if state.taken_in_turn else ""
     chosen = next((entry for entry in oldest.values() if entry[2] == job_id), None)
     if chosen is not None:
         _count_passing(state, queue, oldest, chosen)

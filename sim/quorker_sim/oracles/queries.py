@@ -196,6 +196,9 @@ class Survey:
         for key in (*self._some(store.unique_keys), MISSING):
             holder = store.unique_keys.get(key)
             self._expect("unique_key_holder", holder and holder.job_id, key=key)
+        can_lend = bool(job.token and store.level >= 6 and (_rules(job).tenant or _rules(job).key))
+        expected = {"can_lend": can_lend, "job_id": None}  # A running job needs no place.
+        self._expect("borrower", expected, job_id=job.id, token=job.token or 1, awaited_id=job.id)
 
     def _lists_with(self, job: Job) -> None:
         task, state, tag = job.spec.task, job.state or MISSING, (*job.spec.tags, MISSING)[0]

@@ -91,6 +91,8 @@ def row_lines(rules: Rules) -> Iterator[str]:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
         elif value is records.Lease and commands.SetRule.OP not in rules.commands:
             yield f"record {shape_of(value, value._fields.index('tenant'))}"
+        elif value is records.Lease and commands.LendPlace.OP not in rules.commands:
+            yield f"record {shape_of(value, value._fields.index('lent_to'))}"
         elif value is commands.FromLevel:
             continue
         elif is_record(value) and value in (

@@ -1,11 +1,11 @@
-"""Declares the command that changes the rule of a tenant or of a limit key at run time."""
+"""Declares the commands that change the rule of a tenant or limit key, or lend a place under it."""
 
 from __future__ import annotations
 
 from typing import Annotated, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import Flag, Key
+from quorker_core.jobs.commands.bounds import Flag, JobId, Key, Token
 from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 
 RULE_KIND: TypeAlias = Literal["tenant", "limit"]
@@ -37,3 +37,14 @@ class SetRule(Command):
     burst: Annotated[int | None, _setting("burst", bounds.BURST_MAX)] = None
     paused: Annotated[bool | None, bounds.maybe(bounds.flag("paused"))] = None
     reset: Flag = False
+
+
+@declare(150, level=6, makes_tokens=True)
+class LendPlace(Command):
+    """Start the job `borrower_id` in the place of a running job that waits for it, although a
+    concurrency limit of both is reached. Return the borrower's token, or None if it cannot start or
+    needs no place."""
+
+    job_id: JobId
+    token: Token
+    borrower_id: JobId

@@ -8,11 +8,15 @@ from itertools import islice
 from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import Key
+from quorker_core.jobs.commands.bounds import Key, Token
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.queries.form import Count, Fields, Start, fields_of, page_end, query
+from quorker_core.jobs.commands.run_rules import LendPlace
+from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.queries.form import AnyJobId, Count, Fields, Start, fields_of, page_end, query
 from quorker_core.jobs.queries.jobs import fetched_entry, summary
+from quorker_core.jobs.rules.lending import find_borrower
 from quorker_core.jobs.tables.limiters import Limiter, LimitQueue
+from quorker_core.jobs.tables.records import LeaseKind
 from quorker_core.jobs.tables.tables import Tables
 
 
@@ -60,4 +64,15 @@ def limit_jobs(
     }
 
 
-QUERIES: Final = {each.__name__: query(each) for each in (limit_rules, limit_jobs)}
+def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobId) -> Fields:
+    """Return {can_lend, job_id} for a running job that waits for another job. `job_id` is the job
+    to name in `LendPlace` now, or None. If `can_lend` is false, there will be no such job."""
+    lease = tables.leases.get(token)
+    can_lend = LendPlace.OP in RULES[tables.level].commands
+    if lease is None or lease.job_id != job_id:  # This member may not have applied the grant yet.
+        return {"can_lend": can_lend and not tables.has_come_to(token), "job_id": None}
+    can_lend = can_lend and bool(lease.tenant or lease.limit_key) and lease.kind is not LeaseKind.FETCHED
+    return {"can_lend": can_lend, "job_id": find_borrower(tables, lease, awaited_id) if can_lend else None}
+
+
+QUERIES: Final = {each.__name__: query(each) for each in (limit_rules, limit_jobs, borrower)}

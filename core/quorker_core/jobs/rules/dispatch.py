@@ -147,16 +147,22 @@ def _give(tables: Tables, session: Session, queue: Queue, *, may_prefer_another:
             postpone_suspect(tables, job)
             return True
         session = apart
-    grants = grant(tables, session, queue.name, jobs, _DISPATCHED)
+    hand_over(tables, session, queue.name, jobs)
+    return True
+
+
+def hand_over(tables: Tables, session: Session, queue_name: str, jobs: Sequence[Job]) -> list[JobGrant]:
+    """Grant jobs that have left their queue to a session, notify it, and count its slots."""
+    grants = grant(tables, session, queue_name, jobs, _DISPATCHED)
     tables.outcome.notices += [new_tuple(Notice, (session.id, "job", each)) for each in grants]
     session.busy = busy = session.busy + len(jobs)
     if session.shares is not None:
-        session.shares.count(queue.name, 1)
+        session.shares.count(queue_name, 1)
     if busy < session.slots:
         _take_turn(tables, session)
     else:
         withdraw_slots(tables, session)
-    return True
+    return grants
 
 
 def _take_followers(tables: Tables, session: Session, queue: Queue, first: Job) -> list[Job]:
@@ -269,7 +275,7 @@ def _start(tables: Tables, session: Session, queue_name: str, job: Job, token: i
     had_key = spec.unique_ms == UNTIL_START and release_key(tables, job.id, spec)
     lease: Lease = new_tuple(Lease, (
         token, job.id, queue_name, session.id, kind, lt, tables.wt, deadline_lt, limit_key, start_by_wt,
-        had_key, spec.start.tenant if spec.start else "",
+        had_key, spec.start.tenant if spec.start else "", 0,
     ))  # fmt: skip
     return lease
 

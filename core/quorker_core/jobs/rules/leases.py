@@ -20,6 +20,7 @@ from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, Fail
 from quorker_core.jobs.commands.job_log import EMPTY, written
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
+from quorker_core.jobs.commands.run_rules import LendPlace
 from quorker_core.jobs.commands.steps import EndRun, WriteStep
 from quorker_core.jobs.rules.capacity import check_capacity, evict_for
 from quorker_core.jobs.rules.clocks import due_data
@@ -41,7 +42,7 @@ from quorker_core.jobs.tables.records import BUSY_KINDS, Job, Lease, LeaseKind, 
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
-FencedCommand: TypeAlias = FailJob | ReleaseJob | WriteJournal | WriteStep | EndRun
+FencedCommand: TypeAlias = FailJob | LendPlace | ReleaseJob | WriteJournal | WriteStep | EndRun
 FencedT = TypeVar("FencedT", bound=FencedCommand)
 
 

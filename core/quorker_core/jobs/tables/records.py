@@ -115,7 +115,8 @@ class Lease(NamedTuple):
     `since_lt` is the time of the grant or the last renewal. The job times out unless it is reported
     by `deadline_lt`, which is 0 without a timeout. `limit_key` is the key whose limit the job
     counts against, or "". `start_by_wt` is the job's start deadline, and `had_key` says whether the
-    start freed its unique key. Both are restored if the worker postpones the job.
+    start freed its unique key. Both are restored if the worker postpones the job. `lent_to` is
+    the token of the last job that started in the place of this one.
     """
 
     token: int
@@ -130,6 +131,7 @@ class Lease(NamedTuple):
     start_by_wt: int = 0
     had_key: bool = False
     tenant: str = ""
+    lent_to: int = 0
 
 
 class PriorityLevel:

@@ -218,6 +218,10 @@ class Leases(dict[int, Lease], Table):
         self.fetched[token] = None
         of_queue[token] = lease.job_id
 
+    def lend(self, lease: Lease, borrower_token: int) -> None:
+        """Note that another lease has begun in the place of this one."""
+        self[lease.token] = lease._replace(lent_to=borrower_token)
+
     def remove(self, lease: Lease) -> None:
         token = lease.token
         del self[token], self._queues[lease.queue].fetched[token]
@@ -264,7 +268,7 @@ class Leases(dict[int, Lease], Table):
 
 
 def lease_row(lease: Lease) -> Row:
-    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt", "tenant"))
+    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt", "tenant", "lent_to"))
 
 
 class Locks(dict[str, Lock], Table):

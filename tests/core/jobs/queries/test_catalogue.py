@@ -131,6 +131,8 @@ def arguments_for(store: Store, name: str) -> dict[str, Any]:
         "high": 2.0,
         "resource": "lock",
         "ticket": 1,
+        "token": 1,
+        "awaited_id": "mine",
         "session": next(iter(store.store.sessions)),
         "batch_id": next(iter(store.store.batches)),
         "what": "succeeded",

@@ -1,0 +1,82 @@
+"""A job that waits for another job lends it its place under a concurrency limit."""
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from tests.support.store_and_model import RestartingPair
+
+OF_TENANT, OF_KEY = c.StartRules(tenant="a"), c.StartRules("k", 1)
+
+
+class Parent(RestartingPair):
+    """A store in which one job runs, and fills its limit and the only slot."""
+
+    def __init__(self, rules=OF_TENANT, **options):
+        super().__init__(**options)
+        self.do(c.SetRule("tenant", "*", concurrency=1))
+        (self.id,) = self.jobs(1, start=rules)
+        self.worker(1)
+
+    def borrower(self, awaited_id):
+        args = {"job_id": self.id, "token": self.token(self.id), "awaited_id": awaited_id}
+        return self.store.query("borrower", args)["job_id"]
+
+    def lend(self, job_id):
+        return self.do(c.LendPlace(self.id, self.token(self.id), job_id)) is not None
+
+
+@pytest.mark.parametrize("rules", [OF_TENANT, OF_KEY, OF_KEY._replace(tenant="a")])
+def test_children_run_one_at_a_time_in_the_place_of_their_parent(rules):
+    parent = Parent(rules)
+    other, first, second = parent.jobs(3, start=rules)
+    assert parent.borrower(first) == first
+    assert parent.lend(first)
+    assert parent.borrower(second) is None
+    assert not parent.lend(second)
+    parent.complete(first)
+    assert parent.lend(second)
+    parent.complete(second)
+    assert parent.store.jobs[other].state == "Enqueued"
+
+
+def test_place_goes_to_the_job_that_the_awaited_job_depends_on():
+    parent = Parent()
+    line = parent.jobs(2, start=c.StartRules("line", tenant="a", ordered="hold"))
+    assert not parent.lend(line[1])
+    member = c.NewJob("t", parent_id=line[1])
+    _, _, (callback,) = parent.do(c.EnqueueBatch("batch", (member,), (c.NewJob("t"),)))
+    assert parent.borrower(callback) == line[0]
+
+
+@pytest.mark.parametrize(
+    "obstacle", [c.SetRule("limit", "k", paused=True), c.SetQueuePaused("default", paused=True)]
+)
+def test_pauses_hold_for_a_borrower(obstacle):
+    parent = Parent(OF_KEY)
+    (child,) = parent.jobs(1, start=OF_KEY)
+    parent.do(obstacle)
+    assert not parent.lend(child)
+
+
+def test_rate_holds_for_a_borrower():
+    rules = OF_KEY._replace(rate=1, rate_ms=1000)
+    parent = Parent(rules)
+    (child,) = parent.jobs(1, start=rules)
+    assert not parent.lend(child)
+    parent.lt += 1000
+    assert parent.lend(child)
+
+
+def test_only_the_own_limit_is_lent():
+    parent = Parent()
+    parent.worker(1)
+    _, blocked = parent.jobs(2, start=OF_KEY._replace(tenant="b"))
+    (unlimited,) = parent.jobs(1)
+    assert not parent.lend(blocked)
+    assert not parent.lend(unlimited)
+
+
+def test_level_5_tells_the_worker_not_to_ask_again():
+    parent = Parent(level=5)
+    args = {"job_id": parent.id, "token": parent.token(parent.id), "awaited_id": "any"}
+    assert parent.store.query("borrower", args) == {"can_lend": False, "job_id": None}

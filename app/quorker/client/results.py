@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
@@ -18,6 +17,7 @@ from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, SUCCEEDED
 from quorker_transport.connection import Consistency
+from quorker_transport.machine import this_machine
 
 JobError: TypeAlias = JobFailed | JobCancelled | JobNotFound
 """With `return_exceptions`, one of these errors takes the place of a missing result."""
@@ -41,7 +41,7 @@ def read_results(
     """Wait for the jobs and return their results in order. `timeout` is for all jobs together."""
     if (body := current_body.get()) is not None:
         return list((yield body.results(job_ids, timeout, read, return_exceptions)))
-    deadline = time.monotonic() + timeout
+    deadline = this_machine().job_clock.monotonic() + timeout
     results: list[Any] = []
     rows: dict[str, Row | None] = {}
     for position, job_id in enumerate(job_ids):
@@ -53,7 +53,7 @@ def read_results(
             rows |= yield from _read_rows([row["id"] for row in unfinished])
         row = rows[job_id]
         if row is not None and row["state"] == SUCCEEDED:
-            packed = yield from load(row["result"], seconds=deadline - time.monotonic())
+            packed = yield from load(row["result"], seconds=deadline - this_machine().job_clock.monotonic())
             results.append(read(row["task"], decode_result(packed)))
             continue
         error = no_such_job(job_id) if row is None else error_of(job_id, row["state"], row)
@@ -80,7 +80,7 @@ def _is_unfinished(row: Row | None) -> bool:
 
 def _wait(job_id: str, deadline: float, what: str, timeout: float) -> Operation[None]:
     try:
-        yield wait_finished(job_id, max(0.0, deadline - time.monotonic()))
+        yield wait_finished(job_id, max(0.0, deadline - this_machine().job_clock.monotonic()))
     except JobPending:
         found = yield from read_job(job_id, "job_details")
         if found["state"] not in ENDED:

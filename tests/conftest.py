@@ -21,10 +21,20 @@ from tests.support.chromium import open_chromium
 
 __all__ = ["open_chromium"]
 
-if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # A shell starts what it runs in the background so, and what tests start would not hear Ctrl-C
-    # either.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+
+def _reset_inherited_signals() -> None:
+    """Undo what `nohup`, a background job of a shell or a supervisor has done to signals. Programs
+    that tests start inherit ignored and blocked signals, and would not react to them."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    ignored = {each for each in signal.Signals if signal.getsignal(each) is signal.SIG_IGN}
+    # Python ignores the first two itself. A handler for the others would interrupt terminal I/O.
+    for number in ignored - {signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTTIN, signal.SIGTTOU}:
+        # Unlike SIG_IGN, a handler is not inherited, and this process still survives a hang-up.
+        signal.signal(number, _HANDLERS.get(number, lambda *_: None))
+
+
+_HANDLERS: Final = {signal.SIGINT: signal.default_int_handler, signal.SIGCHLD: signal.SIG_DFL}
+_reset_inherited_signals()
 
 gc.set_threshold(20_000)  # With the default, the collector takes a fifth of the import time.
 

@@ -58,7 +58,7 @@ from quorker.options import (
 from quorker.queues import Queues, Workers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
 from quorker.rules import Limits, Tenants
-from quorker.runtime.app_origin import all_apps
+from quorker.runtime.app_origin import all_apps, note_registration
 from quorker.runtime.django_support import connect_from_settings, is_django_project, registered_django_task
 from quorker.runtime.flask_support import connect_in_app_context
 from quorker.runtime.hints import refuse_attribute
@@ -501,6 +501,7 @@ class App(WorkerHooks, DeclaresSteps):
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task
+        note_registration(function, name)
         self._loops.add(function, name, where)
         self._chains.pop(name, None)
         return task
@@ -592,6 +593,7 @@ class App(WorkerHooks, DeclaresSteps):
         election_timeout: Duration | None = None,
         snapshot_mib: int | None = None,
         rejoin: bool = False,
+        rejoin_if_empty: bool = False,
         workers: WorkerSlots | None = None,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
@@ -627,6 +629,9 @@ class App(WorkerHooks, DeclaresSteps):
                 a snapshot, but at least 16.
             rejoin: Set this for one start on a wiped or restored directory. The member does not
                 vote until it has caught up.
+            rejoin_if_empty: If the directory is empty, ask the other members first. The member
+                rejoins if their cluster knows it, and begins a new cluster only if all of them
+                answer that they have no data. This can stay set.
             workers: How many jobs run at a time: by default min(5 * CPUs, 20), and 0 for none. It
                 can also be a number for each queue, as in `{"mail": 4, "default": 16}`.
             queues: The queues to take jobs from, with the most urgent first, or with weights as in
@@ -667,6 +672,7 @@ class App(WorkerHooks, DeclaresSteps):
             snapshot_mib=snapshot_mib,
             record=expand_home(record) if record is not None else None,
             rejoin=rejoin,
+            rejoin_if_empty=rejoin_if_empty,
             shared=shared,
         )
         settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)

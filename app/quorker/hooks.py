@@ -7,11 +7,11 @@ import inspect
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar, cast, overload
 
 from quorker.runtime.app_origin import TracedApp
-from quorker.runtime.django_connections import with_own_connections
 from quorker.runtime.late_imports import trio
 from quorker.runtime.loop_choice import Loop, LoopChoice
 from quorker.runtime.task_logging import app_may_configure_logging
@@ -22,6 +22,7 @@ Hook = TypeVar("Hook", bound=Callable[[], Any])
 RunOnAsyncio: TypeAlias = Callable[[Callable[[], Coroutine[Any, Any, Any]]], Awaitable[Any]]
 WorkerHook: TypeAlias = tuple[Callable[[], Any], Loop | None]
 
+_LOOP_VARIABLE: Final = "current_async_library_cvar"  # of sniffio: it differs between the loops
 _at_process_start: Final[list[Callable[[], Any]]] = []
 _at_process_stop: Final[list[Callable[[], Any]]] = []
 
@@ -113,19 +114,26 @@ class WorkerHooks(TracedApp):
         return function
 
     @asynccontextmanager
-    async def during_worker(self, run_on_asyncio: RunOnAsyncio | None = None) -> AsyncGenerator[None]:
-        """Call the start hooks before the block, and the stop hooks after it. Without
-        `run_on_asyncio`, all async hooks run in the caller's trio loop."""
+    async def during_worker(
+        self, run_on_asyncio: RunOnAsyncio | None = None, run_on_trio: RunOnAsyncio | None = None
+    ) -> AsyncGenerator[None]:
+        """Call the start hooks before the block, and the stop hooks after it. The block and later
+        hooks see the context variables that a hook sets.
+
+        The arguments run an async hook on their loop. Without them, it runs in the caller's task.
+        """
+        of_sync_hooks = Context()
 
         async def call(function: Callable[[], Any], runs_in: Loop | None) -> None:
             if runs_in is None and not inspect.iscoroutinefunction(function):
-                await trio.to_thread.run_sync(function)
+                of_sync_hooks.run(adopt_variables, copy_context())
+                before = of_sync_hooks.copy()
+                await trio.to_thread.run_sync(of_sync_hooks.run, function)
+                adopt_variables(of_sync_hooks, since=before)
             elif run_on_asyncio is not None and (runs_in or self._loops.loop_of(function)) == "asyncio":
-                await run_on_asyncio(
-                    partial(with_own_connections, f"the hook {hook_name(function)}", function)
-                )
+                await run_on_asyncio(function)
             else:
-                await function()
+                await (function() if run_on_trio is None else run_on_trio(function))
 
         self._loops.log_choices()
         with app_may_configure_logging():
@@ -137,6 +145,15 @@ class WorkerHooks(TracedApp):
             with trio.CancelScope(shield=True):
                 for hook in self._at_worker_stop:
                     await _call_quietly(call(*hook))
+
+
+def adopt_variables(source: Context, since: Context | None = None) -> None:
+    """Give the current context the variables of `source`, or those that differ from `since`."""
+    unset = object()
+    for variable, value in source.items():
+        is_changed = since is None or since.get(variable, unset) is not value
+        if is_changed and variable.name != _LOOP_VARIABLE:
+            variable.set(value)
 
 
 async def _call_quietly(call: Awaitable[None]) -> None:

@@ -10,17 +10,39 @@ This module works without the `cli` extra, so that it can say how to install the
 from __future__ import annotations
 
 import importlib.util
+import os
 import sys
 from collections.abc import Sequence
+from functools import partial
+from typing import Final
 
-from quorker_core.errors import EXIT_USAGE
+from quorker.runtime.exiting import exit_despite_threads
+from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
+
+THREADS_SECONDS: Final = 5.0  # as for a task that ignores its cancellation
+EXIT_SECONDS_MAX: Final = 15.0
+_RUNNING_TASKS: Final = ("worker", "node")
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command line and return its exit code."""
+def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) -> int:
+    """Run one command line and return its exit code. `is_program` says that the process exits
+    afterwards, as it does if the arguments are those of the process."""
     if importlib.util.find_spec("cyclopts") is None:
         print('quorker: the command line needs an extra: pip install "quorker[cli]"', file=sys.stderr)
         return EXIT_USAGE
     from quorker.cli.program import run  # late: it needs the extra
 
-    return run(sys.argv[1:] if arguments is None else arguments)
+    words, code = sys.argv[1:] if arguments is None else arguments, EXIT_REFUSED
+    try:
+        code = run(words)
+    finally:
+        if (is_program or arguments is None) and words and words[0] in _RUNNING_TASKS:
+            exit_despite_threads(partial(_exit_now, code), THREADS_SECONDS, EXIT_SECONDS_MAX)
+    return code
+
+
+def _exit_now(code: int) -> None:
+    try:
+        print("stopped although threads or exit handlers of the app were still running", flush=True)
+    finally:
+        os._exit(code)

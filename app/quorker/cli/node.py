@@ -50,7 +50,7 @@ from quorker.cli.values import (
     read_queues,
     read_workers,
 )
-from quorker.connection_context import OpenConnection
+from quorker.connection_context import ConnectionContext, OpenConnection
 from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.environment import tls_paths
 from quorker.runtime.home import expand_home
@@ -102,6 +102,9 @@ class NodeOptions:
     ] = None
     rejoin: Annotated[
         bool, option("For one start on a wiped or restored directory: no vote until it has caught up.")
+    ] = False
+    rejoin_if_empty: Annotated[
+        bool, option("On an empty directory, ask the others, and rejoin if the cluster exists. Can stay set.")
     ] = False
     workers: Annotated[
         str | None,
@@ -166,7 +169,6 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
 
 
 async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnection]) -> None:
-    workers, queues = read_workers(options.workers), read_queues(options.queues)
     member = app.node(
         options.data_dir,
         node_id=options.node_id,
@@ -181,8 +183,9 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
         election_timeout=options.election_timeout,
         snapshot_mib=options.snapshot_mib,
         rejoin=options.rejoin,
-        workers=workers,
-        queues=queues,
+        rejoin_if_empty=options.rejoin_if_empty,
+        workers=read_workers(options.workers),
+        queues=read_queues(options.queues),
         shutdown_timeout=options.shutdown_timeout,
         preload=options.preload,
         record=options.record,
@@ -191,7 +194,29 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
     )
     pages = dashboard_of(options)
     stopping = until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
-    async with stopping as stop, member as connection, trio.open_nursery() as beside:
+    async with stopping as stop, trio.open_nursery() as starting:
+        if options.rejoin_if_empty or (options.rejoin and options.join):
+            starting.start_soon(_stop_waiting, stop, opened, starting.cancel_scope)
+        await _serve_member(app, options, member, pages, stop, opened)
+
+
+async def _stop_waiting(stop: trio.Event, opened: list[OpenConnection], start: trio.CancelScope) -> None:
+    """Let a signal end a member that still waits for the others."""
+    await stop.wait()
+    if not opened:
+        start.cancel()
+
+
+async def _serve_member(
+    app: App,
+    options: NodeOptions,
+    member: ConnectionContext,
+    pages: ServePages | None,
+    stop: trio.Event,
+    opened: list[OpenConnection],
+) -> None:
+    workers, queues = read_workers(options.workers), read_queues(options.queues)
+    async with member as connection, trio.open_nursery() as beside:
         opened.append(connection)
         tune_gc()
         dashboard = "" if pages is None else await beside.start(_serve_pages, pages, connection, stop)

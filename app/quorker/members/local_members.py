@@ -256,7 +256,7 @@ def run_member() -> int:
     _die_with(int(starter))
     until_ready = _UntilReady(open(sys.stdout.fileno(), "wb", closefd=False))  # noqa: SIM115
     sys.stdout = until_ready  # the name keeps it alive while `print` still uses it
-    return main(arguments)
+    return main(arguments, is_program=True)
 
 
 class _UntilReady(io.TextIOWrapper):

@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 import sys
 import weakref
+from collections.abc import Callable
+from contextlib import suppress
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
@@ -28,6 +30,10 @@ class AppIdentity(NamedTuple):
 
 _apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()
 """The Apps of this process, the oldest first."""
+_registering: Final[weakref.WeakKeyDictionary[Callable[..., Any], dict[str, str]]] = (
+    weakref.WeakKeyDictionary()
+)
+"""The module that first registered each function, by the name of the task."""
 
 
 class TracedApp:
@@ -78,6 +84,18 @@ def find_app(identity: AppIdentity) -> TracedApp | None:
 
     named = [app for app in reversed(all_apps()) if app.identity.name == identity.name]
     return max(named, key=likeness, default=None)
+
+
+def note_registration(function: Callable[..., Any], task: str) -> None:
+    """Remember that the module which is being imported has made this function a task."""
+    if (frame := _top_level_frame()) is not None:
+        with suppress(TypeError):  # Not every callable allows weak references.
+            _registering.setdefault(function, {}).setdefault(task, frame.f_globals["__name__"])
+
+
+def registering_module(function: Callable[..., Any], task: str) -> str | None:
+    """Return the module whose import made this function a task, if an import did."""
+    return _registering[function].get(task) if function in _registering else None
 
 
 def require_same_cluster(host: object, other: object, what: str) -> None:

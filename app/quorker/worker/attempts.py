@@ -28,7 +28,6 @@ from quorker.filters import (
 from quorker.hooks import RunOnAsyncio
 from quorker.runtime.django_connections import has_database_in_memory, with_own_connections
 from quorker.runtime.django_support import close_django_connections, django_request_scope
-from quorker.runtime.importing import locate_function
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure, qualified_name
 from quorker.values.payload import NO_RESULT, decode_call
@@ -39,6 +38,7 @@ from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, watch_steps
 from quorker.worker.pool import ChildPool
+from quorker.worker.task_lookup import locate_task
 from quorker_core.jobs.commands.catalogue import (
     JobGrant,
 )
@@ -221,11 +221,11 @@ class Executor:
         return await trio.to_thread.run_sync(attempt, abandon_on_cancel=True, limiter=self._threads)
 
     def _child_call(self, task: RegisteredTask, grant: JobGrant) -> ChildCall:
-        module = locate_function(task.function, task.name)
+        module, qualname = locate_task(task.function, task.name)
         return ChildCall(
             module_name=module.name,
             module_file=module.file,
-            qualname=task.function.__qualname__,
+            qualname=qualname,
             result_bytes_max=self._result_bytes_max,
             timeout=timeout_seconds(grant),
             grant=grant,

@@ -7,7 +7,6 @@ dies, the pipe closes and the task is killed at once, because another worker wil
 
 from __future__ import annotations
 
-import atexit
 import faulthandler
 import itertools
 import os
@@ -29,10 +28,10 @@ from quorker.durable.runner import RunEnded, body_function
 from quorker.durable.timeouts import not_interrupted
 from quorker.errors import NotConnected
 from quorker.hooks import start_process, stop_process, with_job_hooks
-from quorker.jobs import Parent, ReadResult
+from quorker.jobs import Parent
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.closed_output import ignore_closed_output
-from quorker.runtime.django_support import close_django_connections
+from quorker.runtime.exiting import exit_despite_threads
 from quorker.runtime.importing import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
 from quorker.runtime.late_imports import import_the_rest
 from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, log_tasks
@@ -55,11 +54,12 @@ from quorker.worker.child_protocol import (
     request_to_wire,
     unwrap_answer,
 )
+from quorker.worker.databases import prepare_fork, watch_transactions
 from quorker.worker.fork_server import Descriptors, serve_forks
 from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
+from quorker.worker.task_lookup import find_task
 from quorker.worker.watchdog_process import kill_with_descendants, now
-from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import encode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.clock import wall_ms
@@ -295,12 +295,16 @@ class WorkerProcess:
                 self._gateways[identity] = PipeGateway(self._pipe, identity, cluster)
         return self._gateways.get(identity)
 
-    def preload(self, modules: Sequence[ModuleLocation], setup: AppSetup | None) -> tuple[Any, ...]:
-        """Load the app and import these modules."""
+    def preload(
+        self, modules: Sequence[ModuleLocation], setup: AppSetup | None, *, forks: bool = False
+    ) -> tuple[Any, ...]:
+        """Load the app and import these modules. `forks` says that this is the fork server."""
         self.is_importing = True
         try:
             for where in modules:
                 self._import(where, setup)
+            if forks:
+                prepare_fork()
         except BaseException as error:  # noqa: BLE001  # the job fails with it
             return "failed", *failure_to_wire(raised_failure(error), is_reported=False)
         finally:
@@ -311,6 +315,7 @@ class WorkerProcess:
         """Load the app, import the module of a task and call the `on_process_start` hooks."""
         if (outcome := self.preload([where], setup)) != _LOADED:
             return outcome
+        watch_transactions()
         try:
             start_process()
         except BaseException as error:  # noqa: BLE001  # the job waits for another process
@@ -350,7 +355,7 @@ class WorkerProcess:
     def _attempt(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
         job_log = PipeJobLog(self._pipe)
         try:
-            task, read_result = find_task(call, self._app)
+            task, read_result = find_task(call, grant.task, self._app)
             if call.large_values:  # An App that a factory makes may not exist in this process.
                 register_folder(call.large_values)
             packed = _load_arguments(grant) if grant.args[:1] == MARK else grant.args
@@ -378,22 +383,6 @@ class WorkerProcess:
 def _load_arguments(grant: JobGrant) -> bytes:
     with reading_arguments(grant.args, grant.timeout_ms) as reading:
         return reading.result()
-
-
-def find_task(call: ChildCall, app: Any) -> tuple[Callable[..., Any], ReadResult]:
-    """Return the function, and the converter for results of its app. The worker chose the function
-    from its tasks; payloads name no code. `app` is None if no import makes the App."""
-    found: Any = import_located(ModuleLocation(call.module_name, call.module_file))
-    for part in call.qualname.split("."):
-        if not hasattr(found, part):
-            raise ConfigurationError(
-                f"the worker process finds no {call.qualname!r} in {call.module_file or call.module_name!r}: "
-                f"was the file changed after the worker started?"
-            )
-        found = getattr(found, part)
-    if hasattr(found, "host"):
-        return found.function, found.host.read_result
-    return found, (lambda task, value: value) if app is None else app.read_result
 
 
 def _take_over_stdio() -> tuple[int, int]:
@@ -428,7 +417,6 @@ def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
                 _serve_run(process, pipe, stop_signals, ChildCall(*call), following, start_by)
             case ["fork", descriptor]:
                 pipe.reader.join()
-                close_django_connections()
                 pipe.switch_to(serve_forks(descriptor, forks.fork_worker_process))
             case _:
                 _send_outcome(pipe, stop_signals, _load(process, frame))
@@ -440,7 +428,7 @@ def _load(process: WorkerProcess, frame: Sequence[Any]) -> tuple[Any, ...]:
     setup = described and AppSetup(*described)
     with app_may_configure_logging():
         if kind == "preload":
-            return process.preload([ModuleLocation(*each) for each in modules], setup)
+            return process.preload([ModuleLocation(*each) for each in modules], setup, forks=True)
         return process.load(ModuleLocation(*modules), setup)
 
 
@@ -548,27 +536,9 @@ def die_with_descendants() -> NoReturn:
 
 
 def prepare_exit() -> None:
-    """Run the stop hooks, and make sure that the `atexit` handlers run and that the process ends.
-
-    Python runs `atexit` handlers only after all threads that are not daemons have ended, and a task
-    may have left a thread that never ends. If the handlers have not begun after a second, a timer
-    runs them.
-    """
-    _after(DISMISS_SECONDS + 1, die_with_descendants)  # in case the worker is gone and cannot do it
+    """Run the stop hooks, and make sure that the process ends."""
+    last_resort = threading.Timer(DISMISS_SECONDS + 1, die_with_descendants)  # if the worker is gone
+    last_resort.daemon = True
+    last_resort.start()
     stop_process()
-    running_handlers = threading.RLock()
-
-    def exit_despite_threads() -> None:
-        if running_handlers.acquire(blocking=False):
-            handlers: Any = atexit  # the module has no public way to run them
-            handlers._run_exitfuncs()
-            die_with_descendants()
-
-    atexit.register(running_handlers.acquire)  # the handler that is registered last runs first
-    _after(THREADS_SECONDS, exit_despite_threads)
-
-
-def _after(seconds: float, function: Callable[[], object]) -> None:
-    timer = threading.Timer(seconds, function)
-    timer.daemon = True
-    timer.start()
+    exit_despite_threads(die_with_descendants, THREADS_SECONDS, DISMISS_SECONDS)

@@ -184,11 +184,14 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
     these subtasks also gets them.
     """
     import asyncio
+    from concurrent.futures import ThreadPoolExecutor
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         while True:
             try:
-                return runner.get_loop().run_forever()
+                runner.get_loop().run_forever()
+                # The runner would wait for the threads of `asyncio.to_thread`, which may never end.
+                return loop.set_default_executor(ThreadPoolExecutor())
             except (KeyboardInterrupt, SystemExit) as error:
                 logger.warning(
                     "an asyncio subtask of a job raised %s: the event loop continues", abridged(repr(error))

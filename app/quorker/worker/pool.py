@@ -33,6 +33,7 @@ from quorker.worker.app_loading import AppSetup
 from quorker.worker.backlog import Run
 from quorker.worker.child_protocol import ChildCall, pack_frame
 from quorker.worker.children import AnswerRequest, Child, Done, NoOutcome, OnNotes, Order
+from quorker.worker.databases import SharedConnections
 from quorker.worker.watchdog import Watchdog
 from quorker.worker.watchdog_process import now
 from quorker_core.frozen import record
@@ -361,6 +362,12 @@ class ProcessStarter:
         modules = [(each.name, each.file) for each in preload.modules]
         await server.send_order(pack_frame("preload", modules, self._describe_app()), Order())
         loaded = await server.next_outcome(preload.answer_request, lambda _: None)
+        if isinstance(loaded, Failure) and loaded.kind == qualified_name(SharedConnections):
+            self._preload = None
+            raise ChildProcessError(
+                f"{loaded.message}, which the app opened while it was imported. Preloading stays off: open "
+                f"connections in an on_process_start hook, or when they are first used"
+            )
         if not isinstance(loaded, Done):
             why = error_line(loaded.kind, loaded.message) if isinstance(loaded, Failure) else "it died"
             raise ChildProcessError(f"the fork server could not import the app: {why}")

@@ -4,9 +4,7 @@ Changes that a module makes while it is imported are kept. Python imports a modu
 module that a task imports inside its function could not set its environment variables or install
 its signal handlers again for the next job.
 
-Transactions that a job has left open in Django or SQLAlchemy are rolled back. Django's connections
-are closed when they are dead or older than `CONN_MAX_AGE`, as Django does around each request.
-SQLAlchemy's pools replace dead connections themselves. Neither library is imported here.
+`databases.py` ends the transactions that a job has left open.
 """
 
 from __future__ import annotations
@@ -20,11 +18,11 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import copy_context
 from typing import Any, Final, TypeAlias, TypeVar
-from weakref import WeakSet
 
+from quorker.worker.databases import close_dead_connections, end_transactions, watch_transactions
 from quorker_core.errors import abridged
 
 logger = logging.getLogger("quorker.worker")
@@ -54,8 +52,8 @@ class Reset:
         """Return the value of the function, and whether the process could be restored. If it could
         not, the caller must replace the process."""
         process = os.getpid()
-        _watch_transactions()
-        _close_dead_connections()
+        watch_transactions()
+        close_dead_connections()
         with warnings.catch_warnings(), _observing_imports(self._keep_changes):
             value = copy_context().run(function)
         if os.getpid() != process:  # The task has forked, and the transactions are the parent's.
@@ -65,7 +63,7 @@ class Reset:
             if _fingerprint() != self._fingerprint:
                 _restore(self._expected)
                 self._fingerprint = _fingerprint()
-            _end_transactions()
+            end_transactions()
         except Exception as error:  # noqa: BLE001  # drivers of databases raise their own
             logger.info(
                 "replacing a worker process that cannot be reset after a job: %s", abridged(repr(error))
@@ -76,6 +74,7 @@ class Reset:
     def _keep_changes(self, before: State, after: State) -> None:
         _add_changes(self._expected, before, after)
         self._fingerprint = None
+        watch_transactions()
 
 
 def _fingerprint() -> object:
@@ -108,7 +107,8 @@ def _restore(state: State) -> None:
         if signal.getsignal(number) is not handler:
             signal.signal(number, handler)
     if os.environ != state["environment"]:
-        os.environ.clear()
+        for name in os.environ.keys() - state["environment"].keys():  # Other threads read the rest.
+            del os.environ[name]
         os.environ.update(state["environment"])
         time.tzset()
     filters: Any = warnings.filters
@@ -175,59 +175,3 @@ def _umask() -> int:
     mask = os.umask(0o077)
     os.umask(mask)
     return mask
-
-
-# ---------------------------------------- database connections
-
-_begun: Final[WeakSet[Any]] = WeakSet()
-"""Connections of SQLAlchemy that have begun a transaction."""
-
-
-def _watch_transactions() -> None:
-    """Start to track SQLAlchemy's connections, which it does not list itself. Call this before each
-    job, because the previous job may have imported SQLAlchemy."""
-    sqlalchemy: Any = sys.modules.get("sqlalchemy")
-    if sqlalchemy is not None and not sqlalchemy.event.contains(
-        sqlalchemy.engine.Engine, "begin", _begun.add
-    ):
-        sqlalchemy.event.listen(sqlalchemy.engine.Engine, "begin", _begun.add)
-
-
-def _end_transactions() -> None:
-    """Roll back all open transactions. Raises what the libraries raise, for example for a session
-    that belongs to an event loop."""
-    sessions: Any = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
-    for session in list(sessions.values()):
-        if session.in_transaction():
-            session.rollback()
-    while _begun:
-        transaction = _begun.pop().get_transaction()
-        if transaction is not None:
-            transaction.rollback()
-    _end_django_transactions()
-
-
-def _end_django_transactions() -> None:
-    """Close Django's connections that are in a transaction, broken or too old."""
-    for connection in _django_connections():
-        if connection.in_atomic_block or not connection.autocommit:
-            connection.close()
-            del sys.modules["django.db"].connections[connection.alias]  # or it would still be in its block
-        else:
-            connection.close_if_unusable_or_obsolete()
-
-
-def _close_dead_connections() -> None:
-    """Close Django's dead connections. The database may have restarted while the process was
-    idle."""
-    for connection in _django_connections():
-        with suppress(Exception):  # Django forgets a connection even if closing it fails
-            if connection.connection is not None and not connection.is_usable():
-                connection.close()
-
-
-def _django_connections() -> list[Any]:
-    django: Any = sys.modules.get("django.db")
-    if django is None or not sys.modules["django.conf"].settings.configured:
-        return []
-    return list(django.connections.all(initialized_only=True))

@@ -24,7 +24,7 @@ from quorker.durable.runner import RunEnded
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
-from quorker.runtime.importing import ModuleLocation, Postponed, locate_function
+from quorker.runtime.importing import ModuleLocation, Postponed
 from quorker.tasks import AppHost, RegisteredTask, result_limit
 from quorker.telemetry import sentry
 from quorker.values.failure import Failure, raised_failure, timed_out
@@ -39,6 +39,7 @@ from quorker.worker.attempts import (
 )
 from quorker.worker.backlog import Backlog, GrantedJob, RecentJobs, Run
 from quorker.worker.children import Done
+from quorker.worker.hook_tasks import open_hook_tasks
 from quorker.worker.large_values import store_result, sweep_regularly
 from quorker.worker.loops import (
     CLEAN_UP_SECONDS,
@@ -51,6 +52,7 @@ from quorker.worker.other_apps import RequestRouter
 from quorker.worker.outcomes import ReportReply, call_applied_hooks, command_of, elect
 from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
+from quorker.worker.task_lookup import locate_task
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.errors import OperationError, QuorkerError, abridged
@@ -91,7 +93,12 @@ async def open_worker(
         partial(describe_app, app),
         Preload(_sync_modules(app), answer) if settings.preload else None,
     )
-    async with open_asyncio_loop() as asyncio_loop, app.during_worker(asyncio_loop.run), pooling as pool:
+    async with (
+        open_asyncio_loop() as asyncio_loop,
+        open_hook_tasks(asyncio_loop) as hooks,
+        app.during_worker(hooks.run_on_asyncio, hooks.run_on_trio),
+        pooling as pool,
+    ):
         executor = Executor(pool, asyncio_loop, answer, result_limit(app), app.large_values, gateway)
         async with serve_jobs(gateway, app, executor, settings) as worker:
             worker.counts.processes_ended = pool.ended
@@ -133,7 +140,7 @@ async def serve_jobs(
 def _sync_modules(app: AppHost) -> list[ModuleLocation]:
     """Return the modules of the tasks that run in worker processes."""
     tasks = [task for task in app.tasks.values() if task.runs_in == "process"]
-    return list(dict.fromkeys(locate_function(task.function, task.name) for task in tasks))
+    return list(dict.fromkeys(locate_task(task.function, task.name).module for task in tasks))
 
 
 def durable_versions(app: AppHost) -> tuple[tuple[str, int], ...]:

@@ -70,6 +70,7 @@ class NodeConfig:
     `record`: write the core's inputs to this file, up to `record_bytes_max`, for a replay.
     `rejoin`: the directory was wiped or restored: do not vote until the others have brought this
     node up to date.
+    `rejoin_if_empty`: with an empty directory, ask the others whether to rejoin.
     `shared`: processes with equal settings may use and take over this member (`shared_member`).
     `reserve_bytes`: disk space kept for cleaning up a full disk, 0 for none.
     `low_bytes`: with less free disk space, a leader takes no new work.
@@ -93,6 +94,7 @@ class NodeConfig:
     snapshot_mib: int | None = None
     join: Sequence[str] = ()
     rejoin: bool = False
+    rejoin_if_empty: bool = False
     unix_socket: bool = True
     shared: bool = False
     default_timeout: float = 30.0
@@ -161,7 +163,7 @@ class NodeConfig:
             )
         if len(set(self.members.values())) != len(self.members):
             raise ConfigurationError(f"two members share one address: {dict(sorted(self.members.items()))}")
-        if self.rejoin and not self.others_help:
+        if self.rejoin and not self.join and not self.others_help:
             raise ConfigurationError(
                 f"rejoin with {len(self.members) or 1} members: it needs at least 3, so that the others are a "
                 "majority; restore a copy of the data directory instead"

@@ -28,7 +28,8 @@ from quorker_core.wire.roster import Roster
 _MARK: Final = MEMBERS_KEY.encode()
 _NOT_LEFT_BEHIND: Final = re.compile("its directory was replaced|its data directory was restored")
 _REJOIN: Final = (
-    "if it was wiped or restored, start this member once with --members and --rejoin (in code, rejoin=True)"
+    "if it was wiped or restored, start this member once with --members and --rejoin (in code, rejoin=True). "
+    "With --rejoin-if-empty, a member on an empty directory does that by itself"
 )
 _VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # any client can write there
 

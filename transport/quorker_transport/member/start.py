@@ -39,6 +39,7 @@ from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
+from quorker_transport.member.empty_directory import settled_config
 from quorker_transport.member.identity import (
     Refusals,
     announcement,
@@ -104,11 +105,12 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
         )
     for number, text in config.members.items():
         parse_endpoint(text, what=f"address of node {number}")
-    addresses = [parse_endpoint(text, what="address to join") for text in config.join]
+    for text in config.join:
+        parse_endpoint(text, what="address to join")
     _raise_limit()
-    book = AddressBook(config.data_dir, config.members)
-    async with _observed_disk(config, book) as (disk, found, on_node):
-        prepared = _Prepared(config, endpoint, addresses, book, disk, *found.pop())
+    async with _observed_disk(config) as (settled, book, disk, found, on_node):
+        addresses = [*map(parse_endpoint, settled.join)]
+        prepared = _Prepared(settled, endpoint, addresses, book, disk, *found.pop())
         on_node(prepared.node)
         try:
             async with _running(prepared) as node:
@@ -119,17 +121,20 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
 
 @asynccontextmanager
 async def _observed_disk(
-    config: NodeConfig, book: AddressBook
-) -> AsyncGenerator[tuple[Disk, Found, Callable[[Node], object]]]:
-    """Lock and read the data directory. Yield the disk, the recovered log and store, and the
-    callback of `config.observe`, which stays open while the lock is held."""
+    config: NodeConfig,
+) -> AsyncGenerator[tuple[NodeConfig, AddressBook, Disk, Found, Callable[[Node], object]]]:
+    """Lock and read the data directory. Yield the configuration to start with, the addresses, the
+    disk, the recovered log and store, and the callback of `config.observe`, which stays open while
+    the lock is held."""
     files = lock_directory(os.fspath(config.data_dir), write_terms(config))
     disk: Disk | None = None
     try:
         async with nullcontext(_ignore) if config.observe is None else config.observe() as on_node:
+            config = await settled_config(config, files)
+            book = AddressBook(config.data_dir, config.members)
             opened, found = await in_thread(_read, config, files, book)
             disk = opened
-            yield opened, found, on_node
+            yield config, book, opened, found, on_node
     finally:
         if disk is None:
             files.leave_as_found()
@@ -501,7 +506,7 @@ async def _join(prepared: _Prepared) -> None:
     joining = Joining(
         prepared.party,
         prepared.credentials,
-        prepared.addresses,
+        [each for each in prepared.addresses if each != prepared.endpoint],  # all pods may get one list
         membership.address_of(own),
         lambda: prepared.node.replica.raft.leader != NOBODY,
     )

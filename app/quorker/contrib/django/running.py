@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from functools import wraps
+from functools import update_wrapper
+from types import FunctionType
 from typing import Any
 
 import django
@@ -29,11 +30,7 @@ def runner_with(signature: inspect.Signature) -> Callable[..., Any]:
     The App checks calls against the signature, and makes unique keys and limit keys from it. The
     copy keeps the name of the original, so worker processes import the original.
     """
-
-    @wraps(run_django_task)
-    def run(*args: Any, **kwargs: Any) -> Any:
-        return run_django_task(*args, **kwargs)
-
+    run = update_wrapper(FunctionType(run_django_task.__code__, globals()), run_django_task)
     vars(run)["__signature__"] = signature
     return run
 

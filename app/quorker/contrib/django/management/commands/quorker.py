@@ -47,7 +47,7 @@ class Command(BaseCommand):
         before = {name: os.environ.get(name) for name in variables}
         os.environ.update(variables)
         try:
-            exit_code = main(words)
+            exit_code = main(words, is_program=getattr(self, "_called_from_command_line", False))
         finally:
             _restore(before)
         if exit_code:

@@ -1,0 +1,38 @@
+"""Makes sure that a process ends, although tasks have left threads behind.
+
+Python waits for all threads that are not daemons, and for those of executors, before it runs the
+`atexit` handlers and exits. A task may have left a thread that never ends, for example in
+`asyncio.to_thread`. Error trackers send their last events in `atexit` handlers, so those still run.
+"""
+
+from __future__ import annotations
+
+import atexit
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+
+def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seconds_max: float) -> None:
+    """Call `end` if the interpreter, once it exits, waits `threads_seconds` for threads, or takes
+    `seconds_max` in all."""
+    is_exiting, running_handlers = threading.Event(), threading.RLock()
+    python: Any = threading, atexit  # Neither module has public functions for this.
+
+    def end_after_handlers() -> None:
+        if running_handlers.acquire(blocking=False):
+            python[1]._run_exitfuncs()
+            end()
+
+    def after(seconds: float, function: Callable[[], object]) -> None:
+        is_exiting.wait()
+        time.sleep(seconds)
+        function()
+
+    # They start now, because newer versions of Python start no threads while they exit.
+    for timer in ((threads_seconds, end_after_handlers), (seconds_max, end)):
+        threading.Thread(target=after, args=timer, name="quorker-exit", daemon=True).start()
+    # In both lists, the function that is registered last runs first.
+    python[0]._register_atexit(is_exiting.set)
+    atexit.register(running_handlers.acquire)

@@ -1,0 +1,180 @@
+"""Keeps the database connections of one job, or of one process, away from the next.
+
+After a job, its open transactions in Django and SQLAlchemy are rolled back. Django's connections
+are closed when they are dead or older than `CONN_MAX_AGE`, as Django does around each request.
+SQLAlchemy's pools replace dead connections themselves. Threads that outlive the job keep their
+transactions: a rollback would make their next `commit()` store nothing, without an error.
+
+Before the fork server forks, the pools of both libraries are closed. Processes that share a
+connection read each other's replies, so any other open connection prevents the fork.
+
+Neither library is imported here.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import socket
+import stat
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+_users: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary()
+"""The thread that last used each session and each connection of SQLAlchemy."""
+_OPEN_POOLS: Final = (("psycopg_pool", "ConnectionPool"), ("psycopg_pool", "AsyncConnectionPool"))
+"""Their threads may connect at any time, so they count even without a connection."""
+
+# ---------------------------------------- between jobs
+
+
+def watch_transactions() -> None:
+    """Start to note which thread uses what in SQLAlchemy. Call this after each import."""
+    engine = _loaded("sqlalchemy.engine", "Engine")
+    session = _loaded("sqlalchemy.orm", "Session")
+    _listen(engine, ("begin", "before_cursor_execute"), _note_user)
+    _listen(session, ("after_transaction_create", "after_attach"), _note_user)
+    _listen(session, ("do_orm_execute",), _note_user_of_session)
+
+
+def _listen(target: Any, events: tuple[str, ...], listener: Callable[..., None]) -> None:
+    event: Any = sys.modules.get("sqlalchemy.event")
+    if target is not None and not event.contains(target, events[0], listener):
+        for name in events:
+            event.listen(target, name, listener)
+
+
+def _note_user(used: Any, *_: object) -> None:
+    _users[used] = threading.current_thread()
+
+
+def _note_user_of_session(state: Any) -> None:
+    _note_user(state.session)
+
+
+def end_transactions(*, of_all_threads: bool = False) -> None:
+    """Roll back the open transactions of this thread, and of threads that have ended. Raises what
+    the libraries raise, for example for a session that belongs to an event loop."""
+    # Lists of references are copied in one step, while other threads may add to the dicts.
+    sessions = _loaded("sqlalchemy.orm.session", "_sessions")
+    for session in _alive(sessions.valuerefs() if sessions else []):
+        if session.in_transaction() and (of_all_threads or _is_left_behind(session)):
+            session.rollback()
+    for used in _alive(_users.keyrefs()):
+        if _is_left_behind(used) and (transaction := used.get_transaction()) is not None:
+            transaction.rollback()
+    _end_django_transactions()
+
+
+def _alive(references: Iterable[Callable[[], Any]]) -> list[Any]:
+    return [found for reference in references if (found := reference()) is not None]
+
+
+def _is_left_behind(used: Any) -> bool:
+    """Return whether no other thread can still be using a session or a connection."""
+    user = _users.get(used)
+    users = [user] if user else [each for each in threading.enumerate() if each.name != "quorker-pipe"]
+    return all(each is threading.current_thread() or not each.is_alive() for each in users)
+
+
+def _end_django_transactions() -> None:
+    """Close Django's connections that are in a transaction, broken or too old."""
+    for connection in _django_connections():
+        if connection.in_atomic_block or not connection.autocommit:
+            connection.close()
+            del sys.modules["django.db"].connections[connection.alias]  # or it would still be in its block
+        else:
+            connection.close_if_unusable_or_obsolete()
+
+
+def close_dead_connections() -> None:
+    """Close Django's dead connections. The database may have restarted while the process was
+    idle."""
+    for connection in _django_connections():
+        with suppress(Exception):  # Django forgets a connection even if closing it fails
+            if connection.connection is not None and not connection.is_usable():
+                connection.close()
+
+
+def _django_connections() -> list[Any]:
+    django: Any = sys.modules.get("django.db")
+    if django is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    return list(django.connections.all(initialized_only=True))
+
+
+def _loaded(module: str, name: str) -> Any:
+    return getattr(sys.modules.get(module), name, None)
+
+
+# ---------------------------------------- before a fork
+
+
+class SharedConnections(Exception):
+    """The forks of this process would share a connection."""
+
+
+def prepare_fork() -> None:
+    """Close the connections that can be opened again. Raises `SharedConnections` for others."""
+    _close_pools()
+    pools = [pool for kind in _OPEN_POOLS for pool in _instances(*kind) if not pool.closed]
+    if shared := sorted({*[f"the psycopg pool {pool.name}" for pool in pools], *_connected_sockets()}):
+        raise SharedConnections(f"all processes would share {', '.join(shared)}")
+
+
+def _close_pools() -> None:
+    """Close the connections and pools of Django and SQLAlchemy. They connect again when they are
+    used."""
+    for connection in _django_connections():
+        connection.close()
+        if connection.alias in getattr(connection, "_connection_pools", ()):  # `.pool` would create one
+            connection.close_pool()
+    end_transactions(of_all_threads=True)
+    for connection in _instances("sqlalchemy.engine", "Connection"):
+        if not connection.closed and _can_reconnect(connection.engine):
+            connection.rollback()
+            connection.invalidate()
+    for engine in _instances("sqlalchemy.engine", "Engine"):
+        if _can_reconnect(engine):
+            engine.dispose()
+
+
+def _can_reconnect(engine: Any) -> bool:
+    """A database in memory would be lost, and only an event loop can close async connections."""
+    database = engine.url.database or ":memory:"
+    is_in_memory = engine.name == "sqlite" and (
+        ":memory:" in database or engine.url.query.get("mode") == "memory"
+    )
+    return not is_in_memory and not engine.dialect.is_async
+
+
+def _connected_sockets() -> Iterator[str]:
+    """Yield the peers of stream sockets. Standard output may be a socket too, and event loops have
+    a pair of unnamed ones."""
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):
+            found = os.fstat(descriptor)
+            is_own = any(os.path.samestat(found, os.fstat(standard)) for standard in range(3))
+            if stat.S_ISSOCK(found.st_mode) and not is_own and (peer := _peer_of(descriptor)):
+                yield f"a connection to {peer}"
+
+
+def _peer_of(descriptor: int) -> str:
+    is_blocking = os.get_blocking(descriptor)  # A default timeout of sockets would change it.
+    opened = socket.socket(fileno=descriptor)
+    try:
+        peer = opened.getpeername() if opened.type == socket.SOCK_STREAM else ""
+        return f"{peer[0]}:{peer[1]}" if opened.family != socket.AF_UNIX and peer else os.fsdecode(peer)
+    finally:
+        os.set_blocking(opened.detach(), is_blocking)
+
+
+def _instances(module: str, name: str) -> list[Any]:
+    """Return all objects of a class, for libraries that keep no list of them."""
+    kind = _loaded(module, name)
+    objects: list[object] = [] if kind is None else gc.get_objects()
+    return [each for each in objects if issubclass(type(each), kind)]  # `isinstance` evaluates lazy objects

@@ -1,0 +1,144 @@
+"""Runs the async start and stop hooks of a worker in one task for each event loop.
+
+A start hook may open something that belongs to its task, such as a task group or a cancel scope,
+and a stop hook closes it. So the task waits between the hooks for as long as the worker runs.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import asynccontextmanager, nullcontext, suppress
+from contextvars import copy_context
+from typing import Any
+
+import trio
+
+from quorker.hooks import adopt_variables
+from quorker.worker.loops import CLEAN_UP_SECONDS, AsyncioLoop, open_loose_nursery
+
+logger = logging.getLogger("quorker.worker")
+
+
+class _HookCall:
+    """One call of a hook. The hook gets the caller's context variables, and the caller gets those
+    that the hook sets."""
+
+    def __init__(self, function: Callable[[], Awaitable[Any]]) -> None:
+        self._function = function
+        self._trio = trio.lowlevel.current_trio_token()
+        self._ended = trio.Event()
+        self._before = self._after = self._of_caller = copy_context()
+        self._error: BaseException | None = None
+
+    async def run(self) -> None:
+        """Call the hook. This runs in the task of the hooks."""
+        adopt_variables(self._of_caller)
+        self._before = copy_context()
+        try:
+            await self._function()
+        except BaseException as error:  # noqa: BLE001  # raised again by `wait`
+            self._error = error
+        self._after = copy_context()
+        with suppress(trio.RunFinishedError):
+            self._trio.run_sync_soon(self._ended.set)
+
+    def abandon(self, error: BaseException) -> None:
+        """Let `wait` raise the error, unless the hook has run."""
+        if self._after is self._of_caller:
+            self._error = error
+            self._ended.set()
+
+    async def wait(self) -> None:
+        await self._ended.wait()
+        adopt_variables(self._after, since=self._before)
+        if isinstance(self._error, Exception | SystemExit | KeyboardInterrupt):
+            raise self._error
+        if self._error is not None:  # A cancellation belongs to the task of the hooks.
+            raise RuntimeError("a hook of the worker was cancelled") from self._error
+
+
+class _Turn(Future["tuple[_HookCall, _Turn] | None"]):
+    """The next call for the asyncio task and the turn after it, or None at the end."""
+
+
+class HookTasks:
+    """Passes hooks to their tasks, which start with their first hook."""
+
+    def __init__(self, nursery: trio.Nursery, asyncio_loop: AsyncioLoop) -> None:
+        self._nursery = nursery
+        self._asyncio_loop = asyncio_loop
+        self._to_trio: trio.MemorySendChannel[_HookCall] | None = None
+        self._turn: _Turn | None = None
+        self._asyncio_call: _HookCall | None = None
+
+    async def run_on_trio(self, function: Callable[[], Awaitable[Any]]) -> None:
+        if self._to_trio is None:
+            self._to_trio, calls = trio.open_memory_channel[_HookCall](math.inf)
+            self._nursery.start_soon(_serve_on_trio, calls)
+        self._to_trio.send_nowait(call := _HookCall(function))
+        await call.wait()
+
+    async def run_on_asyncio(self, function: Callable[[], Awaitable[Any]]) -> None:
+        if self._turn is None:
+            self._turn = _Turn()
+            self._nursery.start_soon(self._keep_asyncio_task, self._turn)
+        call = self._asyncio_call = _HookCall(function)
+        turn, self._turn = self._turn, _Turn()
+        turn.set_result((call, self._turn))
+        await call.wait()
+
+    async def _keep_asyncio_task(self, turn: _Turn) -> None:
+        import asyncio
+
+        try:
+            await self._asyncio_loop.run(lambda: _serve_on_asyncio(turn))
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  # raised by a waiting hook
+            logger.warning(
+                "the asyncio task of the start hooks has ended early (%r): stop hooks get a new one", error
+            )
+            self._turn = None
+            if self._asyncio_call is not None:
+                self._asyncio_call.abandon(error)
+
+    def close(self) -> None:
+        if self._to_trio is not None:
+            self._to_trio.close()
+        if self._turn is not None:
+            self._turn.set_result(None)
+
+
+async def _serve_on_trio(calls: trio.MemoryReceiveChannel[_HookCall]) -> None:
+    while True:
+        with trio.CancelScope(shield=True):  # from the scopes that hooks have left open
+            call = await anext(calls, None)
+        if call is None:
+            return
+        await call.run()
+
+
+async def _serve_on_asyncio(turn: _Turn) -> None:
+    import asyncio
+
+    while True:
+        anyio: Any = sys.modules.get("anyio")
+        with nullcontext() if anyio is None else anyio.CancelScope(shield=True):
+            following = await asyncio.shield(asyncio.wrap_future(turn))
+        if following is None:
+            return
+        call, turn = following
+        await call.run()
+
+
+@asynccontextmanager
+async def open_hook_tasks(asyncio_loop: AsyncioLoop) -> AsyncGenerator[HookTasks]:
+    """Provide the tasks for hooks while the block runs."""
+    async with open_loose_nursery(CLEAN_UP_SECONDS) as loose:
+        tasks = HookTasks(loose.tasks, asyncio_loop)
+        try:
+            yield tasks
+        finally:
+            tasks.close()

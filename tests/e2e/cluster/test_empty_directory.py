@@ -1,0 +1,103 @@
+"""With `rejoin_if_empty`, a member returns from a lost disk, and begins no second cluster."""
+
+import shutil
+from dataclasses import replace
+
+import pytest
+import trio
+
+from quorker_core.errors import ConfigurationError
+from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.member.start import open_node
+from tests.support.calls import enqueue
+from tests.support.local_cluster import local_cluster
+
+pytestmark = [pytest.mark.trio, pytest.mark.slow]
+
+
+async def lose_disks(cluster, *numbers, **changes):
+    await cluster.stop(*numbers)
+    for number in numbers:
+        shutil.rmtree(cluster.configs[number].data_dir)
+        cluster.configs[number] = replace(cluster.configs[number], **{"rejoin_if_empty": True, **changes})
+
+
+async def wait_logged(caplog, text):
+    await wait_until(lambda: text in caplog.text, f"the log says {text!r}")
+
+
+@pytest.mark.parametrize("given", ["members", "another address", "its own address", "join and rejoin"])
+async def test_member_rejoins_by_itself(tmp_path, given):
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(1)
+        jobs, addresses = await enqueue(cluster[1]), cluster.configs[3].members
+        changes = {
+            "members": {},
+            "another address": {"members": {}, "join": [addresses[2]]},
+            "its own address": {"members": {}, "join": [addresses[3]]},
+            "join and rejoin": {
+                "members": {},
+                "join": [addresses[3]],
+                "rejoin": True,
+                "rejoin_if_empty": False,
+            },
+        }
+        await lose_disks(cluster, 3, **changes[given])
+        await cluster.start(3)
+        await wait_until(lambda: not cluster[3].status_now().rejoining, "node 3 votes again")
+        await cluster.wait_equal()
+        cluster.configs[3] = replace(cluster.configs[3], rejoin=False)
+        await cluster.stop(1)
+        await cluster.restart(3)
+        assert not cluster[3].status_now().rejoining
+        await cluster.wait_leader()
+        jobs += await enqueue(cluster[3])
+        assert set(jobs) <= set(cluster[3].replica.store.jobs)
+
+
+async def test_two_empty_members_wait_for_the_third_and_begin_only_if_it_is_empty(tmp_path, caplog):
+    async with local_cluster(tmp_path) as cluster, trio.open_nursery() as nursery:
+        await lose_disks(cluster, 1, 2, 3)
+        nursery.start_soon(cluster.start, 1, 2)
+        for number in (1, 2):
+            waits = f"node {number} has no data, and waits to learn whether its cluster exists"
+            await wait_logged(caplog, f"{waits}: no answer from {cluster.configs[1].members[3]}\n")
+        assert not list(tmp_path.glob("*/IDENT"))
+        await cluster.start(3)
+        await wait_until(lambda: len(cluster.nodes) == 3, "all have started")
+        await cluster.wait_leader()
+        assert await enqueue(cluster[1])
+
+
+async def test_two_empty_members_do_not_outvote_the_one_with_data(tmp_path):
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(1)
+        jobs = await enqueue(cluster[1])
+        await lose_disks(cluster, 2, 3)
+        await cluster.start(2, 3)
+        assert cluster[2].status_now().rejoining == cluster[3].status_now().rejoining == "promises"
+        assert set(jobs) <= set(cluster[1].replica.store.jobs)
+
+
+async def test_second_process_with_an_id_does_not_replace_the_first(tmp_path, caplog):
+    async def run(config):
+        async with open_node(config):
+            pytest.fail("the second process has started")
+
+    async with local_cluster(tmp_path) as cluster, trio.open_nursery() as nursery:
+        await cluster.elect(1)
+        await cluster.wait_equal()
+        changes = {"data_dir": tmp_path / "second", "listen": "127.0.0.1:0", "rejoin_if_empty": True}
+        nursery.start_soon(run, replace(cluster.configs[3], **changes))
+        await wait_logged(caplog, "another process runs as node 3")
+        nursery.cancel_scope.cancel()
+
+
+async def test_stranger_with_members_is_told_to_join(tmp_path):
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(1)
+        members = {**cluster.configs[1].members, 4: "127.0.0.1:1"}
+        changes = {"data_dir": tmp_path / "4", "listen": "127.0.0.1:0", "rejoin_if_empty": True}
+        with pytest.raises(ConfigurationError, match=r"node 4 is not among its members \[1, 2, 3\]"):
+            async with open_node(replace(cluster.configs[1], node_id=4, members=members, **changes)):
+                pass

@@ -1,0 +1,194 @@
+"""Decides how a member with an empty directory starts, by asking the other members first.
+
+An empty directory means either a first start or a lost disk. A member that has lost its disk must
+rejoin without a vote, and two such members must not begin a second cluster. So with
+`rejoin_if_empty`, the member writes nothing until it knows which case it is in:
+
+* If a member reports that its cluster has run and has this id as a voter, this member rejoins.
+* If *all* other members report that they have no data, this member begins a new cluster with them.
+* Otherwise it waits, because the member that does not answer may have the data.
+
+A member that waits tells this to those who ask, so that the first members of a cluster find each
+other. It also notes the members that dial it, in case it was given no address but its own.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, Literal, TypeAlias
+
+import trio
+
+from quorker_core.disk.identity import IDENT
+from quorker_core.errors import ConfigurationError, OperationError, ProtocolError
+from quorker_core.raft.messages import NOBODY, NodeId
+from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal, cluster_id_of
+from quorker_core.wire.requests import Role
+from quorker_transport.client.client import open_client
+from quorker_transport.connection import Status
+from quorker_transport.descriptors import PatientListener
+from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
+from quorker_transport.machine import LockedDirectory
+from quorker_transport.member.config import NodeConfig
+from quorker_transport.network.credential_files import open_secrets
+from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.network.handshake import (
+    ConnectionRefused,
+    Credentials,
+    handshake_accepted,
+    handshake_dialled,
+)
+from quorker_transport.network.peers import dialled
+from quorker_transport.network.sockets import dial_tcp, open_tcp
+from quorker_transport.network.stream import ConnectionLost
+from quorker_transport.network.tls import Tls
+
+log = logging.getLogger("quorker.transport.node")
+
+ASK_AGAIN_SECONDS: Final = 0.5
+STATUS_SECONDS: Final = 5.0
+# Clients try another member after this reason.
+_WAITING: Final = Refusal(Reason.TOO_MANY_CONNECTIONS, "this member has no data yet")
+
+Answer: TypeAlias = Status | Literal["no data"] | None
+
+
+async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConfig:
+    """Return the configuration to start with: with `rejoin` and the cluster's members if the
+    cluster knows this member. Raises `ConfigurationError` if it cannot return to that cluster."""
+    has_others = len(config.members) > 1 or bool(config.join)
+    is_lost = config.rejoin_if_empty and has_others and IDENT not in files.listdir("")
+    must_ask = bool(config.join) if config.rejoin else is_lost
+    if not must_ask:
+        return config
+    survey = _Survey(config)
+    _, listeners = await open_tcp(parse_endpoint(config.listen, listening=True))
+    failure: Exception | None = None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(trio.serve_listeners, survey.answer, [*map(PatientListener, listeners)])
+        try:
+            config = await survey.run()
+        except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+            failure = error
+        nursery.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+    return config
+
+
+class _Survey:
+    def __init__(self, config: NodeConfig) -> None:
+        self._config = config
+        self._own = config.node_id
+        self._others = {node: address for node, address in config.members.items() if node != self._own}
+        self._addresses = dict.fromkeys([*self._others.values(), *config.join])
+        tls = None if config.tls is None else Tls(config.tls)
+        self._credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
+        self._party = PeerIdentity(cluster_id_of(config.cluster), self._own, restore_epoch=None)
+        self._logged = ""
+
+    async def run(self) -> NodeConfig:
+        while True:
+            answers = {address: await self._ask(address) for address in list(self._addresses)}
+            if (settled := self._decide(answers)) is not None:
+                return settled
+            await trio.sleep(ASK_AGAIN_SECONDS)
+
+    def _decide(self, answers: dict[str, Answer]) -> NodeConfig | None:
+        """Return the configuration to start with, or None to ask again."""
+        running = [each for each in answers.values() if isinstance(each, Status) and _has_run(each)]
+        if any(self._own in (each.node_id, *each.connected) for each in running):
+            self._log_waiting(
+                f"another process runs as node {self._own}: stop it, or give this one its own id"
+            )
+            return None
+        if knowing := [each for each in running if self._own in each.members]:
+            return self._rejoining(max(knowing, key=lambda status: status.applied_index))
+        if led := [each for each in running if each.leader != NOBODY]:
+            return self._as_new_member(led[0].members)
+        silent = [address for address, answer in answers.items() if answer is None]
+        # A client may have moved on to another member, whose status proves nothing about this one.
+        is_from_all = all(
+            not isinstance(answer := answers[address], Status) or answer.node_id == node
+            for node, address in self._others.items()
+        )
+        if self._config.members and is_from_all and not running and not silent:
+            return self._config
+        self._log_waiting(
+            f"no answer from {', '.join(silent)}" if silent else "no other member knows a leader"
+        )
+        return None
+
+    def _rejoining(self, status: Status) -> NodeConfig:
+        addresses = {**dict(status.addresses), **self._config.members}
+        voters = {node: addresses.get(node, "") for node in status.members}
+        config = replace(self._config, rejoin=True, join=(), members=voters)
+        config.validate()
+        log.warning("node %s has lost its data, and rejoins the members %s", self._own, list(status.members))
+        return config
+
+    def _as_new_member(self, voters: Sequence[NodeId]) -> NodeConfig:
+        if self._config.members:
+            raise ConfigurationError(
+                f"cluster '{self._config.cluster}' exists already, and node {self._own} is not among its members "
+                f"{list(voters)}: start it with --join and an id that was never used, and run `quorker member add`"
+            )
+        return replace(self._config, rejoin=False)
+
+    async def _ask(self, address: str) -> Answer:
+        """Return what the member at this address says, or None if it does not answer. Raises its
+        refusal of a wrong secret or cluster."""
+        endpoint, config = parse_endpoint(address), self._config
+        hello = Hello(Role.OBSERVER, PeerIdentity(self._party.cluster_id))
+        try:
+            async with dialled(dial_tcp(endpoint)) as stream:
+                await handshake_dialled(stream, self._credentials, hello, endpoint.host)
+        except ConnectionRefused as refused:
+            if refused.refusal.reason is not _WAITING.reason:
+                raise refused.refusal.to_error(address) from None
+            return "no data" if refused.refusal == _WAITING else None
+        except (OSError, ConnectionLost):
+            return None
+        opening = open_client(
+            [address],
+            secret=config.secret,
+            tls=config.tls,
+            cluster=config.cluster,
+            default_timeout=STATUS_SECONDS,
+            observer=True,
+        )
+        with suppress(OperationError):
+            async with opening as client:
+                return await client.status()
+        return None
+
+    async def answer(self, stream: trio.abc.Stream) -> None:
+        """Serve one connection while this member waits."""
+        with suppress(ConnectionLost, ConnectionRefused, ProtocolError):
+            await handshake_accepted(stream, self._credentials, self._party, 0, self._admit, self._host_of)
+
+    def _admit(self, hello: Hello) -> Refusal:
+        if hello.role is not Role.PEER:
+            return _WAITING
+        if hello.address and self._config.join:
+            self._addresses[hello.address] = None
+        # A member that too many others refuse would stop.
+        raise ConnectionLost(_WAITING.detail)
+
+    def _host_of(self, node: NodeId) -> str | None:
+        return parse_endpoint(self._others[node]).host if node in self._others else None
+
+    def _log_waiting(self, why: str) -> None:
+        if why != self._logged:
+            log.warning(
+                "node %s has no data, and waits to learn whether its cluster exists: %s", self._own, why
+            )
+        self._logged = why
+
+
+def _has_run(status: Status) -> bool:
+    """Return whether a member has, or once had, more than the first state of a new cluster."""
+    return max(status.term, status.last_index) > BOOTSTRAP_INDEX or bool(status.rejoining)

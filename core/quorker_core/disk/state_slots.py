@@ -23,7 +23,8 @@ _FORMAT: Final = 1
 _MAGIC: Final = b"QKSTATE\n"
 _BODY: Final = struct.Struct("<8sHHI16sQQQQQQQQQ")
 _VERSION: Final = struct.Struct("<16s")
-_PADDING: Final = bytes(SLOT_BYTES - _BODY.size - _VERSION.size - 4)
+_APPLIED: Final = struct.Struct("<Q16s")
+_PADDING: Final = bytes(SLOT_BYTES - _BODY.size - _VERSION.size - _APPLIED.size - 4)
 _CRC: Final = struct.Struct("<I")
 
 
@@ -34,7 +35,8 @@ class Slot:
 
     `state_machine` is the level that the directory's log and snapshots need, or 0 for none.
     `version` is the first version of quorker that supports that level. 0.1.0 neither writes nor
-    reads `version`.
+    reads `version`. `applied` is the index and the chain digest of an entry that the member has
+    applied. Versions before 0.4.0 ignore it, and write zeros.
     """
 
     seq: int
@@ -46,6 +48,7 @@ class Slot:
     sealed_end: int
     state_machine: int = 0
     version: str = ""
+    applied: tuple[int, bytes] = (0, b"")
 
 
 def encode_slot(slot: Slot, dir_uuid: bytes) -> bytes:
@@ -66,7 +69,7 @@ def encode_slot(slot: Slot, dir_uuid: bytes) -> bytes:
         slot.sealed_segment,
         slot.sealed_end,
     )
-    body += _VERSION.pack(slot.version.encode()) + _PADDING
+    body += _VERSION.pack(slot.version.encode()) + _APPLIED.pack(*slot.applied) + _PADDING
     return body + _CRC.pack(zlib.crc32(body))
 
 
@@ -83,7 +86,9 @@ def decode_slot(data: bytes, dir_uuid: bytes | None) -> Slot | None:
     hard_state = HardState(term, voted_for, commit_index, DataLoss(forgotten))
     (version,) = _VERSION.unpack_from(data, _BODY.size)
     known_as = version.rstrip(b"\0").decode(errors="replace")
-    return Slot(seq, incarnation, hard_state, batch, index, segment, end, state_machine, known_as)
+    applied_index, chain = _APPLIED.unpack_from(data, _BODY.size + _VERSION.size)
+    applied = applied_index, chain if applied_index else b""
+    return Slot(seq, incarnation, hard_state, batch, index, segment, end, state_machine, known_as, applied)
 
 
 def newest_slot(slots: tuple[Slot | None, Slot | None]) -> Slot:

@@ -64,7 +64,7 @@ class LogStorage:
     `identity` is the expected owner, and supplies the dir_uuid and restore_epoch of a new
     directory. `fresh` is true if no entry, snapshot, term or vote was ever written. `notes` tells
     the operator about the recovery. `torn_path` names the file with the bytes of a torn write, if
-    there was one.
+    there was one. `applied` is stored with the next state slot, so setting it costs no write.
 
     Raises IdentityMismatch, ConfigurationError, CorruptionError, DiskFull or StorageFailed.
     """
@@ -97,6 +97,7 @@ class LogStorage:
         self._store = SnapshotStore(self._fs, identity.cluster_id, self._reserve.release)
         self._low_bytes = settings.low_bytes
         self._slots = found.slots
+        self.applied = found.slots.newest.applied
         self._claimed = found.slots.newest.state_machine
         self._level = max(settings.level, self._claimed)
         self._segments = SegmentWriter(
@@ -333,7 +334,8 @@ class LogStorage:
         position = (segments.last_batch, self._shape.last_index, segments.segment, segments.offset)
         known = RULES.get(self._claimed)
         level = self._claimed, known.since if known else ""
-        self._slots.write(Slot(seq, self.identity.incarnation, self._hard_state, *position, *level))
+        slot = Slot(seq, self.identity.incarnation, self._hard_state, *position, *level, self.applied)
+        self._slots.write(slot)
 
     # Snapshots
 
@@ -415,6 +417,8 @@ class LogStorage:
         try:
             if not self._fs.broken:
                 self.seal()
+            if not self._fs.broken and self.applied != self._slots.newest.applied:
+                self._write_slot()
         finally:
             self._segments.close()
             self._slots.close()

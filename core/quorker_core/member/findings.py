@@ -74,7 +74,7 @@ NO_LEADER: Final = FindingKind(
 MEMBERS_DISAGREE: Final = FindingKind(
     "members_disagree",
     "error",
-    "start the member that has stopped with an empty directory and --rejoin",
+    "start the member that differs with an empty directory and --rejoin; if it is the only member, keep a copy of its data",
 )
 DISK_FULL: Final = FindingKind(
     "disk_full",

@@ -31,6 +31,7 @@ from quorker_core.member.effects import (
 )
 from quorker_core.member.job_counts import JobCounts
 from quorker_core.member.log_time import LogClock, batch_in, level_in, stamp_of
+from quorker_core.member.replay_check import ReplayCheck
 from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft import membership
 from quorker_core.raft.confchange import ConfigChange
@@ -94,6 +95,7 @@ class Replica:
     has_space: bool = True  # whether this node's disk has space for new work
     level: int = FIRST_LEVEL  # what the log or a snapshot here needs: the store's level or higher
     job_counts: JobCounts = field(default_factory=JobCounts)
+    replay_check: ReplayCheck = field(default_factory=ReplayCheck)
     leader_changes: int = 0  # that this member has seen
     _led_term: int = 0  # the last one in which this member led
     _effects: list[ReplicaEffect] = field(default_factory=list[ReplicaEffect])
@@ -512,6 +514,7 @@ class Replica:
             elif entry.kind is LEVEL:
                 self.store.raise_level(entry.index, level_in(entry))
                 self._agreement.remember(entry.index, self.store.chain)
+                self.replay_check.on_applied(self.store, self.store.outcome)
         last = entries[-1].index
         for context, index in [*self._round_index.items()]:
             if index > last:
@@ -530,6 +533,8 @@ class Replica:
         if entry.term == self._led_term:
             self.job_counts.on_applied(self.store)
         self._agreement.remember(index, self.store.chain)
+        if index <= self.replay_check.last_index:
+            self.replay_check.on_applied(self.store, outcome)
         self._effects.append(Applied(index, outcome))
         for claim in outcome.claims:
             self._on_claim(claim)

@@ -31,6 +31,7 @@ TTL_MS: Final = 3_600_000
 class Disk:
     """Refuses all writes while it is full; `tried_ms` has the times of the attempts."""
 
+    applied, last_index = (0, b""), 0
     wants_prepare = is_low = False
     segment = 1
 

@@ -72,6 +72,7 @@ from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskCall, DiskThread
 from quorker_transport.machine import this_machine
 from quorker_transport.member.history import History
+from quorker_transport.member.replay_watch import DigestDisk, ReplayWatch
 from quorker_transport.threads import in_thread
 
 log = logging.getLogger("quorker.transport.node")
@@ -131,7 +132,7 @@ class Snapshots(Protocol):
     def send(self, message: InstallSnapshot) -> None: ...
 
 
-class LogDisk(Protocol):
+class LogDisk(DigestDisk, Protocol):
     """The part of the disk that the drive loop uses."""
 
     def write(self, batch: Sequence[Persist]) -> None: ...
@@ -204,6 +205,7 @@ class Driver:
         self.owner = owner
         self.changed = trio.Event()  # replaced at each change of role, leader, members or state
         self.history = History(member, owner.trouble_with)
+        self.replay_watch = ReplayWatch(self.replica, disk)
         self.loop_late_ms_max = 0
         self.waiting = 0  # calls of `wait`
         self.fsync_seconds = Histogram(FAST)
@@ -387,6 +389,7 @@ class Driver:
             await self._pump_when_woken()
         finally:
             self._context = None
+            self.replay_watch.tick()
             if self._late is not None:
                 await self._late[0].wait()
 
@@ -436,6 +439,7 @@ class Driver:
             self.loop_late_ms_max = max(self.loop_late_ms_max, late)
             self.history.check(after, late, self.fsync_seconds)
             self.owner.tick(after)
+            self.replay_watch.tick()
             self._eager_peers = {peer: until for peer, until in self._eager_peers.items() if until > after}
             if self.replica.is_leader and after > self._written_ms + PAUSE_MS:  # else entries follow
                 for peer in self.replica.raft.peers:

@@ -240,7 +240,7 @@ class Node:
             ),
             raise_in_ms=upgrade.waits_ms() if upgrade.is_pending else None,
             raise_waits_for=upgrade.obstacle() if upgrade.is_pending else "",
-            contradiction=self.contradiction,
+            contradiction=self.contradiction or self.driver.replay_watch.alarm,
             rejoining="" if raft.rejoining is None else raft.rejoining.forgotten.name.lower(),
             learners=raft.conf_state.learners,
             followers=tuple(sorted(self.member.lacks.items())),

@@ -1,0 +1,48 @@
+"""Keeps the digest of the applied entries on disk, and reports a replay that differs from it."""
+
+from __future__ import annotations
+
+import logging
+from typing import Protocol
+
+from quorker_core.member.replay_check import ReplayCheck
+from quorker_core.member.replica import Replica
+
+log = logging.getLogger("quorker.transport.node")
+
+
+class DigestDisk(Protocol):
+    """Describes the part of the disk that keeps the digest; see `LogStorage`."""
+
+    applied: tuple[int, bytes]
+
+    @property
+    def last_index(self) -> int: ...
+
+
+class ReplayWatch:
+    """Connects a replica's `ReplayCheck` with the disk and the log. Create it before the replica
+    applies an entry. `alarm` stays until the member restarts."""
+
+    def __init__(self, replica: Replica, disk: DigestDisk) -> None:
+        self.alarm = ""
+        self._replica = replica
+        self._disk = disk
+        index, digest = disk.applied
+        self._check = replica.replay_check = ReplayCheck(index, digest, max(index, disk.last_index))
+
+    def tick(self) -> None:
+        """Log what the check has found, and hand the newest digest to the disk."""
+        check, store, node = self._check, self._replica.store, self._replica.node_id
+        if check.alarm and not self.alarm:
+            self.alarm = f"member {node}: {check.alarm}"
+            log.error("%s. Acknowledged jobs may be missing: copy its data directory now", self.alarm)
+        if check.doubtful_refusals and self._replica.store_index >= check.last_index:
+            log.warning(
+                "node %s: quotas of tenants have refused %s enqueues in the replay of the log. If these "
+                "tenants have durable jobs, 0.3.0 may have acknowledged them: see the changelog of 0.4.0",
+                *(node, check.doubtful_refusals),
+            )
+            check.doubtful_refusals = 0
+        if store.applied_index >= check.index:  # Otherwise the stored digest is still needed.
+            self._disk.applied = store.applied_index, store.chain

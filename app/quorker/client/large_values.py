@@ -10,8 +10,9 @@ time. Writers never remove a file, because a command that timed out may still be
 CLUSTER is a random name that is kept in the job store. A restored cluster draws a new one, because
 the cluster that made the backup may still be running with the same folder.
 
-Every call has a time limit. A caller's timeout is raised to what a file of that size needs, because
-`result(timeout=0)` on a finished job must still work.
+Every call has a time limit. A transfer gets the time that its size needs even if the caller's
+timeout is shorter, because `result(timeout=0)` on a finished job must work. The folder then has to
+answer a small request first, so that an outage is still noticed within the timeout.
 """
 
 from __future__ import annotations
@@ -62,6 +63,15 @@ def _time_limit(seconds: float | None, size: int) -> float:
     return max(CALL_SECONDS if seconds is None else seconds, needed)
 
 
+def _transfer(
+    call: Callable[[], T], check: Callable[[], None], size: int, seconds: float | None
+) -> FileOperation[T]:
+    limit = _time_limit(seconds, size)
+    if seconds is not None and seconds < limit:
+        yield from in_thread(check, seconds=_time_limit(seconds, 0))
+    return (yield from in_thread(call, seconds=limit))
+
+
 def with_large_arguments(job: NewJob, url: str, seconds: float | None) -> NewJob:
     """Mark a job's arguments for `store_arguments`. The job gets its final size, by which long
     lists of jobs are split."""
@@ -93,8 +103,8 @@ def store_arguments(
 def store(url: str, kind: str, owner: str, data: bytes, seconds: float | None = None) -> FileOperation[bytes]:
     """Write a value to a new file, and return the encoded reference."""
     path = _new_path((yield from cluster_directory()), kind, owner)
-    seconds = _time_limit(seconds, len(data))
-    return (yield from in_thread(folders.write, url, path, data, seconds=seconds)).encode()
+    write, check = partial(folders.write, url, path, data), partial(folders.check_reachable, url)
+    return (yield from _transfer(write, check, len(data), seconds)).encode()
 
 
 def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -> FileOperation[bytes]:
@@ -103,10 +113,9 @@ def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -
     that will need the file again."""
     if (reference := reference_in(packed)) is None:
         return packed or b""
+    read, check = partial(folders.load, packed or b"", reader), partial(folders.check_readable, reference)
     try:
-        return (
-            yield from in_thread(folders.load, packed, reader, seconds=_time_limit(seconds, reference.size))
-        )
+        return (yield from _transfer(read, check, reference.size, seconds))
     except OSError as error:
         raise BadPayload(str(error)) from error
 

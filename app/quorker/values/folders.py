@@ -10,15 +10,16 @@ missing permissions. Waiting does not fix these. Any other error counts as an ou
 from __future__ import annotations
 
 import os
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 
+T = TypeVar("T")
 LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
 READ_BY: Final = ".read-by-"  # between the name of a file and the id of a job that needs it
 _LASTING: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
@@ -81,10 +82,31 @@ def load(packed: bytes, reader: str = "") -> bytes:
     reference = reference_in(packed)
     if reference is None:
         return packed
+    return LargeValue.of(packed, _in_its_folder(reference, lambda url: _read(url, reference, reader)))
+
+
+def check_readable(reference: Reference) -> None:
+    """Read one byte of a file, and raise the errors of `load`."""
+
+    def read_byte(url: str) -> None:
+        with _open(url) as (files, root):
+            files.cat_file(f"{root}/{reference.path}", start=0, end=1)
+
+    _in_its_folder(reference, read_byte)
+
+
+def check_reachable(url: str) -> None:
+    """Raise `FolderUnavailable` in an outage. Other problems are left for `write` to report."""
+    with suppress(*_LASTING), _open(url) as (files, root):
+        files.cat_file(f"{root}/no-such-file", start=0, end=1)
+
+
+def _in_its_folder(reference: Reference, read: Callable[[str], T]) -> T:
+    """Try each folder. File names are random, so only the right folder has the file."""
     problem, outage = "this process has no App(large_values=...)", None
-    for url in _urls:  # File names are random, so only the right folder has this one.
+    for url in _urls:
         try:
-            return LargeValue.of(packed, _read(url, reference, reader))
+            return read(url)
         except FileNotFoundError:
             problem = "the file is missing; do all processes share the folder of App(large_values=...)?"
         except FolderUnavailable as error:

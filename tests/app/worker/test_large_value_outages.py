@@ -120,7 +120,7 @@ def test_callers_get_errors_of_quorker(app, tmp_path, kind, why):
         with outage(*tmp_path.glob("values/*/*/*"), kind):
             for read in (job.result, lambda timeout: app.results([job], timeout=timeout)):
                 with pytest.raises(BadPayload, match=why):
-                    read(timeout=0.5)
+                    read(timeout=0.2 if kind == "frozen" else 60)
         assert job.result() == LARGE
 
 
@@ -131,6 +131,19 @@ def test_enqueue_timeout_covers_the_write(app, monkeypatch):
     with app.testing(), pytest.raises(NotApplied, match=r"did not answer within 0\.25 s"):
         task.enqueue(LARGE)
     thawed.set()
+
+
+def test_short_timeout_does_not_wait_as_long_as_a_transfer_would(app, tmp_path, monkeypatch):
+    monkeypatch.setattr(large_values, "BYTES_PER_SECOND_MIN", 1000)
+    task = app.task(make)
+    with app.testing() as jobs:
+        job = task.enqueue()
+        jobs.drain()
+        with (
+            outage(*tmp_path.glob("values/*/*/*"), "frozen"),
+            pytest.raises(BadPayload, match=r"within 0\.1 s"),
+        ):
+            job.result(timeout=0)
 
 
 def test_misspelt_bucket_is_not_created(monkeypatch):

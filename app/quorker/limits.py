@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from string import Formatter
 from typing import Any, Final, Literal, TypeAlias
 
-from quorker.values.checks import UNIT_MS, Duration, checked_option, milliseconds
+from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
 from quorker.values.key_order import in_fixed_order
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
@@ -19,7 +19,7 @@ from quorker_core.jobs.commands.catalogue import NewJob, StartRules
 
 ArgumentKey: TypeAlias = str | Callable[..., object]
 """A format string with arguments of the task, or a function that gets them."""
-_RATE: Final = re.compile(r"(\d+)\s*/\s*(\d*)\s*(ms|s|m|h|d)")
+_RATE: Final = re.compile(rf"(\d+)\s*/\s*(\d*)\s*({UNIT_PATTERN})")
 TENANT_NAME: Final = bounds.text("name", 1, bounds.NAME_CHARS_MAX)
 _LIMIT: Final = bounds.whole("limit", 1, bounds.START_LIMIT_MAX)
 _BURST: Final = bounds.whole("burst", 1, bounds.BURST_MAX)
@@ -135,7 +135,7 @@ def read_rate(value: Any) -> Rate:
         raise InvalidInput(
             f'rate={value!r}: write "10/s", "100/m", "1/30s" (ms, s, m, h, d) or Rate(10, per=1)'
         )
-    return Rate(int(found[1]), int(found[2] or 1) * UNIT_MS[found[3]] / 1000)
+    return Rate(int(found[1]), int(found[2] or 1) * SPELLINGS_MS[found[3]] / 1000)
 
 
 def read_limit(value: Limit | int) -> Limit:

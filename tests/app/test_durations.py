@@ -8,10 +8,13 @@ import pytest
 
 from quorker import InvalidInput, Rate, Retry
 from quorker.admin.enqueueing import new_job
+from quorker.admin.text import duration_text, exact_duration_text
 from quorker.cli.enqueueing import EnqueueOptions, job_request
 from quorker.cli.options import ClientOptions, client_program
+from quorker.limits import read_rate
 from quorker.options import read_options, read_worker_settings
 from quorker.values.checks import milliseconds
+from quorker_sim.cases.units import duration_ns
 
 
 @pytest.mark.parametrize(
@@ -22,6 +25,10 @@ from quorker.values.checks import milliseconds
         ("1.5s", 1500),
         ("10m", 600_000),
         (" 10 m\n", 600_000),
+        ("10 min", 600_000),
+        ("1 h 30 min", 5_400_000),
+        ("20 minutes", 1_200_000),
+        ("1,440 min", 86_400_000),
         ("1h30m", 5_400_000),
         ("1d 2h 3m 4s 5ms", 93_784_005),
     ],
@@ -31,7 +38,23 @@ def test_text_is_read(text, ms):
 
 
 @pytest.mark.parametrize(
-    "text", ["", "m", "10M", "10min", "1mo", "1h30", "1m30m", "30s1m", "-5m", "-5", "1,5h", "nan", "99999d"]
+    "text",
+    [
+        "",
+        "m",
+        "10M",
+        "10 mins",
+        "0,250 s",
+        "1mo",
+        "1h30",
+        "1m30m",
+        "30s1m",
+        "-5m",
+        "-5",
+        "1,5h",
+        "nan",
+        "99999d",
+    ],
 )
 def test_unclear_text_is_refused(text):
     with pytest.raises(InvalidInput, match=f"delay is {text!r}: give seconds or a duration such as"):
@@ -50,6 +73,14 @@ def test_unclear_text_is_refused(text):
 )
 def test_options_take_text(options):
     assert read_options(options("10m")) == read_options(options(600))
+
+
+@pytest.mark.parametrize("ms", [350, 12_000, 240_000, 3 * 3_600_000, 2 * 86_400_000])
+def test_displayed_duration_can_be_typed_again(ms):
+    for text in (duration_text(ms), exact_duration_text(ms)):
+        assert milliseconds(text, "delay") == ms
+        assert read_rate(f"5/{text}") == Rate(5, per=ms / 1000)
+        assert duration_ns(text) == ms * 10**6
 
 
 def test_one_text_is_not_taken_for_a_list_of_waits():
@@ -106,5 +137,5 @@ def test_clock_of_a_test_takes_a_duration(app, quorker):
     quorker.advance(timedelta(minutes=10), minutes=20)
     assert quorker.now - began == timedelta(minutes=90)
     assert (quorker.run("29m"), quorker.run(60)) == (0, 1)
-    with pytest.raises(InvalidInput, match="the time to pass is '1 hour'"):
-        quorker.advance("1 hour")
+    with pytest.raises(InvalidInput, match="the time to pass is '1 week'"):
+        quorker.advance("1 week")

@@ -41,7 +41,7 @@ async def say_twice(text: str) -> str:
         ({"unique": True}, "True"),
         ({"unique_while": ["queued"]}, "unique_while is ['queued']: write incomplete or queued"),
         ({"retention": "1w"}, "retention is '1w': give seconds"),
-        ({"expires": "1hour"}, "expires is '1hour': give seconds"),
+        ({"expires": "1week"}, "expires is '1week': give seconds"),
         ({"concurrency": "2"}, "concurrency='2': limit: must be a whole number"),
         ({"rate": 5}, 'rate=5: write "10/s"'),
     ],

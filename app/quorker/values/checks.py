@@ -18,10 +18,18 @@ from quorker_core.jobs.tables.lifecycle import STATES
 
 T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str
-"""Seconds, a timedelta, or text such as "250ms", "90s", "10m", "1h30m" or "7d"."""
+"""Seconds, a timedelta, or text such as "250ms", "90s", "10 min", "1h30m" or "7d"."""
 
 UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?(ms|s|m|h|d) ?")
+_WORDS: Final = {"second": "s", "minute": "m", "hour": "h", "day": "d"}
+SPELLINGS_MS: Final = {
+    **UNIT_MS,
+    "min": UNIT_MS["m"],
+    **{word + plural: UNIT_MS[unit] for word, unit in _WORDS.items() for plural in ("", "s")},
+}
+"""Maps every way to write a unit to its length. It includes all that quorker prints."""
+UNIT_PATTERN: Final = "|".join(sorted(SPELLINGS_MS, key=len, reverse=True))
+_PART: Final = re.compile(rf"([1-9][0-9]{{0,2}}(?:,[0-9]{{3}})+|[0-9]+(?:\.[0-9]+)?) ?({UNIT_PATTERN}) ?")
 _PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
 
 
@@ -37,7 +45,7 @@ def parse_duration(text: str) -> float | None:
             return float(text)
         except ValueError:
             return None
-    parts = [(float(number), UNIT_MS[unit]) for number, unit in _PART.findall(text)]
+    parts = [(float(number.replace(",", "")), SPELLINGS_MS[unit]) for number, unit in _PART.findall(text)]
     if any(first <= second for (_, first), (_, second) in pairwise(parts)):
         return None
     return sum(number * unit for number, unit in parts) / 1000

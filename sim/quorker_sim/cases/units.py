@@ -15,9 +15,18 @@ from typing import Any, Final, TypeGuard
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import MILLION
 
-_NS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1, "m": 60 * 10**9, "h": 3_600 * 10**9}
+_NS: Final = {
+    "s": 10**9,
+    "ms": 10**6,
+    "us": 10**3,
+    "ns": 1,
+    "m": 60 * 10**9,
+    "min": 60 * 10**9,
+    "h": 3_600 * 10**9,
+    "d": 86_400 * 10**9,
+}
 _SHOWN: Final = ("s", "ms", "us", "ns")
-_DURATION: Final = re.compile(r"(-?\d+(?:\.\d+)?)(ns|us|ms|s|m|h)")
+_DURATION: Final = re.compile(r"(-?\d+(?:\.\d+)?) ?(ns|us|ms|s|min|m|h|d)")
 MESSAGES: Final = tuple(FILTERED.values())
 
 

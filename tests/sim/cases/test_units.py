@@ -32,7 +32,7 @@ def test_duration_is_read_exactly(text: str, ns: int) -> None:
     assert duration_ns(text) == ns
 
 
-@pytest.mark.parametrize("value", ["", "5", "5 s", "s", "1.s", "1e3ms", "5sec", 5, 1.5, None, True])
+@pytest.mark.parametrize("value", ["", "5", "5 w", "s", "1.s", "1e3ms", "5sec", 5, 1.5, None, True])
 def test_invalid_duration_says_how_to_write_one(value: object) -> None:
     with pytest.raises(BadValue, match=r"write one such as"):
         duration_ns(value)

@@ -14,6 +14,7 @@ outside of `with_own_connections`, and in the threads to which a job hands work.
 from __future__ import annotations
 
 import logging
+import re
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
@@ -76,7 +77,7 @@ def has_database_in_memory() -> bool:
     """Return whether SQLite keeps a database in memory, where a new connection may not find it."""
     databases: Mapping[str, Any] = _handler().settings if uses_django_databases() else {}
     names = [str(each.get("NAME")) for each in databases.values()]
-    return any(":memory:" in name or "mode=memory" in name for name in names)
+    return any(re.search("[:=]memory", name) for name in names)
 
 
 def _handler() -> Any:

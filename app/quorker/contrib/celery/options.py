@@ -56,7 +56,7 @@ def name_prefix(options: Mapping[str, Any]) -> str:
         if isinstance(given := options.get(name) or "", str):
             prefix += given
         else:
-            _warn_once(f"the transport option {name}={given!r}", "give a str, such as 'staging:'")
+            _warn_once(f"the {name} {given!r}", "give a str, such as 'staging:'")
     return prefix
 
 
@@ -65,7 +65,7 @@ def queue_order(options: Mapping[str, Any]) -> str:
     order = options.get("queue_order_strategy") or "round_robin"
     if order in QUEUE_ORDERS:
         return str(order)
-    _warn_once(f"the transport option queue_order_strategy={order!r}", f"use {', '.join(QUEUE_ORDERS)}")
+    _warn_once(f"the queue_order_strategy {order!r}", f"use {', '.join(QUEUE_ORDERS)}")
     return "round_robin"
 
 
@@ -80,7 +80,7 @@ def check_broker_settings(connection: Any, settings: ClientSettings) -> None:
         _check_encryption("broker_use_ssl", settings)
     if connection.virtual_host not in (None, "", "/"):
         _warn_once(
-            f"broker_vhost={connection.virtual_host!r}",
+            f"the broker_vhost {connection.virtual_host!r}",
             "there are no virtual hosts, so all projects on this cluster share their queues. Keep them "
             "apart with broker_transport_options['global_keyprefix']",
         )

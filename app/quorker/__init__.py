@@ -1,131 +1,33 @@
 """The public API: `App`, tasks, job handles, retry rules, and `current_job` for running tasks.
 
-from quorker import App, Retry, current_job
+    from quorker import App, Retry, current_job
+
+The names are listed in `public_names`. They are loaded when the first of them is used, because
+`quorker --help` imports this package too, and needs none of them.
 """
 
-from quorker.admin.records import JobLog, LogLine, Progress
-from quorker.application import App
-from quorker.batches import Batch, BatchCounts, BatchHandle
-from quorker.client.step_records import StepInfo
-from quorker.connection_context import OpenConnection
-from quorker.context import JobLogHandler, current_job
-from quorker.errors import (
-    BadPayload,
-    BatchNotFound,
-    BatchPending,
-    BlockingCall,
-    JobCancelled,
-    JobFailed,
-    JobNotFound,
-    JobPending,
-    LockLost,
-    LockTimeout,
-    NotConnected,
-    NotInJob,
-    PartlyEnqueued,
-    RecurringNotFound,
-    ResultNotStored,
-    ServerNotFound,
-    StepFailed,
-    WaitTimeout,
-    WorkerNotFound,
-)
-from quorker.filters import (
-    Applied,
-    Delete,
-    Election,
-    Enqueued,
-    Enqueuing,
-    Fail,
-    Filter,
-    GiveBack,
-    Performed,
-    Performing,
-    Succeed,
-)
-from quorker.jobs import Call, JobHandle
-from quorker.limits import Debounce, Limit, Ordered, Rate
-from quorker.locks import HeldLock
-from quorker.queues import Queues, Servers, Workers
-from quorker.recurring import RecurringJob
-from quorker.retry import NO_RETRY, Retry
-from quorker.runtime import former_names
-from quorker.schedules import Schedules
-from quorker.steps import Step
-from quorker.task_groups import TaskGroup
-from quorker.tasks import AsyncTask, PlainTask, SyncTask, Task
-from quorker.values.failure import Failure
-from quorker_core.errors import Busy, InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from importlib import import_module
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
-__all__ = [
-    "NO_RETRY",
-    "App",
-    "Applied",
-    "AsyncTask",
-    "BadPayload",
-    "Batch",
-    "BatchCounts",
-    "BatchHandle",
-    "BatchNotFound",
-    "BatchPending",
-    "BlockingCall",
-    "Busy",
-    "Call",
-    "Debounce",
-    "Delete",
-    "Election",
-    "Enqueued",
-    "Enqueuing",
-    "Fail",
-    "Failure",
-    "Filter",
-    "GiveBack",
-    "HeldLock",
-    "InvalidInput",
-    "JobCancelled",
-    "JobFailed",
-    "JobHandle",
-    "JobLog",
-    "JobLogHandler",
-    "JobNotFound",
-    "JobPending",
-    "Limit",
-    "LockLost",
-    "LockTimeout",
-    "LogLine",
-    "NotApplied",
-    "NotConnected",
-    "NotInJob",
-    "OpenConnection",
-    "Ordered",
-    "PartlyEnqueued",
-    "Performed",
-    "Performing",
-    "PlainTask",
-    "Progress",
-    "Queues",
-    "QuorkerError",
-    "Rate",
-    "RecurringJob",
-    "RecurringNotFound",
-    "Rejected",
-    "ResultNotStored",
-    "Retry",
-    "Schedules",
-    "ServerNotFound",
-    "Servers",
-    "Step",
-    "StepFailed",
-    "StepInfo",
-    "Succeed",
-    "SyncTask",
-    "Task",
-    "TaskGroup",
-    "Unknown",
-    "WaitTimeout",
-    "WorkerNotFound",
-    "Workers",
-    "current_job",
-]
+from quorker.runtime import former_names
+
+if TYPE_CHECKING:
+    from quorker.public_names import *
+else:
+
+    def __getattr__(name: str) -> object:
+        if name.isidentifier() and not name.startswith("_") and find_spec(f"quorker.{name}"):
+            return import_module(f"quorker.{name}")
+        if name == "__all__" or not name.startswith("_"):
+            public = import_module("quorker.public_names")
+            globals().update({each: getattr(public, each) for each in ("__all__", *public.__all__)})
+        if name not in globals():
+            raise AttributeError(f"module 'quorker' has no attribute {name!r}")
+        return globals()[name]
+
+    def __dir__() -> list[str]:
+        return sorted({*__getattr__("__all__"), *globals()})
+
 
 former_names.install()

@@ -231,7 +231,7 @@ print(*sys.modules)
 
 def test_import_loads_only_what_every_process_needs():
     """Worker processes import quorker too; fewer modules make them start faster."""
-    code = "import sys, quorker; print(*sys.modules)"
+    code = "import sys; from quorker import App; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout
     packages = {".".join(name.split(".")[:2]) for name in loaded.split()} | set(loaded.split())
     assert "quorker.tasks" in packages

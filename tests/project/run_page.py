@@ -119,7 +119,12 @@ def run(page):
         quorker.testing.survives.__kwdefaults__["runs"] = 50  # users have more, and one page
     module = importlib.import_module("page")
     run_tests(module, text)
-    names = {**vars(quorker), **vars(module), "check": check, "raises": pytest.raises}
+    names = {
+        **{name: getattr(quorker, name) for name in quorker.__all__},
+        **vars(module),
+        "check": check,
+        "raises": pytest.raises,
+    }
     with ExitStack() as stack:
         for source, tree in examples:
             if OPENS.search(source):

@@ -8,15 +8,11 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
-import trio
 from cyclopts import App as Program
 from cyclopts import CycloptsError, Group, Parameter
 
 from quorker.cli import sim
 from quorker.cli.celery_words import advice_for
-from quorker.cli.output import print_note
-from quorker.runtime.task_logging import FORMAT
-from quorker.values.failure import sole_member
 from quorker_core.errors import (
     EXIT_INTERRUPTED,
     EXIT_OK,
@@ -80,49 +76,105 @@ COMMANDS: Final = (
     (
         "Run your app",
         {
-            "dev": "quorker.cli.local:dev_program",
-            "worker": "quorker.cli.worker:worker_program",
-            "node": "quorker.cli.node:node_program",
-            "dashboard": "quorker.cli.dashboard:dashboard_program",
+            "dev": (
+                "quorker.cli.local:dev_program",
+                "Run APP (MODULE:app) while you write it: members restart when a .py file changes.",
+            ),
+            "worker": (
+                "quorker.cli.worker:worker_program",
+                "Run the jobs of APP (MODULE:app) for the cluster at --address. A worker stores nothing.",
+            ),
+            "node": (
+                "quorker.cli.node:node_program",
+                "Run a cluster member that executes the tasks of APP (MODULE:app).",
+            ),
+            "dashboard": (
+                "quorker.cli.dashboard:dashboard_program",
+                "Show jobs, queues and members in a browser, and change them there.",
+            ),
         },
     ),
     (
         "Inspect and change jobs",
         {
-            "status": "quorker.cli.status:status_program",
-            "job": "quorker.cli.jobs:job_program",
-            "tail": "quorker.cli.tail:tail_program",
-            "queue": "quorker.cli.cluster:queue_program",
-            "workers": "quorker.cli.cluster:workers_program",
-            "cron": "quorker.cli.recurring:cron_program",
-            "batch": "quorker.cli.batches:batch_program",
-            "task": "quorker.cli.cluster:task_program",
-            "tenant": "quorker.cli.rules:tenant_program",
-            "limit": "quorker.cli.rules:limit_program",
-            "lock": "quorker.cli.cluster:lock_program",
+            "status": (
+                "quorker.cli.status:status_program",
+                "Show the member that answers, its cluster, the stored jobs, and what needs attention.",
+            ),
+            "job": ("quorker.cli.jobs:job_program", "Enqueue, list, show and change jobs."),
+            "tail": (
+                "quorker.cli.tail:tail_program",
+                "Print every change of a job's state from now on, until Ctrl-C.",
+            ),
+            "queue": ("quorker.cli.cluster:queue_program", "List, pause, resume and purge queues."),
+            "workers": ("quorker.cli.cluster:workers_program", "List, pause and resume workers."),
+            "cron": ("quorker.cli.recurring:cron_program", "List, trigger, pause and remove recurring jobs."),
+            "batch": ("quorker.cli.batches:batch_program", "List, show and cancel batches of jobs."),
+            "task": (
+                "quorker.cli.cluster:task_program",
+                "Show how many jobs tasks have, and how long they wait and run.",
+            ),
+            "tenant": (
+                "quorker.cli.rules:tenant_program",
+                "List tenants, and set their weights, concurrency and quotas.",
+            ),
+            "limit": (
+                "quorker.cli.rules:limit_program",
+                "List, change and pause concurrency and rate limits.",
+            ),
+            "lock": ("quorker.cli.cluster:lock_program", "List the locks that are held."),
         },
     ),
     (
         "Operate the cluster",
         {
-            "doctor": "quorker.cli.doctor:doctor_program",
-            "audit": "quorker.cli.cluster:audit_program",
-            "member": "quorker.cli.members:member_program",
-            "store": "quorker.cli.cluster:store_program",
-            "history": "quorker.cli.history:history_program",
-            "backup": "quorker.cli.backups:backup_program",
-            "restore": "quorker.cli.backups:restore_program",
-            "upgrade": "quorker.cli.upgrades:upgrade_program",
-            "wal": "quorker.cli.local:wal_program",
+            "doctor": (
+                "quorker.cli.doctor:doctor_program",
+                "Check the members of a cluster, or with --data the disk, limits and settings of this machine.",
+            ),
+            "audit": (
+                "quorker.cli.cluster:audit_program",
+                "List who changed jobs, queues, workers and members, the newest change first.",
+            ),
+            "member": ("quorker.cli.members:member_program", "List, add and remove members of the cluster."),
+            "store": ("quorker.cli.cluster:store_program", "Show and change the limits of the job store."),
+            "history": ("quorker.cli.history:history_program", "Show and limit the finished jobs on disk."),
+            "backup": (
+                "quorker.cli.backups:backup_program",
+                "Back up the running cluster to FILE, to a pipe, or to standard output with -.",
+            ),
+            "restore": (
+                "quorker.cli.backups:restore_program",
+                "Make the data directory of a new cluster's member from FILE, or from standard input with -.",
+            ),
+            "upgrade": (
+                "quorker.cli.upgrades:upgrade_program",
+                "Show and control when the cluster starts to use what a new version brings.",
+            ),
+            "wal": (
+                "quorker.cli.local:wal_program",
+                "Check and describe the data directory of a stopped member, without changing it.",
+            ),
         },
     ),
-    (OTHER, {"demo": "quorker.cli.local:demo", "server": "quorker.cli.cluster:server_program"}),
+    (
+        OTHER,
+        {
+            "demo": (
+                "quorker.cli.local:demo",
+                "Kill leaders, then all members, while jobs run. Then check every job.",
+            ),
+            "server": ("quorker.cli.cluster:server_program", "The former name of `workers`."),
+        },
+    ),
 )
-"""The commands in the order of the help. Only the module of the command that is called is imported,
-because importing all of them takes a second."""
-PARTS: Final = {name: path for _, commands in COMMANDS for name, path in commands.items()}
-for _name, _path in PARTS.items():
-    program.command(_path, name=_name)
+"""The commands in the order of the help, each with its import path and the first sentence
+of its own help. Only the module of the command that is called is imported, because importing all of
+them takes a second. For the same reason, this module imports the rest of quorker only inside its
+functions."""
+PARTS: Final = {name: part for _, commands in COMMANDS for name, part in commands.items()}
+for _name, (_path, _summary) in PARTS.items():
+    program.command(_path, name=_name, help=_summary)
 sim.register(program)
 
 
@@ -139,14 +191,14 @@ def completion(shell: Literal["bash", "zsh", "fish"]) -> None:
 
 def run(arguments: Sequence[str]) -> int:
     """Run one command line and return its exit code. Raises only for bugs."""
-    logging.basicConfig(format=FORMAT, level=logging.WARNING)
+    if arguments and arguments[0] not in (*program.help_flags, *program.version_flags):
+        from quorker.runtime.task_logging import FORMAT
+
+        logging.basicConfig(format=FORMAT, level=logging.WARNING)
     stdout: Any = sys.stdout
     if hasattr(stdout, "reconfigure"):
         stdout.reconfigure(errors="backslashreplace")  # an ASCII locale must not end a command
     arguments = [each.encode(errors="surrogateescape").decode(errors="surrogateescape") for each in arguments]
-    if not arguments or arguments[0] in program.help_flags:
-        for name in PARTS:  # loads each command, because the help shows its first line
-            program[name]
     return exit_code_of(lambda: program(arguments, exit_on_error=False, print_error=False, backend="trio"))
 
 
@@ -169,6 +221,10 @@ def exit_code_of(act: Callable[[], Any]) -> int:
 def failure_code(raised: BaseException) -> int | None:
     """Return the exit code for an expected error, and print its message if the user needs it.
     Return None for an unexpected exception, which indicates a bug."""
+    import trio
+
+    from quorker.values.failure import sole_member
+
     error = sole_member(raised)  # nurseries wrap errors, also Ctrl-C
     match error:
         case KeyboardInterrupt():
@@ -193,6 +249,8 @@ def _end_of_pipe() -> int:
 
 
 def _fail(message: str, exit_code: int) -> int:
+    from quorker.cli.output import print_note
+
     try:
         print_note(message)
     except BrokenPipeError:

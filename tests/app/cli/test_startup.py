@@ -1,0 +1,55 @@
+"""The help and the version load almost nothing, and `python -m quorker` is the command."""
+
+import subprocess
+import sys
+from importlib.metadata import version
+
+import pytest
+
+import quorker
+from quorker import public_names
+from quorker.cli.program import PARTS, program
+
+NEEDED = {
+    *("quorker", "quorker.runtime", "quorker.runtime.former_names", "quorker_core", "quorker_core.errors"),
+    *("quorker.cli", "quorker.cli.program", "quorker.cli.sim", "quorker.cli.celery_words"),
+}
+
+
+def python(*words):
+    return subprocess.run([sys.executable, *words], capture_output=True, text=True, check=False, timeout=120)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [([], "Exit codes"), (["--help"], "Exit codes"), (["--version"], version("quorker"))],
+)
+def test_help_and_version_load_no_command(arguments, text):
+    code = (
+        f"import sys; from quorker.cli import main; main({arguments}); print(*sys.modules, file=sys.stderr)"
+    )
+    done = python("-c", code)
+    assert text in done.stdout
+    assert {name for name in done.stderr.split() if name.startswith(("quorker", "trio"))} == NEEDED
+
+
+@pytest.mark.parametrize("name", PARTS)
+def test_list_of_commands_has_the_first_sentence_of_each(name):
+    path, summary = PARTS[name]
+    module, _, attribute = path.partition(":")
+    command = getattr(__import__(module, fromlist=[attribute]), attribute)
+    text = command.help if isinstance(command, type(program)) else command.__doc__
+    assert summary == " ".join(text.strip().partition("\n\n")[0].split())
+
+
+@pytest.mark.slow
+def test_package_runs_as_the_command():
+    done = python("-m", "quorker", "flower")
+    assert (done.returncode, "write `quorker dashboard`" in done.stderr) == (2, True)
+
+
+def test_lazy_package_has_its_names_and_modules():
+    done = python("-c", "import quorker; print(quorker.errors.JobFailed is quorker.JobFailed)")
+    assert done.stdout == "True\n"
+    assert set(public_names.__all__) == set(quorker.__all__) <= set(dir(quorker))
+    assert not hasattr(quorker, "Missing")

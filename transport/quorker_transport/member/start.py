@@ -73,6 +73,7 @@ from quorker_transport.threads import in_thread
 log = logging.getLogger("quorker.transport.node")
 
 ANNOUNCE_SECONDS: Final = 3600.0
+ANNOUNCE_PAUSE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 5.0
 SHUTDOWN_POLL_SECONDS: Final = 0.005
 FILES_WANTED: Final = 65_536
@@ -526,6 +527,7 @@ async def _announce(prepared: _Prepared) -> None:
             is_announced = True
         except OperationError as error:
             log.info("node %s could not announce its directory yet: %s", node.node_id, error)
+            await trio.sleep(ANNOUNCE_PAUSE_SECONDS)  # A full store would refuse it again at once.
     seed_roster(prepared.roster, node.replica.store)
     node.membership.log_contradictions()
     await in_thread(return_free_memory)

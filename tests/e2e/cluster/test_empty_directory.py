@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from quorker_core.errors import ConfigurationError
+from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.start import open_node
 from tests.support.calls import enqueue
@@ -53,6 +54,28 @@ async def test_member_rejoins_by_itself(tmp_path, given):
         await cluster.wait_leader()
         jobs += await enqueue(cluster[3])
         assert set(jobs) <= set(cluster[3].replica.store.jobs)
+
+
+async def test_first_member_of_a_grown_cluster_rejoins(tmp_path):
+    """All get the same options, as the pods of a StatefulSet do."""
+    async with local_cluster(tmp_path, start=False, rejoin_if_empty=True) as cluster:
+        addresses = cluster.configs[1].members
+        cluster.configs[1] = replace(cluster.configs[1], members={})
+        await cluster.start(1)
+        jobs = await enqueue(cluster[1])
+        for number in addresses:
+            cluster.configs[number] = replace(cluster.configs[number], members={}, join=[addresses[1]])
+        for number in (2, 3):
+            await cluster.start(number)
+            await cluster[1].membership.change(MemberChange(Action.ADD, number, addresses[number]), 60)
+            await wait_until(lambda n=number: n in cluster[1].status_now().members, f"node {number} votes")
+        await cluster.wait_equal()
+        await lose_disks(cluster, 1)
+        await cluster.start(1)
+        await wait_until(lambda: not cluster[1].status_now().rejoining, "node 1 votes again")
+        await cluster.wait_equal()
+        assert cluster[1].status_now().members == (1, 2, 3)
+        assert set(jobs) <= set(cluster[1].replica.store.jobs)
 
 
 async def test_two_empty_members_wait_for_the_third_and_begin_only_if_it_is_empty(tmp_path, caplog):

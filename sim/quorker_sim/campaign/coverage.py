@@ -98,6 +98,7 @@ AIMED_AT: Final = {
     "aimed at a job whose time is nearly up": "it does so right before a due time, a timeout or an expiry",
     "aimed at a job that an uncommitted entry names": "it does so while another change is being replicated",
 }
+DRAWN: Final = {"job recalled from the history": "a command needs a job that a copy of the store has on disk"}
 WITH_CHURN: Final = {
     "leader left the configuration": "a leader commits the change that removes itself",
     "crashed while joint": "a member dies between two configurations",
@@ -138,6 +139,7 @@ SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]
     (IN_BURSTS, lambda profile: profile.bursts),
     (ALL_AT_ONCE, lambda profile: profile.mixed),
     (AIMED_AT, lambda profile: profile.aimed_ops_max > 0),
+    (DRAWN, lambda profile: profile.drawn_ops_max > 0),
     (WITH_CHURN, lambda profile: profile.churn_ppm > 0),
     (WITH_NEW_MEMBERS, lambda profile: profile.jobs and profile.churn_ppm == MILLION),
     (WITHOUT_CHURN, lambda profile: profile.churn_ppm < MILLION),

@@ -208,14 +208,16 @@ class OpKind(StrEnum):
     STRANGE = "strange"  # send the next malformed or extreme command of a list, from number `draw` on
     SPREAD = "spread"  # enqueue a job in each of 300 queues that no worker serves, and pull from some
     ADMINISTER = "administer"  # act as an operator on a job that this client made; needs level 5
-    TENANT = "tenant"  # enqueue a backlog of one tenant, and one more job; needs level 5
-    ORDERED = "ordered"  # enqueue jobs of one ordered key; needs level 5
-    DEBOUNCE = "debounce"  # enqueue a debounced job three times; needs level 5
-    SET_RULE = "set-rule"  # change the rule of a tenant or a limit for a while; needs level 5
+    TENANT = "tenant"  # as `jobs`, and all have a tenant; needs level 5
+    ORDERED = "ordered"  # as `jobs`, and all have an ordered key; needs level 5
+    DEBOUNCE = "debounce"  # as `jobs`, and all are debounced; needs level 5
+    SET_RULE = "set-rule"  # change the rule of a tenant or a limit; needs level 5
     BULK = "bulk"  # enqueue jobs that ask for nothing but a task, in one command
-    BLEND = "blend"  # enqueue jobs with a random combination of options; needs level 5
+    BLEND = "blend"  # another name of `jobs`
     AIM = "aim"  # act on a job that has just ended, is nearly due, or is named in an uncommitted entry
     SURVEY = "survey"  # ask a member all kinds of queries
+    JOBS = "jobs"  # enqueue a few similar jobs, with options that are drawn from their declaration
+    COMMAND = "command"  # send a few commands that are drawn from the catalogue, about one job
     MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
 
 
@@ -387,7 +389,7 @@ class JobsKnobs:
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
-    durable_jobs: int = within(0, 0, 100)  # with random bodies, signals and cancels
+    durable_jobs: int = within(0, 0, 100)  # with random bodies; above 0, `jobs` draws durable ones too
     max_bytes: int = within(0, 0, 1 << 30)  # of the store during the chaos, without the model; 0: as usual
     compare_entries: bool = False  # compare the touched records with the reference model after every entry
     expire_all: bool = False  # at the end, let every time to live pass in the store and the model

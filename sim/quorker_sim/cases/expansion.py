@@ -32,6 +32,7 @@ from quorker_sim.cases.expansion_clients import (
     OF_LEADERS,
     using_level_5,
     with_aimed_operations,
+    with_drawn_operations,
     with_durable_jobs,
     with_every_operation,
     with_more_operations,
@@ -77,6 +78,8 @@ class Profile:
     tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
     durable_jobs: int = 0
     aimed_ops_max: int = 0  # blended jobs and surveys; twice as many operations are chosen from the state
+    drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
+    durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
     real: bool = False  # the real members and clients run
     drawn_as: str = ""  # its name when tests picked their seeds
 
@@ -115,8 +118,23 @@ EVERYTHING: Final = replace(
     mixed=True,
     tenant_ops_max=2,
     aimed_ops_max=3,
+    drawn_ops_max=24,
+    durable_ppm=300_000,
 )
-TENANTS: Final = replace(JOBS, name="tenants", faults_max=8, bursts=False, tenant_ops_max=12)
+FEATURES: Final = replace(
+    JOBS,
+    name="features",
+    sizes=(1, 1, 3),
+    faults_max=6,
+    ops_max=8,
+    bursts=False,
+    drawn_ops_max=48,
+    durable_ppm=500_000,
+)
+"""Nearly all operations of these runs are drawn from the declarations."""
+TENANTS: Final = replace(
+    JOBS, name="tenants", faults_max=8, bursts=False, tenant_ops_max=9, drawn_ops_max=9, durable_ppm=250_000
+)
 AIMED: Final = replace(
     JOBS,
     name="aimed",
@@ -126,13 +144,26 @@ AIMED: Final = replace(
     mixed=True,
     tenant_ops_max=3,
     aimed_ops_max=10,
+    drawn_ops_max=9,
+    durable_ppm=250_000,
 )
 """Most of these runs have one member, so that their time goes into the rules of the job store."""
-STEPS: Final = replace(JOBS, name="steps", faults_max=8, ops_max=8, bursts=False, durable_jobs=6)
+STEPS: Final = replace(
+    JOBS, name="steps", faults_max=8, ops_max=8, bursts=False, durable_jobs=6, drawn_ops_max=18
+)
 PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)  # as real clusters are
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
 UPGRADES: Final = Profile(
-    "upgrades", (3, 3, 3, 5, 2, 1), (800, 2_000), 12, 40, 200_000, jobs=True, slower=2, upgrades=True
+    "upgrades",
+    (3, 3, 3, 5, 2, 1),
+    (800, 2_000),
+    12,
+    40,
+    200_000,
+    jobs=True,
+    slower=2,
+    upgrades=True,
+    drawn_ops_max=9,
 )
 REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 0, jobs=True, real=True)
 PROFILES: Final = {
@@ -147,6 +178,7 @@ PROFILES: Final = {
         DAMAGE,
         DAMAGED_JOBS,
         EVERYTHING,
+        FEATURES,
         TENANTS,
         AIMED,
         STEPS,
@@ -174,12 +206,14 @@ OF_WORK: Final = (
 def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
     case = expand_plain(seed, profile)
+    if profile.drawn_ops_max:
+        case = with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm)
     return case if case.real else with_settings(case, may_fill_store=profile.bursts)
 
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
-    """Return the case of this seed without what `expansion_settings` draws. Planted bugs and tests
-    that need one particular run start from here, so that a new setting does not change the run."""
+    """Return the case of this seed without drawn operations and settings. Planted bugs and tests
+    that need one particular run start from here, so that a new option does not change the run."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)

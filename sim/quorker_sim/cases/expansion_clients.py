@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_rules import rule_of
-from quorker_sim.cases.limits import OF_MEMBERSHIP, WITHOUT_MODEL
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -198,10 +198,26 @@ def using_level_5(case: Case, *, always_administers: bool) -> Case:
 
 
 def with_durable_jobs(case: Case, count: int) -> Case:
-    """Return the case with durable jobs, and with only the operations that can run beside them."""
-    ops = tuple(op for op in case.ops if op.kind in WITHOUT_MODEL or op.kind in OF_MEMBERSHIP)
-    case = replace(case, ops=ops, dead_in_calm=0, events_max=case.events_max + 10_000 * count)
+    """Return the case with durable jobs. The reference model does not know them, and is off."""
+    case = replace(case, dead_in_calm=0, events_max=case.events_max + 10_000 * count)
     return _with_jobs(case, durable_jobs=count, work_ms=20)
+
+
+def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
+    """Return the case with jobs and commands that are drawn from their declarations. Some seeds
+    also get durable jobs, if all members always have the newest level. Earlier levels count the
+    woken jobs of a tenant differently after a restart."""
+    assert case.jobs is not None
+    draw = Stream(case.seed, "drawn")
+    may_be_durable = case.jobs.supports == NEWEST and not case.changes_versions
+    if draw.chance(durable_ppm) and may_be_durable and not case.jobs.durable_jobs:
+        case = with_durable_jobs(case, draw.between(1, 3))
+    ops = [
+        op
+        for kind, share in ((K.JOBS, 2), (K.COMMAND, draw.choice((2, 4))), (K.SET_RULE, 6))
+        for op in _draw_ops(draw, case, (kind,), draw.between(1 + most // share // 3, 1 + most // share))
+    ]
+    return _with_ops(replace(case, events_max=case.events_max + 2_000 * len(ops)), ops)
 
 
 def with_tenants(case: Case, each_max: int) -> Case:

@@ -11,8 +11,7 @@ from typing import Any, Final, TypeVar
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
-from quorker_sim.cases.case import Case, MachineKnobs, Op, OpKind, RaftKnobs, SizeKnobs
-from quorker_sim.cases.limits import OF_MEMBERSHIP, WITHOUT_MODEL
+from quorker_sim.cases.case import Case, MachineKnobs, RaftKnobs, SizeKnobs
 from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
@@ -73,18 +72,16 @@ def with_settings(case: Case, *, may_fill_store: bool) -> Case:
         sizes=_lowered(case.sizes, draw, share_ppm),
         jobs=replace(case.jobs, compare_entries=True, expire_all=True),
     )
-    if may_fill_store and draw.chance(60_000):
+    assert case.jobs is not None
+    if may_fill_store and draw.chance(60_000) and not case.jobs.durable_jobs:
         return with_small_store(case, draw.between(6_000, 16_000))
     return case
 
 
 def with_small_store(case: Case, max_bytes: int) -> Case:
-    """Return the case with a store of `max_bytes`. Operations that only the reference model can
-    check become enqueues."""
+    """Return the case with a store of `max_bytes`, which the reference model cannot follow."""
     assert case.jobs is not None
-    possible = {*WITHOUT_MODEL, *OF_MEMBERSHIP}
-    ops = tuple(op if op.kind in possible else Op(op.at_ns, OpKind.ENQUEUE, op.node) for op in case.ops)
-    return replace(case, ops=ops, jobs=replace(case.jobs, max_bytes=max_bytes))
+    return replace(case, jobs=replace(case.jobs, max_bytes=max_bytes))
 
 
 def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:

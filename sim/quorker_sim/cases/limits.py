@@ -25,7 +25,6 @@ AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this la
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
 OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP})
-WITHOUT_MODEL: Final = (K.ENQUEUE, K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE)  # Others need the model.
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -175,8 +174,5 @@ def _op_problems(op: Op, case: Case) -> Iterator[str]:
             yield f"node: {op.node} must be one of the nodes 1 to {len(case.nodes)}, or 0 for the leader"
     elif op.kind in OF_BARE_MEMBERS:
         yield f"kind: {op.kind} is for bare members; leave [jobs] out"
-    elif (case.jobs.durable_jobs or case.jobs.max_bytes) and op.kind not in WITHOUT_MODEL:
-        key = "durable_jobs" if case.jobs.durable_jobs else "max_bytes"
-        yield f"kind: {op.kind} cannot be checked with jobs.{key}; use {', '.join(WITHOUT_MODEL)}"
     elif not 1 <= op.node <= case.jobs.clients:
         yield f"node: {op.node} must be one of the clients 1 to {case.jobs.clients}"

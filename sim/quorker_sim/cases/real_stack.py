@@ -42,7 +42,7 @@ FURTHER_OPS: Final = (
 )  # fmt: skip
 OPS: Final = (
     *LIKELY_OPS, *FURTHER_OPS, K.JOIN, K.CALL_OFF, K.SET_RULE, K.PULL, K.CANCEL_FETCH, K.CONTRACT, K.OFFER, K.FETCH,
-    K.OWNED_LOCK, K.READ_JOB, K.STRANGE, K.SPREAD, K.MIX_UP,
+    K.OWNED_LOCK, K.READ_JOB, K.STRANGE, K.SPREAD, K.MIX_UP, K.JOBS, K.COMMAND,
 )  # fmt: skip
 SAME_MEMBERS: Final = "its members stay the same"
 REASONS: Final[dict[str, str]] = {

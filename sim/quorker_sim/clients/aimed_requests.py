@@ -1,7 +1,7 @@
-"""Sends requests that depend on the state of the run, and jobs in which several features meet.
+"""Sends requests that depend on the state of the run.
 
 An operation on a random job at a random time rarely hits the millisecond in which the job ends or
-expires. So these clients look at the reference model and at the uncommitted log entries, which no
+expires. So these clients look at the oracles' store and at the uncommitted log entries, which no
 real client can see. They send only commands that a real client could have sent by chance.
 """
 
@@ -12,11 +12,12 @@ from functools import partial
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.clients.drawn_requests import KINDS, DrawnRequests
 from quorker_sim.clients.job_requests import OF_CHAINS
-from quorker_sim.clients.requests import Made, Requests
-from quorker_sim.model.state import ENDED, ModelJob, ModelState
 from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.oracles.queries import SURVEY
 from quorker_sim.world.randomness import Stream
@@ -28,25 +29,9 @@ JUST_ENDED: Final = "aimed at a job that has just ended"
 NEARLY_DUE: Final = "aimed at a job whose time is nearly up"
 IN_PROPOSAL: Final = "aimed at a job that an uncommitted entry names"
 
-RETRIES: Final = (
-    c.RetryPolicy(attempts=0),
-    c.RetryPolicy(attempts=0, on_exceed="delete"),
-    c.RetryPolicy(attempts=3, delays_ms=(0, 30), jitter=True),
-    c.RetryPolicy(attempts=3, base_ms=10),
-)
-START_RULES: Final = (
-    c.StartRules("mutex", 1),
-    c.StartRules("shared/rate", 0, 1, 20),
-    c.StartRules("shared/pool", 2, tenant="a"),
-    c.StartRules("order/0", ordered="hold"),
-    c.StartRules("order/1", ordered="continue", tenant="b"),
-    c.StartRules(tenant="b"),
-    c.StartRules(),
-)
 
-
-class AimedRequests(Requests):
-    """Performs the operations `bulk`, `blend`, `aim` and `survey`."""
+class AimedRequests(DrawnRequests):
+    """Performs the operations `bulk`, `aim` and `survey`."""
 
     def bulk(self, op: Op) -> None:
         """Enqueue plain jobs of one queue in one command, as real clients do under load."""
@@ -55,25 +40,6 @@ class AimedRequests(Requests):
     def survey(self, op: Op) -> None:
         self.client.store_requests.query(SURVEY, str(op.draw), linearizable=bool(op.draw & 1))
 
-    def blend(self, op: Op) -> None:
-        """Enqueue up to three jobs with the same random combination of options."""
-        self.enqueue(*[self._blended(self.draw(op, "blend")) for _ in range(1 + op.draw % 3)])
-
-    def _blended(self, draw: Stream, **fixed: Any) -> Made:
-        job, order = self.job(draw.below(1 << 12) | 1)
-        kept_ms = draw.log_uniform(10, 400)
-        features: tuple[dict[str, Any], ...] = (
-            {"tags": ("red", "blue")[draw.below(2) :], "headers": (("trace", "1"),)},
-            {"retry": draw.choice(RETRIES)},
-            {"retention_ms": draw.choice((kept_ms, c.RetentionByEnd(kept_ms, kept_ms, kept_ms)))},
-            {"unique_key": f"blend {draw.below(3)}", "unique_ms": draw.choice((0, 60, 300, UNTIL_START))},
-            {"start": draw.choice(START_RULES)._replace(within_ms=draw.choice((0, 0, 40, 300)))},
-        )
-        for options in (*draw.sample(features, draw.between(2, 4)), fixed):
-            job = job._replace(**options)
-        order.brief, order.shared = bool(job.retention_ms), bool(job.unique_key)
-        return job, order
-
     def aim(self, op: Op) -> None:
         """Wait briefly for a job to be in a delicate situation, and then act on that job."""
         draw = self.draw(op, "aim")
@@ -81,8 +47,7 @@ class AimedRequests(Requests):
 
     def _look_for(self, situation: str, draw: Stream, looks: int) -> None:
         oracles = self.client.oracles
-        assert oracles.model is not None
-        jobs = self._jobs_in(situation, oracles.model.state)
+        jobs = self._jobs_in(situation, oracles.current_store())
         if targets := [job for job in jobs if name_in(job.spec.args) in oracles.orders]:
             self.client.note(situation)
             target = draw.choice(targets)
@@ -91,16 +56,20 @@ class AimedRequests(Requests):
         elif looks:
             self.client.later(LOOK_EVERY_MS, partial(self._look_for, situation, draw, looks - 1))
 
-    def _jobs_in(self, situation: str, state: ModelState) -> list[ModelJob]:
-        jobs = state.jobs.values()
+    def _jobs_in(self, situation: str, store: JobStore) -> list[Job]:
+        jobs = [*store.jobs.values()]
         if situation == JUST_ENDED:
-            return [job for job in jobs if job.state in ENDED and job.entered_lt >= state.lt - NEAR_MS]
+            return [
+                job
+                for job in jobs
+                if job.current and job.state in ENDED and job.current.at_wt >= store.wt - NEAR_MS
+            ]
         if situation == NEARLY_DUE:
-            return [job for job in jobs if _is_nearly_due(state, job)]
+            return [job for job in jobs if _is_nearly_due(store, job)]
         proposed = self.client.oracles.proposed()
         return [job for job in jobs if job.id.encode() in proposed] if proposed else []
 
-    def _act_on(self, job: ModelJob, draw: Stream) -> None:
+    def _act_on(self, job: Job, draw: Stream) -> None:
         """Change the job, or enqueue another job that refers to it."""
         spec, expected = job.spec, draw.choice(((), (job.state,)))
         changes: tuple[tuple[c.Command, ...], ...] = (
@@ -116,15 +85,18 @@ class AimedRequests(Requests):
             {"unique_key": spec.unique_key, "unique_ms": spec.unique_ms, "batch_id": spec.batch_id},
         )
         if draw.chance(400_000):
-            self.enqueue(self._blended(draw, **draw.choice(references)))
+            other, order = self.drawn_job(draw, draw.below(KINDS))
+            order.shared = True
+            self.enqueue((other._replace(**draw.choice(references)), order))
             return
         for command in draw.choice(changes):
             self.submit(command)
 
 
-def _is_nearly_due(state: ModelState, job: ModelJob) -> bool:
+def _is_nearly_due(store: JobStore, job: Job) -> bool:
     """Return whether the job will soon be evicted, time out, lose its key, be due or expire."""
-    _, key_lt = state.unique.get(job.spec.unique_key, ("", 0))
-    left_ms = [lt - state.lt for lt in (job.expires, state.deadlines.get(job.id), key_lt) if lt]
-    left_ms += [wt - state.wt for wt in (job.due_wt, job.start_by) if wt]
+    unique, lease = store.unique_keys.get(job.spec.unique_key), store.leases.get(job.token)
+    ends_lt = job.expires_lt, lease.deadline_lt if lease else 0, unique.expires_lt if unique else 0
+    left_ms = [lt - store.lt for lt in ends_lt if lt]
+    left_ms += [wt - store.wt for wt in (job.due_wt, store.start_by.get(job.id)) if wt]
     return any(each <= NEAR_MS for each in left_ms)

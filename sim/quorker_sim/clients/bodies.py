@@ -13,15 +13,16 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.steps import StepKind, StepRecord, step_from_wire
 from quorker_core.replay import UNDO, Matcher
+from quorker_sim.clients.drawn_values import SIGNALS, TENANTS
+from quorker_sim.oracles.job_checks import EDITED
 from quorker_sim.oracles.steps import DURABLE, StepOracles
 from quorker_sim.world.randomness import Stream
 
 T = TypeVar("T")
 Running: TypeAlias = Generator[c.Command | None, Any, T]
 
-SIGNALS: Final = ("left", "right")
-RESTARTED: Final = b" again"
-CHILD: Final = b" child "
+RESTARTED: Final = EDITED + b"by a restart"
+CHILD: Final = b"child of "
 _SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "any")
 
 
@@ -46,7 +47,8 @@ def body_of(seed: int, args: bytes) -> tuple[Call, ...]:
 
     if CHILD in args or RESTARTED in args:
         return lines(_SIMPLE, 3)
-    return lines((*_SIMPLE, "step", "child", "child", "gather", "gather", "commit", "restart"), 7)
+    most = 7 if args.startswith(DURABLE.encode()) else 3  # Jobs with drawn options are far more numerous.
+    return lines((*_SIMPLE, "step", "child", "child", "gather", "gather", "commit", "restart"), most)
 
 
 class Suspended(Exception):
@@ -145,9 +147,15 @@ class BodyRun:
 
     def _child(self, branch: str, number: int) -> Running[None]:
         """Enqueue a job, signal or cancel it, and usually wait for its end."""
-        args = self.grant.args + CHILD + branch.encode()
-        enqueue = c.EnqueueJobs((c.NewJob(DURABLE, args),))
-        (child,) = (yield from self._call(StepRecord(f"{branch}enqueue#1", "command"), enqueue)).jobs
+        args = CHILD + f"{self.grant.job_id} {self._generation} {branch}".encode()
+        tenant = self.grant.tenant or ("", "", *TENANTS)[number % 7 % 6]
+        enqueue = c.EnqueueJobs(
+            (c.NewJob(DURABLE, args, start=c.StartRules(tenant=tenant) if tenant else None),)
+        )
+        record = yield from self._call(StepRecord(f"{branch}enqueue#1", "command"), enqueue)
+        if record.state == "failed":
+            raise StepFailed(record.place)
+        (child,) = record.jobs
         command = c.SignalJob(child, SIGNALS[number % 2], args) if number % 3 else c.CancelJob(child)
         yield from self._call(StepRecord(f"{branch}send#1", "command"), command)
         if number % 5:

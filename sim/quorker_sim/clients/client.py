@@ -22,11 +22,11 @@ from quorker_core.wire.requests import ProposeRefused
 from quorker_core.worker import Worker
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
+from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
 from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
-from quorker_sim.clients.tenant_requests import TenantRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.oracles.prompt.sessions import WatchedSession
@@ -98,7 +98,7 @@ class SimClient(OrderingClient):
             self.store_requests,
             JobRequests(self, world.case),
             StorageApiRequests(self, world.case),
-            TenantRequests(self, world.case),
+            DrawnRequests(self, world.case),
             AimedRequests(self, world.case),
         )
         self._world = world

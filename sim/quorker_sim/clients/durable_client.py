@@ -6,6 +6,7 @@ their lease has ended, are cancelled just before they report, and sometimes have
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -13,9 +14,10 @@ from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.steps import step_from_wire
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.clients.bodies import SIGNALS, BodyRun, Running, body_of
+from quorker_sim.clients.bodies import BodyRun, Running, body_of
 from quorker_sim.clients.client import SimClient
-from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS
+from quorker_sim.clients.drawn_values import SIGNALS
+from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS, Resolve
 from quorker_sim.oracles.steps import DURABLE, StepOracles
 from quorker_sim.world.connection import SimQuery
 from quorker_sim.world.randomness import Stream
@@ -42,8 +44,17 @@ class DurableClient(SimClient):
             if isinstance(error, Rejected) and error.reason == "bad_command":
                 self.later(self._knobs.retransmit_ms, self.subscribe)
 
-        slots = self._knobs.slots if self.takes_jobs else 0
-        self.submit(c.Subscribe(QUEUES, slots, durable=((DURABLE, 1),)), OUTCOME_MS, on_answer)
+        self.declares_tasks = False
+        self.submit(c.Subscribe(QUEUES, self._knobs.slots if self.takes_jobs else 0), OUTCOME_MS, on_answer)
+
+    def submit(self, command: c.Command, patience_ms: int, resolve: Resolve | None = None) -> None:
+        """Send a command, with the durable task among the tasks of this worker."""
+        if isinstance(command, c.Subscribe):
+            tasks = command.tasks and (*command.tasks, DURABLE)
+            command = replace(command, tasks=tasks, durable=((DURABLE, 1),))
+        elif isinstance(command, c.PrefetchJobs):
+            command = replace(command, tasks=(*command.tasks, DURABLE))
+        super().submit(command, patience_ms, resolve)
 
     def send_later(self, wait_ms: int, command: c.Command) -> None:
         self.later(wait_ms, partial(self.submit, command, PATIENCE_MS))
@@ -69,7 +80,11 @@ class DurableClient(SimClient):
         if grant.task != DURABLE:
             super()._execute(grant)
             return
-        assert grant.steps is not None
+        if grant.steps is None:  # It was fetched before the task was declared.
+            self._release(grant)
+            return
+        if grant.timeout_ms:
+            self.later(grant.timeout_ms * 8 // 10, partial(self._stop, grant.token))
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
         self._narrate(f"replays {grant.job_id} by {grant.token}")

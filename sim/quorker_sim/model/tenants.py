@@ -27,7 +27,8 @@ def set_rule(state: ModelState, command: c.SetRule) -> Reply:
 
 
 def needs_level_5(command: object) -> bool:
-    jobs = command.jobs if isinstance(command, c.EnqueueJobs) else ()
+    jobs = command.jobs if isinstance(command, c.EnqueueJobs | c.EnqueueBatch) else ()
+    jobs += command.callbacks if isinstance(command, c.EnqueueBatch) else ()
     return any(job.start and (job.start.tenant or job.start.ordered or job.start.debounce) for job in jobs)
 
 
@@ -52,18 +53,25 @@ def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
 
 
 def _to_create(state: ModelState, jobs: Sequence[c.NewJob]) -> list[c.NewJob]:
-    """Return the jobs of a command for which no other job stands. Below level 6, the jobs with one
-    unique key must be alike."""
-    if state.level < 6:
-        distinct = {job.unique_key or position: job for position, job in enumerate(jobs)}
-        return [job for job in distinct.values() if not holder_for(state, job)]
+    """Return the jobs of a command for which no other job stands."""
     made: list[c.NewJob] = []
+    if state.level < 6:
+        for spec in jobs:
+            held = [each for each in made if spec.unique_key and each.unique_key == spec.unique_key][-1:]
+            if not (_stands_at_level_5(held[0], spec) if held else holder_for(state, spec)):
+                made.append(spec)
+        return made
     for spec in jobs:
         in_line = [each for each in made if is_debounced(spec) and _line(spec) and _line(each) == _line(spec)]
         has_twin = any(_stands_for(each, spec) for each in in_line[-1:] or made)
         if not has_twin and (in_line or not holder_for(state, spec)):
             made.append(spec)
     return made
+
+
+def _stands_at_level_5(held: c.NewJob, spec: c.NewJob) -> bool:
+    is_alike = _kind(held) == _kind(spec) and not held.parent_id and not spec.parent_id
+    return is_alike or not is_debounced(spec)
 
 
 def _line(spec: c.NewJob) -> str:
@@ -122,7 +130,8 @@ def _kind(spec: c.NewJob) -> tuple[object, ...]:
 
 def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
     """Give a waiting job newer arguments, and delay it again within its longest wait."""
-    rules, delay = spec.start or c.StartRules(), spec.delay_ms
+    rules = spec.start or c.StartRules()
+    delay = spec.delay_ms if spec.at_wt is None else spec.at_wt - state.wt
     job.spec = job.spec._replace(args=spec.args)
     if rules.debounce_max_ms:
         delay = min(delay, job.created_wt + rules.debounce_max_ms - state.wt)

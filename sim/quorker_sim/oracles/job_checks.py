@@ -32,12 +32,13 @@ from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.bounds import ByteLimitedStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.expiry import expire_all
+from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.late_ends import UPKEEP, LateEnds, Pace
 from quorker_sim.oracles.lease_gaps import NOT_APPLIED, LeaseGaps
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.punctual import Punctual
 from quorker_sim.oracles.schedules import Schedules
-from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, check_store
+from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
 from quorker_sim.world.connection import SimQuery
 from quorker_sim.world.host import ignore
 from quorker_sim.world.kernel import MS
@@ -105,7 +106,9 @@ class JobOracles:
         self.compares_entries = False
         self.store = JobStore()
         self.store.history.assume_empty()
+        self.general: GeneralChecks | None = None
         self._raised_order = 0  # Jobs from before the last raise have other weights.
+        self._has_retention_rule = False  # Any job may then be evicted soon after its end.
         self._outcomes: dict[int, ApplyResult] = {}
         self._digests: dict[int, bytes] = {}
         self._snapshots: dict[int, bytes] = {}
@@ -114,8 +117,10 @@ class JobOracles:
         self._last = (0, 0, 0, 0)  # index, lt, wt, true time of the newest batch
         self.orders: dict[bytes, Order] = {}
         self._ended: set[str] = set()
-        self._gone: set[str] = set()  # ended jobs that were evicted for others
+        self._gone: set[str] = set()  # ended jobs that were evicted for others, or moved to the history
         self._wall_follows = False
+        self.loaded_at: list[int] = []  # the indexes of the snapshots that members have loaded
+        self.restarted_at: list[int] = []  # the commit index at each start of a member
         self.latest_due_wt = 0  # the latest time that any job waits for
         self.real_time = RealTime()
         self.schedules = Schedules(raft.note)
@@ -142,6 +147,15 @@ class JobOracles:
     def check_byte_limit(self) -> None:
         """Check the store's byte limit, instead of comparing the store with the model."""
         self.model, self.store, self.compares_entries = None, ByteLimitedStore(), True
+
+    def check_in_general(self, seed: int) -> None:
+        """Run the general checks on `store`, from the first entry on."""
+        self.general = GeneralChecks(self.store, seed, self._raft.note)
+
+    def current_store(self) -> JobStore:
+        """Return `store`, after it has applied every entry that was judged."""
+        self._replay_to(self._last[0])
+        return self.store
 
     def proposed(self) -> bytes:
         """Return the bytes of the entries that are written but not committed."""
@@ -182,14 +196,12 @@ class JobOracles:
         compared with one restored store."""
         if self._restored.applied_index != store.applied_index:
             self._restored = JobStore.restore(store.snapshot().chunks())
-        try:
-            check_store(store, self._restored)
-        except (AssertionError, LookupError) as error:
-            raise Violation("store invariant", f"n{node_id} at {store.applied_index}: {error!r}") from error
+        require_invariants(f"n{node_id}", store, self._restored)
 
     def on_restored(self, node_id: NodeId, index: int, store: JobStore) -> None:
         """Check that a store that was restored from a snapshot equals the saved one."""
         if index > FIRST:
+            self.loaded_at.append(index)
             self.on_state(node_id, store.applied_index, store)
 
     def on_read(self, query: SimQuery, index: int, value: Any) -> None:
@@ -214,9 +226,10 @@ class JobOracles:
         granted = [notice.session for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
         self.absent.on_entry(self._made_ns[entry.index, entry.term], entry.term, spoke, granted)
         self._ended.update(outcome.finished)
-        self._gone.update(outcome.evicted)
-        if self.compares_entries:
+        self._gone.update(outcome.evicted, (record.job_id for record in outcome.records))
+        if self.compares_entries or self.general is not None:
             self._replay_to(entry.index)
+        if self.compares_entries:
             if self.model is not None:
                 self.model.compare_touched(self.store)
             self._check_bookkeeping([*outcome.finished, *(self.model.state.touched if self.model else ())])
@@ -229,11 +242,12 @@ class JobOracles:
 
     def _replay_to(self, index: int) -> None:
         """Apply the committed entries up to `index` to `store`."""
+        applier = self.general or self.store
         for entry in self._raft.committed[max(0, self.store.applied_index - FIRST) : max(0, index - FIRST)]:
             if batch := batch_in(entry):
-                self.store.apply(entry.index, batch)
+                applier.apply(entry.index, batch)
             elif level := level_in(entry):
-                self.store.raise_level(entry.index, level)
+                applier.raise_level(entry.index, level)
                 self._raised_order = self.store.order
 
     def _pass_raises(self, index: int) -> None:
@@ -295,6 +309,8 @@ class JobOracles:
                 self._on_enqueued(command.jobs + command.callbacks, value[1] + value[2])
             case c.RequeueJob() | c.RescheduleJob() | c.DeleteJob() | c.RestoreJob() if value:
                 self._ended.discard(command.job_id)
+            case c.SetRetention():
+                self._has_retention_rule = True
             case c.FetchJobs() if value:
                 for wire in value:
                     self._on_granted(session, c.grant_from_wire(wire), term)
@@ -359,7 +375,7 @@ class JobOracles:
             ids = found.get(payload, [])
             if len(ids) > 1:
                 raise Violation("applied once [C2]", f"{payload!r} became {ids}")
-            evicted = order.brief and self._ended.issuperset(order.ids)
+            evicted = (order.brief or self._has_retention_rule) and self._ended.issuperset(order.ids)
             evicted = evicted or not self._gone.isdisjoint(order.ids)
             evicted = evicted or not self._foreign.keys().isdisjoint(order.ids)
             if order.fate == "acknowledged" and not ids and not order.shared and not evicted:
@@ -374,6 +390,12 @@ class JobOracles:
         self._pass_raises(store.applied_index + 1)
         if self.model is not None:
             self.model.compare(store)
+
+    def finish(self) -> None:
+        """End the general checks, after the last entry."""
+        if self.general is not None:
+            self._replay_to(self._raft.commit_index)
+            self.general.finish()
 
     def expire_all(self, draw: Stream) -> None:
         """Let every time to live pass in `store` and the model. No entry may follow."""
@@ -390,7 +412,9 @@ class JobOracles:
     def _foreign(self) -> dict[str, None]:
         """Return the jobs that calls of the storage API have moved. Finishing them is up to the
         caller."""
-        return {} if self.model is None else self.model.state.foreign
+        if self.model is not None:
+            return self.model.state.foreign
+        return {} if self.general is None else self.general.calls.foreign
 
 
 def meetings_of(job: ModelJob, term: int) -> list[str]:

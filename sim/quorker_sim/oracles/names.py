@@ -113,6 +113,12 @@ ORACLES: Final[dict[str, str]] = {
     "bounded memory [L6]": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
     "bounded work between snapshots": "a snapshot begins when the log has grown enough, and not earlier without need",
     "every time to live ends": "without clients, every record with a time to live goes, and then maintenance stops",
+    # for any feature
+    "a loaded store continues identically": "a store that is loaded from a snapshot decides as the running one",
+    "jobs on disk get the same answers": "moving finished jobs to the history changes no reply and no notice",
+    "acknowledged calls are accounted for": "each acknowledged call runs with its arguments, or ends for a reason",
+    "calls keep their order [F3]": "no call of an ordered key starts while an earlier call is unfinished",
+    "a drained store holds nothing": "when all jobs have gone, every table is empty and every count is zero",
     # promptness
     "elections only when needed": "a member campaigns, votes, steps down and hands over exactly when it should",
     "replication keeps pace": "a leader sends and commits entries as soon as it can, and sends no append without need",

@@ -50,6 +50,8 @@ class OwedJobs:
             return job.state == "Enqueued" and (
                 job.spec.queue not in QUEUES or self._waits_for_a_fetch(job) or self._is_held(job)
             )
+        if job.is_parked:
+            return any(map(self._may_never_end, self._awaited_by(job)))
         if job.spec.parent_id.startswith(BATCH_REFERENCE):
             return self._waits_for_batch(job)
         parent = self._store.jobs.get(job.spec.parent_id)
@@ -59,6 +61,14 @@ class OwedJobs:
             return job.spec.on in ("success", "deleted")  # until the parent is requeued or deleted
         return parent.id in self._foreign or self._waits_for_good(parent)
 
+    def _awaited_by(self, job: Job) -> list[Job]:
+        records = self._store.steps[job.id].records.values()
+        ids = [job_id for record in records if record.state == "waiting" for job_id in record.jobs]
+        return [self._store.jobs[job_id] for job_id in ids if job_id in self._store.jobs]
+
+    def _may_never_end(self, job: Job) -> bool:
+        return job.state not in ENDED and (job.id in self._foreign or self._waits_for_good(job))
+
     def _waits_for_batch(self, job: Job) -> bool:
         """Return whether the job waits for a batch that has failed or has a member that may never
         finish."""
@@ -67,10 +77,7 @@ class OwedJobs:
         if batch is None or not batch.pending:
             return batch is not None and batch.state == "Failed" and job.spec.on == "success"
         members = [each for each in store.jobs.values() if each.spec.batch_id == batch.id]
-        return any(
-            each.state not in ENDED and (each.id in self._foreign or self._waits_for_good(each))
-            for each in members
-        )
+        return any(map(self._may_never_end, members))
 
     def _is_held(self, job: Job) -> bool:
         """Return whether a pause, a fetched job of its tenant or a stuck first job of its ordered

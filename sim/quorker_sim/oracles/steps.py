@@ -21,7 +21,7 @@ from quorker_core.jobs.tables.records import Job
 from quorker_core.raft.messages import Entry
 from quorker_core.replay import UNDO
 from quorker_sim.oracles.checks import Oracles, Violation
-from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.job_checks import JobOracles, name_in
 from quorker_sim.oracles.late_ends import Pace
 
 DURABLE: Final = "durable"  # the name of the task
@@ -52,6 +52,12 @@ class Ledger:
     signal_keys: set[str] = field(default_factory=set[str])
     is_cancelled: bool = False
     stepped_after_cancel: set[str] = field(default_factory=set[str])  # branches
+    state: str = ""
+    seen: object = None  # the row of the job in the table of steps, at the last check
+    restarts: list[c.Command] = field(default_factory=list[c.Command])  # by operators, in this entry
+    was_restarted: bool = False
+    was_rewound: bool = False
+    is_deleted: bool = False  # by an operator, so that it has no undos
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:
@@ -65,6 +71,7 @@ class StepOracles(JobOracles):
         super().__init__(raft, rate_ppm_max, pace, lost_max)
         self.model = None
         self._ledgers: defaultdict[str, Ledger] = defaultdict(Ledger)
+        self._named: list[str] = []  # by the commands of this entry
         self._ids: dict[bytes, str] = {}
         self._mismatches: dict[int, str] = {}  # places, by the token of the run
 
@@ -72,7 +79,8 @@ class StepOracles(JobOracles):
 
     def _ledger_of(self, grant: c.JobGrant) -> Ledger | None:
         """Return None if the run has lost its lease, so that nothing is promised about it [T4]."""
-        return self._ledgers[grant.job_id] if grant.token in self.store.leases else None
+        is_promised = grant.token in self.store.leases and grant.job_id not in self._foreign
+        return self._ledgers[grant.job_id] if is_promised else None
 
     def on_called(self, grant: c.JobGrant, place: str, digest: bytes) -> None:
         """Note whether a body calls a step with other arguments than it has recorded."""
@@ -121,10 +129,11 @@ class StepOracles(JobOracles):
             self._raft.note("stale step record refused")
 
     def _on_enqueued(self, jobs: tuple[c.NewJob, ...], ids: tuple[str, ...]) -> None:
-        if jobs[0].task != DURABLE:
+        if jobs[0].task != DURABLE or name_in(jobs[0].args) in self.orders:
             super()._on_enqueued(jobs, ids)
 
     def _on_accepted(self, command: c.Command, value: Any) -> None:
+        self._named += getattr(command, "job_ids", [getattr(command, "job_id", "")])
         match command:
             case c.WriteStep(job_id, token, record, enclosed):
                 ledger = self._ledgers[job_id]
@@ -141,6 +150,13 @@ class StepOracles(JobOracles):
                 ledger.signal_keys.add(unique)
             case c.CancelJob(job_id) if value:
                 self._ledgers[job_id].is_cancelled = True
+            case c.DeleteJob(job_id):
+                self._ledgers[job_id].is_deleted = True
+            case c.DeleteJobs(job_ids):
+                for job_id in job_ids:
+                    self._ledgers[job_id].is_deleted = True
+            case c.RequeueJob(job_id) | c.RescheduleJob(job_id) | c.RestoreJob(job_id) if value:
+                self._ledgers[job_id].restarts.append(command)
             case c.EndRun(job_id, how="park"):
                 self._ledgers[job_id].parked_at = command.waits
                 if command.waits and value != "Awaiting":
@@ -151,19 +167,30 @@ class StepOracles(JobOracles):
     # ------------------------------------------------------------------ what the store says
 
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
+        self._named.clear()
         super()._judge(entry, outcome)
-        self._replay_to(entry.index)
-        for job in self.durable_jobs():
-            ledger = self._ledgers[job.id]
-            ledger.job_id = job.id
+        granted = [
+            notice.payload.job_id for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)
+        ]
+        changed = [
+            job_id for job_id, now in self.store.steps.items() if now is not self._ledgers[job_id].seen
+        ]
+        for job_id in dict.fromkeys([*self._named, *outcome.finished, *granted, *changed]):
+            job, ledger = self.store.jobs.get(job_id), self._ledgers[job_id]
+            ledger.job_id, ledger.seen = job_id, self.store.steps.get(job_id)
+            if job is None or job.spec.task != DURABLE or job_id in self._foreign:
+                continue
             first = self._ids.setdefault(job.spec.args, job.id)
             ledger.require(first == job.id, ONCE, f"is a second copy of {first}")
             self._check_records(ledger, job)
             self._check_signals(ledger)
             self._check_state(ledger, job)
+            ledger.state, ledger.is_deleted = job.state, False
 
     def durable_jobs(self) -> list[Job]:
-        return [job for job in self.store.jobs.values() if job.spec.task == DURABLE]
+        """Return the durable jobs, except those that the storage API has moved."""
+        jobs = self.store.jobs.values()
+        return [job for job in jobs if job.spec.task == DURABLE and job.id not in self._foreign]
 
     def _query(self, name: str, ledger: Ledger) -> Any:
         return self.store.query(name, {"job_id": ledger.job_id})
@@ -174,10 +201,34 @@ class StepOracles(JobOracles):
         before = ledger.records
         records = (StepRecord(*row) for row in self._query("job_steps", ledger)["rows"])
         ledger.records = {record.place: record for record in records}
+        if ledger.restarts:
+            before = self._on_restarted(ledger, before)
         ledger.require(before.keys() <= ledger.records.keys(), RECORDED, "has lost a step record")
         for place, record in ledger.records.items():
             if record != before.get(place):
                 self._on_changed(ledger, before.get(place), record)
+
+    def _on_restarted(self, ledger: Ledger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
+        """Check what an operator's requeue has dropped, and return the records that must stay."""
+        (command, *others), ledger.restarts, ledger.was_restarted = ledger.restarts, [], True
+        is_certain = not others and ledger.job_id not in self.store.outcome.finished
+        if is_certain:
+            kept, dropped = split_at_restart(before, ledger.state, command)
+            left = [place for place in dropped if place in ledger.records]
+            ledger.require(not left, RECORDED, f"keeps {left} after {command}, in the state {ledger.state}")
+        else:
+            kept = {place: record for place, record in before.items() if ledger.records.get(place) == record}
+        is_from_step = isinstance(command, c.RequeueJob) and command.from_step
+        if ledger.state in _FINISHED or is_from_step or not is_certain:
+            ledger.is_cancelled, ledger.to_undo, ledger.stepped_after_cancel = False, set(), set()
+            ledger.step_ids = {
+                place: ledger.step_ids[place] for place in ledger.records if place in ledger.step_ids
+            }
+        for place, record in before.items():
+            if place not in kept and (record.kind, record.state) == ("receive", "done"):
+                ledger.received.remove((record.signals[0], record.value))
+                ledger.was_rewound = True
+        return kept
 
     def _on_changed(self, ledger: Ledger, old: StepRecord | None, new: StepRecord) -> None:
         if old is not None:
@@ -200,10 +251,12 @@ class StepOracles(JobOracles):
                 for signals in (ledger.sent, ledger.received, unread)
             )
             is_in_order = sorted(sent[: len(taken)]) == sorted(taken) and sent[len(taken) :] == left
+            if ledger.was_rewound:  # Returned signals have the order of their records.
+                is_in_order = sorted(sent) == sorted(taken + left)
             ledger.require(is_in_order, RECEIVED, f"was sent {sent}, has received {taken}, and lists {left}")
 
     def _check_state(self, ledger: Ledger, job: Job) -> None:
-        if job.state == "Awaiting":
+        if job.is_parked:
             ledger.require(not job.token, WOKEN, "holds a lease while it waits")
             names = {signal[0] for signal in ledger.sent if signal not in ledger.received}
             for record in map(ledger.records.__getitem__, ledger.parked_at):
@@ -212,20 +265,46 @@ class StepOracles(JobOracles):
         ledger.require(
             not ledger.is_cancelled or job.state != "Succeeded", CANCELLED, "succeeds after a cancel"
         )
+        if ledger.is_deleted:
+            ledger.to_undo.clear()
         if job.state in ("Failed", "Deleted"):
             ledger.require(
                 not ledger.to_undo, UNDONE, f"is {job.state} without undoing {sorted(ledger.to_undo)}"
             )
-        if job.state == "Deleted":
-            children = [self.store.jobs[child] for each in ledger.records.values() for child in each.children]
-            ledger.require(
-                all(each.state in _FINISHED for each in children), UNDONE, "ends before its children"
-            )
+        if job.state == "Deleted" != ledger.state and ledger.is_cancelled and not ledger.is_deleted:
+            children = [child for each in ledger.records.values() for child in each.children]
+            ledger.require(not any(map(self._has_never_ended, children)), UNDONE, "ends before its children")
+
+    def _has_never_ended(self, job_id: str) -> bool:
+        ledger, state = self._ledgers[job_id], self.store.jobs.state_of(job_id)
+        is_moved = ledger.was_restarted or ledger.restarts or job_id in self._foreign
+        return state not in (None, *_FINISHED) and not is_moved
 
     def unfinished(self, store: JobStore) -> list[str]:
         """Return the jobs that still have to run. Quarantined durable jobs must end too."""
-        durable = [f"{job.id} {job.state}" for job in self.durable_jobs() if job.state not in _FINISHED]
+        durable = [f"{job.id} {job.state}" for job in self.durable_jobs() if job.state == "Quarantined"]
         return durable or super().unfinished(store)
+
+
+def split_at_restart(
+    records: dict[str, StepRecord], state: str, command: c.Command
+) -> tuple[dict[str, StepRecord], list[str]]:
+    """Return the records that must stay when an operator restarts a job in this state, and the
+    places of those that must go. Failed records may do either."""
+    places, count = [*records], len(records)
+    if isinstance(command, c.RestoreJob):
+        return records, []
+    if isinstance(command, c.RequeueJob) and command.from_step:
+        count = places.index(command.from_step) if command.from_step in records else count
+    elif state in ("Succeeded", "Deleted"):
+        count = 0
+    elif state == "Failed" and any(place.startswith(UNDO) for place in places):
+        count = max((at + 1 for at, place in enumerate(places) if records[place].kind == "commit"), default=0)
+    elif state in ("Failed", "Quarantined"):
+        return {
+            place: each for place, each in records.items() if each.state not in ("failed", "timed_out")
+        }, []
+    return {place: records[place] for place in places[:count]}, places[count:]
 
 
 def reply_in(record: StepRecord) -> Any:

@@ -34,6 +34,7 @@ from quorker_core.jobs.tables.table import Table
 from quorker_core.jobs.tables.tables import Tables
 from quorker_core.jobs.tables.tenants import Tenant, Tenants
 from quorker_core.jobs.tables.turns import Lane, Turns
+from quorker_sim.oracles.checks import Violation
 
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
 INDEXES: Final = (
@@ -71,6 +72,7 @@ NOT_COMPARED: Final = frozenset(
         "restorable_numbers",
         *("sets", "lists", "hashes", "counters", "servers"),  # the digest covers them
         "_next_due",
+        "miscounts",  # level 5 keeps them, as it was released
     }
 )
 
@@ -80,7 +82,7 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
     `restored` to reuse a store that was already restored from this store's snapshot."""
     restored = restored or JobStore.restore(store.snapshot().chunks())
     problems = [
-        *_differences("store", _contents(store), _contents_once(restored)),
+        *_differences("store", _of_object(store), _contents_once(restored)),
         *_differences("queue entries", *map(_tracked, (store, restored))),
         *[problem for table in store.all_tables for problem in table.problems()],
         *_jobs(store),
@@ -89,6 +91,14 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
         *_limits(store),
     ]
     assert not problems, "; ".join(problems[:10])
+
+
+def require_invariants(name: str, store: JobStore, restored: JobStore | None = None) -> None:
+    """Like `check_store`, but raise a `Violation` that begins with the name of the store."""
+    try:
+        check_store(store, restored)
+    except (AssertionError, LookupError) as error:
+        raise Violation("store invariant", f"{name} at {store.applied_index}: {error!r}") from error
 
 
 def _tracked(store: JobStore) -> dict[str, set[QueueEntry]]:
@@ -117,9 +127,9 @@ def _contents(value: Any) -> Any:
 
 @lru_cache(maxsize=1)
 def _contents_once(restored: JobStore) -> Any:
-    """Return the contents of a restored store, cached because it never changes and every member is
-    compared with it."""
-    return _contents(restored)
+    """Return the contents of a restored store, cached because every member is compared with it. A
+    store must therefore not be passed again after it has changed."""
+    return _of_object(restored)
 
 
 def _of_dict(table: dict[Any, Any]) -> Any:
@@ -159,7 +169,7 @@ FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     Retention: _with_head,
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
     JobIndex: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
-    **dict.fromkeys((JobStore, Limiters, Limiter, LimitQueue, Queue, Session, Shares, Lock), _of_object),
+    **dict.fromkeys((Limiters, Limiter, LimitQueue, Queue, Session, Shares, Lock), _of_object),
     **dict.fromkeys((Tenants, Tenant, Turns, Lane), _of_object),
 }
 

@@ -12,11 +12,11 @@ import trio
 from quorker_core.errors import OperationError, QuorkerError
 from quorker_core.jobs.commands.catalogue import Command, JobGrant
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
+from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import OrderingClient
 from quorker_sim.clients.requests import Resolve, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
-from quorker_sim.clients.tenant_requests import TenantRequests
 from quorker_sim.oracles.job_checks import Order
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
@@ -47,7 +47,7 @@ class RealClient(OrderingClient):
         self.declares_tasks = self._is_open = False
         self.ended = trio.Event()
         self.store_requests: StoreRequests = _RealReads(self, case)
-        others = (kind(self, case) for kind in (JobRequests, StorageApiRequests, TenantRequests))
+        others = (kind(self, case) for kind in (JobRequests, StorageApiRequests, DrawnRequests))
         self._requests = (self.store_requests, *others)
         self._process, self._cluster, self._checks = process, cluster, checks
         self._session = cluster.own if isinstance(cluster, Node) else cluster.driver

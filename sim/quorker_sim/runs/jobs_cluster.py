@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Hashable, Mapping
 from typing import Final, cast
 
 from quorker_core.jobs.commands.batch import decode_entry
-from quorker_core.jobs.commands.catalogue import RemoveRecurring, SetQueuePaused, SetServerPaused
+from quorker_core.jobs.commands.catalogue import RemoveRecurring, SetQueuePaused, SetRule, SetServerPaused
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.tables.records import Job
@@ -58,6 +58,8 @@ class JobsCluster(Phases[ReplicaNode]):
         self.jobs.compares_entries = self.knobs.compare_entries
         if self.knobs.max_bytes:
             self.jobs.check_byte_limit()
+        if self.knobs.compare_entries or self.knobs.durable_jobs:
+            self.jobs.check_in_general(self.case.seed)
         self.beliefs = Beliefs(self.world)
         self.jobs.on_revoked = self.beliefs.revoke
         self.jobs.on_lease_expired = self._on_lease_expired
@@ -256,6 +258,7 @@ class JobsCluster(Phases[ReplicaNode]):
             raise Violation("acknowledged is not lost [D1]", f"no disk leads to index {commit_index}")
         for store in stores:
             self.jobs.scan(store)
+        self.jobs.finish()
         if self.knobs.expire_all:
             self.jobs.expire_all(Stream(self.case.seed, "expiry"))
 
@@ -439,7 +442,7 @@ class JobsRecovery:
         return f"recurring jobs {left} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:
-        """Resume the paused queues and workers. This is repeated, because a late copy of an old
+        """Resume what is paused. This is repeated, because a late copy of an old
         command may pause them again."""
         client = next(iter(self._clients.values()))
         for queue in leader.replica.store.queues.values():
@@ -447,6 +450,8 @@ class JobsRecovery:
                 client.submit(SetQueuePaused(queue.name, paused=False), POLL_MS)
         for name in leader.replica.store.paused_workers:
             client.submit(SetServerPaused(name, paused=False), POLL_MS)
+        for (name,) in leader.replica.store.run_rules.paused:
+            client.submit(SetRule("limit", name, paused=False), POLL_MS)
 
     def _is_served(self, node: ReplicaNode) -> bool:
         client = self._clients.get(node.id)

@@ -149,6 +149,7 @@ class ReplicaNode(Host):
         durable = self.disk.durable
         store = self._store_of(durable.state)
         self.jobs.on_restored(self.id, durable.snapshot.index, store)
+        self.jobs.restarted_at.append(self.world.oracles.commit_index)
         wall_ms = self.clock.wall_ms(self.world.kernel.now)
         self.replica = Replica.start(self._config(), durable.recovered(), store, self.now_ms, wall_ms)
         self.member = self.member_class(self.replica)

@@ -60,7 +60,6 @@ def test_stopped_run_has_used_the_sizes_of_its_case(unpacked_jobs, packs):
         (Case(sizes=SizeKnobs(log_marks=3)), "sizes.log_marks: 3 must be at least 4"),
         (Case(raft=RaftKnobs(max_inflight_bytes=9)), "9 must be at least raft.max_append_bytes"),
         (Case(jobs=JobsKnobs(max_bytes=9, durable_jobs=1)), "leave one of the two out"),
-        (Case(jobs=JobsKnobs(max_bytes=9), ops=(Op(0, OpKind.BATCH, 1),)), "checked with jobs.max_bytes"),
     ],
 )
 def test_impossible_setting_is_refused(case, message):

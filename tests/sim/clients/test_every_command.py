@@ -11,7 +11,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.raft.messages import EntryKind
-from quorker_sim.cases.expansion import LONG_JOBS, STEPS, TENANTS, expand
+from quorker_sim.cases.expansion import LONG_JOBS, STEPS, TENANTS, expand, expand_plain
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.strange import MALFORMED
 from quorker_sim.runs.jobs_cluster import JobsCluster
@@ -31,7 +31,7 @@ BY_LEADERS: Final[dict[type[Any], str]] = {
 """Not sent by clients, and why."""
 
 OF_THE_HISTORY: Final = {c.RecallJobs, c.ConfigureHistory, c.SetRetention}
-"""`quorker_sim.history` sends these commands, and has its own oracle."""
+"""The reference model does not know the history. The general checks cover these commands."""
 
 OF_DURABLE_JOBS: Final = {c.WriteStep, c.EndRun, c.SignalJob, c.CancelJob}
 """`StepOracles` checks these commands in place of the reference model."""
@@ -46,7 +46,6 @@ class Sent:
         self.by_clients: set[type[Any]] = set()
         self.by_leaders: set[type[Any]] = set()
         self.preconditions: set[type[Any]] = set()
-        self.start_rules: set[str] = set()  # names of those that say something
 
     def take(self, cluster: JobsCluster) -> None:
         for entry in cluster.world.oracles.committed:
@@ -61,9 +60,6 @@ class Sent:
         if isinstance(command, c.Transaction):
             kinds |= {type(op) for op in command.ops}
             self.preconditions |= {type(each) for each in command.preconditions}
-        for job in command.jobs if isinstance(command, c.EnqueueJobs) else ():
-            given, nothing = (job.start or c.StartRules())._asdict(), c.StartRules()._asdict()
-            self.start_rules |= {name for name, value in given.items() if value != nothing[name]}
         (self.by_clients if is_client or isinstance(command, c.OpenSession) else self.by_leaders).update(
             kinds
         )
@@ -74,13 +70,13 @@ class Sent:
             *(set(BY_LEADERS) - self.by_leaders),
             *(set(get_args(c.Precondition)) - self.preconditions),
         }
-        return sorted([each.__name__ for each in wanted] + list(set(c.StartRules._fields) - self.start_rules))
+        return sorted(each.__name__ for each in wanted)
 
 
 @pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
-    for cluster in (JobsCluster(expand(0, TENANTS), Trace()), StepsCluster(expand(0, STEPS), Trace())):
+    for cluster in (JobsCluster(expand_plain(0, TENANTS), Trace()), StepsCluster(expand(0, STEPS), Trace())):
         cluster.run()
         sent.take(cluster)
     for seed in count():

@@ -6,7 +6,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaign.coverage import WITH_STEPS
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, at_level
+from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.limits import check_case
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
@@ -45,5 +45,3 @@ def test_oracle_rejects_a_run_with_its_bug(bug, oracle):
 def test_cases_that_cannot_be_checked_are_refused():
     with pytest.raises(InvalidInput, match="support level 5"):
         check_case(at_level(ONE_MEMBER, 4), "case")
-    with pytest.raises(InvalidInput, match="fetch cannot be checked"):
-        check_case(replace(ONE_MEMBER, ops=(Op(0, OpKind.FETCH, 1),)), "case")

@@ -9,13 +9,14 @@ from cyclopts import App as Program
 from quorker.cli.sim import HELP
 from quorker.cli.sim.check import check
 from quorker.cli.sim.fuzz import fuzz
+from quorker.cli.sim.pairs import pairs
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
 from quorker.cli.sim.score import score
 
 VERBS: Final = (
     *(run, replay, shrink, explain, html),
-    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants, score),
+    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants, score, pairs),
 )
 
 sim_program = Program(name="sim", help=HELP, result_action="return_value")

@@ -15,7 +15,7 @@ from quorker_sim.score import mutations
 from quorker_sim.score.measure import RAFT_RUNS, measure
 from quorker_sim.score.verdicts import Result, Verdict, shares
 
-PROFILES: Final = "short,churn,damage,files,jobs,aimed,everything,tenants,steps,upgrades,real"
+PROFILES: Final = "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real"
 
 
 def score(

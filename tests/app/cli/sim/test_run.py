@@ -69,6 +69,7 @@ DOCUMENTS = {
     "shrink": f"shrink {WITH_BUG} --runs 5 --to {{to}}",
     "fuzz": "fuzz --seeds 2 --jobs 1",
     "mutants": f"mutants --only {BUG} --replay 3",
+    "pairs": "pairs --seeds 1",
     "ls": "ls",
     "check": "check --voters 1",
     "keys": "keys",

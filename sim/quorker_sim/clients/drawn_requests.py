@@ -1,0 +1,272 @@
+"""Enqueues jobs and sends commands that are drawn from their declarations, so that any feature can
+meet any other.
+
+Each seed turns on a random subset of the options of a job and of the commands (swarm testing). From
+the options it makes a few *kinds* of jobs, like the tasks of an app. Jobs of one kind share their
+keys and their tenant, so they compete and merge. Some differ from their kind in an option or two.
+
+A command is sent to a random job of a random state, which gives rare states as many commands as
+common ones. For that, clients look at the oracles' store, as no real client can. They send only
+commands that a real client could have sent by chance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from quorker_core.errors import QuorkerError
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.rules.run_rules import SETTINGS
+from quorker_core.jobs.tables.records import Job
+from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_in, options_of
+from quorker_sim.clients.drawn_values import WAIT_MS_MAX, Values
+from quorker_sim.clients.requests import Made, Requester, Requests
+from quorker_sim.oracles.general.calls import enqueued_by
+from quorker_sim.oracles.job_checks import EDITED, name_in
+from quorker_sim.oracles.steps import DURABLE
+from quorker_sim.world.randomness import MILLION, Stream, key
+
+KINDS: Final = 4
+TRIES_MAX: Final = 10  # to draw a command whose fields fit together
+NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
+    "Members send them.": (
+        c.AdvanceRecurring, c.ClaimDigest, c.ExpireRecords, c.ExpireSessions, c.Maintain, c.RecallJobs,
+        c.ReleaseDue, c.SetLimits, c.SuspendSessions,
+    ),
+    "The session sends them.": (c.OpenSession, c.CloseSession, c.KeepAlive, c.ReplaceSessions),
+    "A worker sends them, and must know which jobs it holds.": (
+        c.Subscribe, c.FetchJobs, c.PrefetchJobs, c.CompleteJob, c.CompleteJobs, c.FailJob, c.ReleaseJob,
+        c.WriteJournal, c.WriteStep, c.EndRun,
+    ),
+    "The lock operations send them, and must know which locks they hold.": (c.AcquireLock, c.ReleaseLock),
+    "`recur` sends them, with intervals that suit the clocks of the case.": (
+        c.SetRecurring, c.SetDatedRecurring,
+    ),
+}  # fmt: skip
+"""Lists the commands that `command` does not draw, by the reason. It draws all others."""
+DRAWN: Final = tuple(
+    kind for kind in c.COMMANDS.values() if not any(kind in group for group in NOT_DRAWN.values())
+)
+NEEDS: Final = {
+    "on": "parent_id",
+    "unique_ms": "unique_key",
+    "timeout_ms": "retry.base_ms",  # The default delay of a retry is longer than a run.
+    "retry.cap_ms": "retry.base_ms",
+    "start.debounce_max_ms": "start.debounce",
+    "start.debounce": "unique_key",
+    "start.burst": "start.rate",
+    "start.rate_ms": "start.rate",
+    "start.rate": "start.rate_ms",
+    "start.limit": "start.key",
+    "start.ordered": "start.key",
+    "burst": "rate",
+    "rate_ms": "rate",
+    "rate": "rate_ms",
+}
+"""Maps an option to another one without which it is refused or has no effect."""
+
+
+def completed(options: Iterable[str]) -> set[str]:
+    """Return the options together with those that they need."""
+    found = set(options)
+    while missing := {NEEDS[name] for name in found if name in NEEDS} - found:
+        found |= missing
+    if "start.rate" in found:
+        found.add("start.key")
+    if "start.key" in found and found.isdisjoint(("start.rate", "start.ordered")):
+        found.add("start.limit")
+    if any(name.startswith("retry.") for name in found) and "retry.delays_ms" not in found:
+        found.add("retry.base_ms")
+    return found
+
+
+def is_well_formed(command: c.Command) -> bool:
+    """Return whether a client library would send this command. `strange` sends the others."""
+    try:
+        c.decode(c.encode(command))
+    except BadCommand:
+        return False
+    return not isinstance(command, c.SetRule) or {*options_in(command)} <= {*SETTINGS[command.kind], "reset"}
+
+
+class Swarm:
+    """Holds the options and commands that the seed of a case turns on."""
+
+    def __init__(self, case: Case) -> None:
+        knobs, draw = case.jobs or JobsKnobs(), Stream(case.seed, "swarm")
+        self.level = knobs.upgrades_to if case.changes_versions else knobs.supports
+        self._seed, self._share_ppm = case.seed, draw.choice((400_000, 700_000, MILLION))
+        self.options = [name for name in job_options(self.level) if self._is_on(name)]
+        uses_storage_api = draw.chance(250_000)  # It takes jobs away from the other features.
+        self.commands = [
+            kind
+            for kind in DRAWN
+            if self._is_on(kind.__name__) and self.level >= kind.LEVEL
+            if uses_storage_api or not issubclass(kind, c.StorageCall | c.Transaction)
+        ]
+        self.durable_kind = draw.below(KINDS) if knobs.durable_jobs else None
+
+    def _is_on(self, name: str) -> bool:
+        return key(self._seed, "swarm", name) % MILLION < self._share_ppm
+
+    def options_of_kind(self, kind: int) -> list[str]:
+        share_ppm = (100_000, 200_000, 300_000, 500_000)[kind]
+        return [name for name in self.options if key(self._seed, "kind", kind, name) % MILLION < share_ppm]
+
+
+class DrawnRequests(Requests):
+    """Performs the operations `jobs` and `command`, and those that are one of the two with a fixed
+    option or command."""
+
+    def __init__(self, client: Requester, case: Case) -> None:
+        super().__init__(client, case)
+        self._swarm = Swarm(case)
+
+    def jobs(self, op: Op, *always: str) -> None:
+        """Enqueue up to five jobs of one kind, in one command or with short pauses."""
+        draw = self.draw(op, "jobs")
+        make = partial(self.drawn_job, draw, draw.below(KINDS), always)
+        count, pause_ms = draw.between(1, 5), draw.choice((0, 1, 10, 40))
+        if not pause_ms:
+            self.enqueue(*[make() for _ in range(count)])
+        for position in range(count if pause_ms else 0):
+            self.client.later(position * pause_ms, lambda: self.enqueue(make()))
+
+    blend = jobs
+
+    def tenant(self, op: Op) -> None:
+        self.jobs(op, "start.tenant")
+
+    def ordered(self, op: Op) -> None:
+        self.jobs(op, "start.ordered")
+
+    def debounce(self, op: Op) -> None:
+        self.jobs(op, "start.debounce")
+
+    def set_rule(self, op: Op) -> None:
+        self._send(c.SetRule, self.draw(op, "set rule"))
+
+    def command(self, op: Op) -> None:
+        """Send up to three commands about one job, with short pauses. A command with more fields
+        is drawn more often."""
+        draw, model = self.draw(op, "command"), self.client.oracles.model
+        kinds = [kind for kind in self._swarm.commands if model is None or model.replays(kind)]
+        weighted = [kind for kind in kinds for _ in fields_of(kind)]
+        job, pause_ms = self._some_job(draw), draw.choice((0, 1, 30, 200))
+        for position in range(draw.between(1, 3) if kinds else 0):
+            self.client.later(position * pause_ms, partial(self._send, draw.choice(weighted), draw, job))
+
+    # ------------------------------------------------------------------ jobs
+
+    def drawn_job(self, draw: Stream, kind: int, always: Sequence[str] = ()) -> Made:
+        """Return a job of this kind that also has the options `always`."""
+        swarm, values = self._swarm, Values(c.NewJob, self._sources(draw, None))
+        options = set(swarm.options_of_kind(kind))
+        while swarm.options and draw.chance(300_000):
+            options ^= {draw.choice(swarm.options)}
+
+        def value_of(field: Field) -> Any:
+            is_own = draw.chance(200_000)
+            return values.of(field, draw if is_own else Stream(self.case.seed, "value", kind, field.name))
+
+        job = build(c.NewJob, completed((*options, *always)), value_of)
+        if job.start is not None and self.client.oracles.model is not None:
+            job = job._replace(start=_with_own_key(job.start))
+        named, order = self.client.new_job(Op(0, OpKind.ENQUEUE if job.retry else OpKind.SEND, 0))
+        order.shared, order.brief = bool(job.unique_key), bool(job.retention_ms)
+        is_durable = swarm.durable_kind is not None and (kind == swarm.durable_kind or draw.chance(100_000))
+        return job._replace(task=DURABLE if is_durable else job.task, args=named.args), order
+
+    # ------------------------------------------------------------------ commands
+
+    def _send(self, kind: type[c.Command], draw: Stream, job: Job | None = None) -> None:
+        made: list[Made] = []
+
+        def new_job() -> c.NewJob:
+            made.append(self.drawn_job(draw, draw.below(KINDS)))
+            return _fitted(kind, made[-1][0])
+
+        def on_answer(value: Any, error: QuorkerError | None) -> None:
+            ids = [job_id for _, job_id in enqueued_by(command, value)] if error is None else []
+            self.client.on_enqueued([order for _, order in made], ids, error)
+
+        options = options_of(kind, self._swarm.level)
+        values = Values(kind, {**self._sources(draw, job), c.NewJob: new_job})
+        for _ in range(TRIES_MAX):
+            made.clear()
+            chosen = completed(draw.sample(options, draw.choice((0, 1, 1, 2))))
+            command = build(kind, chosen, partial(values.of, draw=draw))
+            if is_well_formed(command):
+                self.submit(command, on_answer)
+                return
+
+    def _sources(self, draw: Stream, job: Job | None) -> dict[Any, Callable[[], Any]]:
+        """Return the functions that draw the values which depend on the run."""
+        oracles = self.client.oracles
+        store = oracles.current_store()
+        job_id = job.id if job else self.known_job(draw.below(1 << 16)) or "unknown"
+
+        def any_job_id() -> str:
+            return found.id if (found := self._some_job(draw)) else ""
+
+        def batch_id() -> str:
+            pending = [batch.id for batch in store.batches.values() if batch.pending]
+            return draw.choice(pending or [""])
+
+        def parent_id() -> str:
+            batch = batch_id() if draw.chance(200_000) else ""
+            return c.BATCH_REFERENCE + batch if batch else any_job_id()
+
+        def storage_call() -> c.StorageCall:
+            kind = draw.choice([each for each in DRAWN if issubclass(each, c.StorageCall)])
+            return build(kind, (), partial(Values(kind, sources).of, draw=draw))
+
+        def now_wt() -> int:
+            oracles.on_requested(self.client.wall_ms() + 2 * WAIT_MS_MAX)
+            return self.client.wall_ms()
+
+        sources: dict[Any, Callable[[], Any]] = {
+            "job_id": lambda: job_id,
+            "job_ids": lambda: draw.choice((job_id, any_job_id() or job_id)),
+            "parent_id": parent_id,
+            "batch_id": batch_id,
+            "token": lambda: job.token if job and job.token else draw.choice([*store.leases.fetched] or [1]),
+            "from_step": lambda: draw.choice([*store.steps.of(job_id).records] or [""]),
+            "args": lambda: (name_in(job.spec.args) if job else b"") + EDITED + sources[bytes](),
+            "after": lambda: 0 if oracles.model else draw.below(store.order),  # The model counts differently.
+            "any_job_id": any_job_id,
+            "now_wt": now_wt,
+            bytes: lambda: b"%d" % draw.below(1 << 32),
+            c.StorageCall: storage_call,
+        }
+        return sources
+
+    def _some_job(self, draw: Stream) -> Job | None:
+        """Return a job of a random state, preferably one of the newest."""
+        by_state: dict[str, list[Job]] = {}
+        for job in self.client.oracles.current_store().jobs.values():
+            by_state.setdefault(job.state, []).append(job)
+        jobs = by_state[draw.choice(sorted(by_state))] if by_state else []
+        return jobs[-draw.log_uniform(1, len(jobs))] if jobs else None
+
+
+def _with_own_key(rules: c.StartRules) -> c.StartRules:
+    """Return the rules with a key that only jobs with the same limits have.
+
+    If the jobs of a key differ in their limits and their tenants, the turns decide which job holds
+    up the others. The reference model does not predict turns.
+    """
+    if not rules.limit and not rules.rate:
+        return rules
+    return rules._replace(key=f"{rules.key}/{rules.limit} {rules.rate > 0:d} {rules.tenant != '':d}")
+
+
+def _fitted(kind: type[c.Command], job: c.NewJob) -> c.NewJob:
+    """Return the job without the options that a new batch decides."""
+    if kind is not c.EnqueueBatch:
+        return job
+    return job._replace(batch_id="", parent_id="", on="any" if job.on == "deleted" else job.on)

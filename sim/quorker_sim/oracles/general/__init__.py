@@ -1,0 +1,10 @@
+"""Checks that hold for any feature of the job store, so that they also cover the next one.
+
+They need no reference model. `checks.GeneralChecks` applies a committed log to a store, which may
+be a restored backup, and runs all of them:
+
+* `reloaded`: a store that is loaded from a snapshot continues exactly as the running one.
+* `on_disk`: moving finished jobs to the history changes no answer.
+* `calls`: every acknowledged call is accounted for, and ordered calls keep their order.
+* `drained`: a store whose jobs have all gone holds nothing.
+"""

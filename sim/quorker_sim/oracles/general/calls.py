@@ -1,0 +1,210 @@
+"""Accounts for every acknowledged call, and checks the order of the calls of an ordered key.
+
+A *call* is a job in an enqueue that the store has accepted. It creates a job, or an existing job
+stands for it. The checks compare what clients asked for with what workers get:
+
+* The job stays in the store until it ends.
+* Each run gets the arguments of the job's newest call or edit.
+* The job does not end before such a run, unless somebody asked for that or its options allow it.
+* No call of an ordered key starts while an earlier call is unfinished.
+
+A job that a storage API call has moved is *foreign*. Its caller decides its fate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import decode_command, decode_entry, decode_group
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
+from quorker_core.jobs.tables.records import number_of
+from quorker_sim.oracles.checks import Violation
+
+ACCOUNTED: Final = "acknowledged calls are accounted for"
+IN_ORDER: Final = "calls keep their order [F3]"
+DEBOUNCE_KEEPS_ORDER: Final = 6  # At earlier levels, a debounced call may overtake.
+_NO_RULES: Final = c.StartRules()
+_MOVE_JOBS: Final = (c.CreateJob, c.SetJobState, c.AddToQueue, c.ExpireJob, c.PersistJob)
+
+
+@dataclass(slots=True)
+class CalledJob:
+    """Holds what clients were promised about one job. The indexes are those of log entries."""
+
+    spec: c.NewJob
+    created_index: int
+    args: bytes | None  # of its next run, if they are known
+    may_be_deleted: bool
+    is_owed: bool = True  # No run has started since its newest call.
+    ended_index: int = 0
+
+
+def enqueued_by(command: c.Command, value: Any) -> list[tuple[c.NewJob, str]]:
+    """Return each job of an accepted command, with the id that the reply gives it."""
+    if isinstance(command, c.EnqueueBatch):
+        batch_id, members, callbacks = value
+        specs = [
+            *(job._replace(batch_id=batch_id) for job in command.jobs),
+            *(job._replace(parent_id=c.BATCH_REFERENCE + batch_id) for job in command.callbacks),
+        ]
+        return [*zip(specs, (*members, *callbacks), strict=True)]
+    if isinstance(command, c.EnqueueJobs):
+        return [*zip(command.jobs, value[0] if isinstance(command, c.EnqueueUnique) else value, strict=True)]
+    return []
+
+
+class Calls:
+    """Follows the calls in a log. `store` must have applied each entry that it is told about."""
+
+    def __init__(self, store: JobStore) -> None:
+        self.jobs: dict[str, CalledJob] = {}
+        self.foreign: dict[str, None] = {}
+        self._store = store
+        self._unanswered: dict[tuple[int, int], Any] = {}  # A deferred command is answered later.
+        self._answered: set[tuple[int, int]] = set()
+        self._lines: dict[str, dict[str, None]] = {}  # job ids by ordered key, in the order of the calls
+        self._started: list[str] = []
+        self._first_token = 0
+
+    def on_entry(self, data: bytes, outcome: ApplyResult, first_token: int) -> None:
+        """Check an entry. The jobs that it has created have ids from `first_token` on."""
+        self._first_token, self._started = first_token, []
+        for command, value in self._accepted(data, outcome):
+            self._on_accepted(command, value)
+        for notice in outcome.notices:
+            if isinstance(notice.payload, c.JobGrant):
+                self._on_granted(notice.payload)
+        for job_id in outcome.finished:
+            self._on_ended(job_id)
+        for job_id in self._started:
+            self._check_order(job_id)
+
+    def check_none_is_lost(self) -> None:
+        for job_id, job in self.jobs.items():
+            state = (
+                None if job.ended_index or job_id in self.foreign else self._store.jobs.state_of(job_id) or ""
+            )
+            if state == "" or state in ENDED:
+                raise Violation(
+                    ACCOUNTED, f"{job_id} is {state or 'gone'}, but no entry has reported its end"
+                )
+
+    # ------------------------------------------------------------------ what clients ask for
+
+    def _accepted(self, data: bytes, outcome: ApplyResult) -> Iterator[tuple[c.Command, Any]]:
+        """Yield each command of a client that takes effect in this entry, and its value."""
+        for group in map(decode_group, decode_entry(data).groups):
+            self._unanswered.update(((group.session, seq), wire) for seq, wire in group.commands)
+        for session, seq, reply in outcome.replies:
+            wire = self._unanswered.pop((session, seq), None)
+            if session and wire and not reply[0] and (session, seq) not in self._answered:
+                self._answered.add((session, seq))
+                yield c.decode(wire), reply[1]
+
+    def _on_accepted(self, command: c.Command, value: Any) -> None:
+        match command:
+            case c.Transaction():
+                for each in zip(command.ops, value, strict=True):
+                    self._on_accepted(*each)
+            case c.FetchNext() if value:
+                self._disown(value[0])
+            case c.FetchJobs():
+                for wire in value:
+                    self._on_granted(c.grant_from_wire(wire))
+            case c.WriteStep(command=c.Command() as enclosed):
+                self._on_enclosed(enclosed, c.step_from_wire(value[1]))
+            case c.EditJob(job_id, args) if job_id in self.jobs:
+                self.jobs[job_id].args = args
+            case c.EndRun(job_id, how="restart") if job_id in self.jobs:
+                self.jobs[job_id].args = None  # A cancel would have prevented the restart.
+            case c.DeleteJob(job_id) | c.CancelJob(job_id):
+                self._allow_deletion(job_id)
+            case c.DeleteJobs(job_ids):
+                self._allow_deletion(*job_ids)
+            case _ if isinstance(command, _MOVE_JOBS):
+                self._disown(command.job_id or value)
+            case _:
+                for spec, job_id in enqueued_by(command, value):
+                    self._on_call(spec, job_id)
+
+    def _on_enclosed(self, command: c.Command, record: c.StepRecord) -> None:
+        """Follow the command of a step record. A cancel of the parent may delete its children."""
+        is_repeated = any(job_id in self.jobs for job_id in record.children)
+        if record.state == "done" and not is_repeated:
+            self._on_accepted(command, decode_command(record.value)[1])
+            self._allow_deletion(*record.children)
+
+    def _on_call(self, spec: c.NewJob, job_id: str) -> None:
+        rules, job = spec.start or _NO_RULES, self.jobs.get(job_id)
+        may_be_deleted = bool(spec.parent_id or spec.batch_id or rules.within_ms or rules.by_wt)
+        if job is None and number_of(job_id) >= self._first_token:
+            self.jobs[job_id] = CalledJob(spec, self._store.applied_index, spec.args, may_be_deleted)
+            if rules.ordered and not spec.parent_id:  # A continuation joins the line later.
+                self._join_line(rules.key, job_id)
+        elif job is not None and job_id not in self.foreign:
+            if not spec.unique_key or spec.unique_key != job.spec.unique_key:
+                raise Violation(ACCOUNTED, f"{job_id}, which is {job.spec}, stands for {spec}")
+            if rules.debounce:
+                self._on_merged(job, spec, job_id)
+                job.may_be_deleted |= may_be_deleted
+
+    def _on_merged(self, job: CalledJob, spec: c.NewJob, job_id: str) -> None:
+        job.args, job.is_owed, job.ended_index = spec.args, True, 0
+        rules = spec.start or _NO_RULES
+        if job_id in self._lines.get(rules.key, ()) and self._store.level >= DEBOUNCE_KEEPS_ORDER:
+            self._join_line(rules.key, job_id)
+
+    def _join_line(self, key: str, job_id: str) -> None:
+        line = self._lines.setdefault(key, {})
+        line.pop(job_id, None)
+        if job_id not in self.foreign:
+            line[job_id] = None
+
+    def _leave_line(self, job_id: str) -> None:
+        if job := self.jobs.get(job_id):
+            self._lines.get((job.spec.start or _NO_RULES).key, {}).pop(job_id, None)
+
+    def _allow_deletion(self, *job_ids: str) -> None:
+        for job_id in filter(self.jobs.__contains__, job_ids):
+            self.jobs[job_id].may_be_deleted = True
+
+    def _disown(self, job_id: str) -> None:
+        self.foreign[job_id] = None
+        self._leave_line(job_id)
+
+    # ------------------------------------------------------------------ what happens to the jobs
+
+    def _on_granted(self, grant: c.JobGrant) -> None:
+        job = self.jobs.get(grant.job_id)
+        if job is None or grant.job_id in self.foreign:
+            return
+        if job.args not in (None, grant.args):
+            raise Violation(ACCOUNTED, f"{grant.job_id} runs with {grant.args!r} instead of {job.args!r}")
+        job.is_owed = False
+        self._started.append(grant.job_id)
+
+    def _on_ended(self, job_id: str) -> None:
+        job, state = self.jobs.get(job_id), self._store.jobs.state_of(job_id)
+        if job is None or job_id in self.foreign:
+            return
+        is_excused = state == QUARANTINED or (job.may_be_deleted and state in (DELETED, None))
+        if job.is_owed and state in ENDED and not is_excused:
+            raise Violation(ACCOUNTED, f"{job_id} is {state}, and has not run with {job.args!r}")
+        job.is_owed, job.ended_index = False, self._store.applied_index
+        holds_line = state in FAILURES and (job.spec.start or _NO_RULES).ordered == "hold"
+        if not holds_line or self._store.outcome.finished.count(job_id) > 1:
+            self._leave_line(job_id)
+
+    def _check_order(self, job_id: str) -> None:
+        key = (self.jobs[job_id].spec.start or _NO_RULES).key
+        line = self._lines.get(key, {})
+        if job_id in line and (first := next(iter(line))) != job_id:
+            call, earlier = self.jobs[job_id].args, self.jobs[first].args
+            raise Violation(
+                IN_ORDER, f"{job_id} starts with {call!r} before {first} with {earlier!r}, of {key}"
+            )

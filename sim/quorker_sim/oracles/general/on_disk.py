@@ -1,0 +1,114 @@
+"""Checks that moving finished jobs to the history changes no answer.
+
+A copy of the store moves every job that it may move after each entry, and recalls jobs when a
+command needs them. Its clients must get the same replies and notices as those of the store that
+keeps the jobs in memory.
+
+The two stores may differ once the number of jobs in memory decides something: when a store is
+full, when maintenance removes jobs in pieces, or when a batch is cancelled in pages. The comparison
+ends there, and begins again with a new copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from quorker_core.history.archive import Found
+from quorker_core.history.recalls import Recall
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import decode_entry
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply
+from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.rules.history import move_surplus
+from quorker_core.jobs.store import DEFERRED, JobStore
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.general.reloaded import first_difference
+
+SAME_ANSWERS: Final = "jobs on disk get the same answers"
+RECALLS_MAX: Final = 10  # for one command; a recalled job may need another one
+_DEPEND_ON_MEMORY: Final = frozenset({c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP})
+
+
+class MovingStore(JobStore):
+    """Keeps its history in `disk`, by job id, and recalls jobs within the entry that needs them.
+    Ids and tokens depend on the log index, so a separate entry would change them."""
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self.disk: dict[str, Record] = {}
+        self.is_comparable = True
+        self.late_reports: set[tuple[int, int]] = set()  # by session and sequence number
+        self._is_recalling = False
+
+    def move_all(self) -> None:
+        self.history.memory_jobs = self.history.cursor = 0
+        move_surplus(self, len(self.jobs))
+        self._write_records()
+
+    def _write_records(self) -> None:
+        self.disk.update((record.job_id, record) for record in self.outcome.records if record.job_id)
+
+    def _perform(self, seq: int, wire: Any) -> Reply:
+        if self._is_recalling:
+            return super()._perform(seq, wire)
+        self.is_comparable &= not (wire and wire[0] in _DEPEND_ON_MEMORY)
+        session, reply = self.session, super()._perform(seq, wire)
+        for _ in range(RECALLS_MAX):
+            if reply is not DEFERRED:
+                break
+            reply = self._recall()
+        self.session = session
+        if session and reply[:2] == (1, "not_found") and hasattr(c.decode(wire), "token"):
+            self.late_reports.add((session.id, seq))
+        return reply
+
+    def _recall(self) -> Reply:
+        """Answer the last deferred command as a member does, and return the command's reply."""
+        recall, answered = Recall(self, self.outcome.deferred[-1]), len(self.outcome.replies)
+        found = Found([self.disk[job_id] for job_id in recall.job_ids if job_id in self.disk], True)
+        self.session, self._is_recalling = None, True
+        super()._perform(0, c.encode(recall.command([found])))
+        self._is_recalling = False
+        return self.outcome.replies.pop()[2] if len(self.outcome.replies) > answered else DEFERRED
+
+
+class OnDisk:
+    """Compares a `MovingStore`, loaded from `chunks`, with the store of that snapshot."""
+
+    def __init__(self, chunks: Sequence[bytes], note: Callable[[str], None]) -> None:
+        store = MovingStore.restore(chunks)
+        assert isinstance(store, MovingStore)
+        self._store = store
+        self._note = note
+
+    def follow(self, index: int, data: bytes, expected: ApplyResult) -> bool:
+        """Apply an entry, whose outcome in the other store was `expected`. Return False if the two
+        stores cannot be compared any more."""
+        store = self._store
+        store.move_all()
+        lt = max(store.lt, decode_entry(data).lt)
+        if _depends_on_memory(expected) or any(record.expires_lt <= lt for record in store.disk.values()):
+            return False
+        outcome = store.apply(index, data)
+        if not store.is_comparable:
+            return False
+        if any(record.replaces for record in outcome.records):
+            self._note("job recalled from the history")
+        if difference := first_difference(self._told(outcome), self._told(expected)):
+            raise Violation(SAME_ANSWERS, f"at {index}, a store with jobs on disk tells {difference}")
+        return True
+
+    def _told(self, outcome: ApplyResult) -> list[object]:
+        """Return what clients learn from an entry. A report that comes too late recalls no job, so
+        only the reason of its refusal may differ."""
+        late = self._store.late_reports
+        replies = [
+            (to, seq, reply[0] if (to, seq) in late else reply) for to, seq, reply in outcome.replies if to
+        ]
+        return [*replies, *outcome.notices, *outcome.finished, *outcome.faults]
+
+
+def _depends_on_memory(outcome: ApplyResult) -> bool:
+    is_full = any(reply[0] and reply[1] in ("store_full", "over_quota") for _, _, reply in outcome.replies)
+    return bool(is_full or outcome.evicted or outcome.records or outcome.deferred)

@@ -1,0 +1,121 @@
+"""The general checks accept a correct store, and reject one with a planted bug."""
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.store import JobStore
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.general.checks import GeneralChecks
+
+TAKE_ONE = c.Subscribe(("default",), 1, durable=(("durable", 1),))
+
+
+class Log:
+    """Applies one command in each entry, and loads a snapshot after each."""
+
+    def __init__(self, store=None, **options):
+        self.checks = GeneralChecks(store or JobStore(level=NEWEST), 0, reload_every=1, **options)
+        self.session, self.grants = 0, []
+        self.session = self.do(c.OpenSession("client", 60_000))
+
+    def do(self, command):
+        index = self.checks.store.applied_index + 1
+        group = encode_group(self.session, 0, [(index, c.encode(command))])
+        outcome = self.checks.apply(index, encode_entry(index, index, [group]))
+        self.grants += [notice.payload for notice in outcome.notices if notice.kind == "job"]
+        return outcome.replies[0][2][1] if outcome.replies else None
+
+    def enqueue(self, task="task", args=b"", **options):
+        return self.do(c.EnqueueJobs((c.NewJob(task, args, **options),)))[0]
+
+    def complete_all(self):
+        self.do(TAKE_ONE)
+        for grant in self.grants:  # Each completion appends the next grant.
+            self.do(c.CompleteJob(grant.job_id, grant.token))
+
+
+def check(story, bug, oracle):
+    log = Log()
+    story(log)
+    log.checks.finish()
+    with planted(MUTANTS[bug]), pytest.raises(Violation) as caught:  # noqa: PT012  # Either line may find it.
+        story(log := Log())
+        log.checks.finish()
+    assert caught.value.oracle == oracle
+
+
+def wake_up_under_a_quota(log):
+    tenant = c.StartRules(tenant="a")
+    log.do(c.SetRule("tenant", "a", waiting_max=1))
+    log.do(TAKE_ONE)
+    job_id = log.enqueue("durable", start=tenant)
+    log.enqueue(start=tenant, delay_ms=1000)
+    log.do(c.EndRun(job_id, log.grants[0].token, "park"))
+    log.enqueue(start=tenant)
+
+
+def test_count_that_differs_from_a_recount_is_rejected():
+    check(wake_up_under_a_quota, "woken-jobs-leave-the-quota-twice", "store invariant")
+
+
+def test_state_that_no_snapshot_has_is_rejected():
+    check(wake_up_under_a_quota, "wake-ups-widen-the-quota", "a loaded store continues identically")
+
+
+def test_command_that_misses_a_job_on_disk_is_rejected():
+    def requeue_a_finished_job(log):
+        job_id = log.enqueue()
+        log.complete_all()
+        log.do(c.RequeueJob(job_id))
+
+    check(requeue_a_finished_job, "requeues-skip-the-history", "jobs on disk get the same answers")
+
+
+def test_run_with_outdated_arguments_is_rejected():
+    def edit(log):
+        log.do(c.EditJob(log.enqueue(args=b"old"), b"new"))
+        log.complete_all()
+
+    check(edit, "edits-change-no-arguments", "acknowledged calls are accounted for")
+
+
+def test_debounced_call_that_overtakes_is_rejected():
+    def revise_three_times(log):
+        ordered = c.StartRules("document", ordered="continue")
+        log.enqueue(args=b"1", unique_key="save", start=ordered._replace(debounce=True))
+        log.enqueue(args=b"2", start=ordered)
+        log.enqueue(args=b"3", unique_key="save", start=ordered._replace(debounce=True))
+        log.complete_all()
+
+    check(revise_three_times, "debounced-calls-overtake", "calls keep their order [F3]")
+
+
+def test_record_that_outlives_its_job_is_rejected():
+    def signal(log):
+        log.do(c.SignalJob(log.enqueue(), "name", unique="once"))
+
+    check(signal, "signal-keys-never-expire", "a drained store holds nothing")
+
+
+def test_job_that_vanishes_is_rejected():
+    log = Log()
+    store = log.checks.store
+    store.remove_job(store.jobs[log.enqueue()])
+    with pytest.raises(Violation, match="is gone, but no entry has reported its end"):
+        log.checks.finish()
+
+
+def test_checks_begin_at_any_store_and_wait_for_deferred_commands():
+    before = Log()
+    finished = before.enqueue()
+    before.complete_all()
+    store = JobStore.restore(before.checks.store.snapshot().chunks())
+    store.remove_job(store.jobs[finished])
+    store.history.last = 1
+    log = Log(store, keeps_history=True)
+    assert log.do(c.RequeueJob(finished)) is None
+    log.checks.finish()

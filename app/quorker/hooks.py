@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar, cast, overload
 
 from quorker.runtime.app_origin import TracedApp
+from quorker.runtime.django_connections import with_own_connections
 from quorker.runtime.late_imports import trio
 from quorker.runtime.loop_choice import Loop, LoopChoice
 from quorker.runtime.task_logging import app_may_configure_logging
@@ -131,7 +132,9 @@ class WorkerHooks(TracedApp):
                 await trio.to_thread.run_sync(of_sync_hooks.run, function)
                 adopt_variables(of_sync_hooks, since=before)
             elif run_on_asyncio is not None and (runs_in or self._loops.loop_of(function)) == "asyncio":
-                await run_on_asyncio(function)
+                await run_on_asyncio(
+                    partial(with_own_connections, f"the hook {hook_name(function)}", function)
+                )
             else:
                 await (function() if run_on_trio is None else run_on_trio(function))
 

@@ -11,7 +11,14 @@ from quorker import public_names
 from quorker.cli.program import PARTS, program
 
 NEEDED = {
-    *("quorker", "quorker.runtime", "quorker.runtime.former_names", "quorker_core", "quorker_core.errors"),
+    *(
+        "quorker",
+        "quorker.runtime",
+        "quorker.runtime.former_names",
+        "quorker.runtime.exiting",
+        "quorker_core",
+        "quorker_core.errors",
+    ),
     *("quorker.cli", "quorker.cli.program", "quorker.cli.sim", "quorker.cli.celery_words"),
 }
 

@@ -34,7 +34,7 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
-from quorker.durable.scope import current_body
+from quorker.durable.scope import body_threads, current_body, waiting_body
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
@@ -50,9 +50,9 @@ from quorker.options import (
     known_options,
     queues_or_none,
     read_options,
-    read_version,
     read_waiting_time,
     read_worker_settings,
+    take_durable,
     taken_options,
 )
 from quorker.queues import Queues, Workers
@@ -459,8 +459,9 @@ class App(WorkerHooks, DeclaresSteps):
         """
         given = known_options("App.task", options, TaskOptions)
         name, runs_in, filters = given.pop("name", None), given.pop("runs_in", None), given.pop("filters", ())
-        version = read_version(given.pop("durable", False), given.pop("version", None))
-        settings = JobSettings(version=version, unique_of=given.pop("unique", None), **read_options(given))
+        settings = JobSettings(
+            **take_durable(given), unique_of=given.pop("unique", None), **read_options(given)
+        )
         filters = (*items_of("filters", filters), *delays_of(options.get("retry")))
 
         def register(decorated: Callable[..., Any]) -> RegisteredTask:
@@ -796,6 +797,8 @@ class App(WorkerHooks, DeclaresSteps):
         if (body := current_body.get()) is not None:
             recording: Gateway = body.gateway_of(self)
             return recording
+        if body_threads and (body := waiting_body()) is not None:
+            body.on_unrecorded_call()
         if not self._gateways and self._inherited_gateway() is None:
             connect_from_settings(self)
             connect_in_app_context(self)

@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
 
-from quorker.durable.scope import DurableCalls
+from quorker.durable.scope import DurableCalls, current_step
 from quorker.errors import NotInJob
 from quorker.retry import own_headers
 from quorker.runtime.late_imports import trio
@@ -213,7 +213,8 @@ class CurrentJob(DurableCalls):
             total = None
         if total is None and isinstance(done, float) and 0 <= done <= 1:
             total = 1
-        self._running.journal.progress(done, total, message)
+        if not self.is_replaying:
+            self._running.journal.progress(done, total, message)
 
     def log(self, text: str) -> None:
         """Add lines to the log of the job, which `job.log()` reads. Returns at once.
@@ -235,12 +236,15 @@ class CurrentJob(DurableCalls):
 
         Its result is dropped. Threads have to check this, because nothing can stop them. Async
         tasks are cancelled, and worker processes killed.
+
+        In a step of a durable job, this also becomes true about a second after the job was
+        cancelled or has passed its deadline. Nothing interrupts the step, but it can end early.
         """
         stopping = self._running.stopping
         if self.seconds_left() == 0:
             stopping.on_time_up()
             return True
-        return stopping.is_cancelled
+        return stopping.is_cancelled or ((step := current_step.get()) is not None and step.should_stop())
 
     @property
     def is_shutting_down(self) -> bool:

@@ -9,7 +9,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    NamedTuple,
+    NoReturn,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    overload,
+)
 
 from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
 from quorker.admin.restoring import restore_job
@@ -27,7 +38,14 @@ from quorker.client.operations import (
     run_operation_sync,
     run_sync,
 )
-from quorker.client.step_records import StepInfo, checked_place, new_signal, read_steps, step_info
+from quorker.client.step_records import (
+    StepInfo,
+    checked_place,
+    new_signal,
+    read_published,
+    read_steps,
+    step_info,
+)
 from quorker.context import GATE_PREFIX, current_job
 from quorker.durable.scope import DefaultTimeout, current_body
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
@@ -170,6 +188,23 @@ class JobHandle(Generic[R_co]):
     async def asteps(self) -> list[StepInfo]:
         """Like `steps`, for async code."""
         return await run_async(self.host, job_steps(self.id))
+
+    @overload
+    def published(self, name: str, kind: type[T]) -> T | None: ...
+    @overload
+    def published(self, name: str, kind: Any = ...) -> Any: ...
+    def published(self, name: str, kind: Any = Any) -> Any:
+        """Return the newest value that a durable job has given to `current_job.publish` under this
+        name, or None if there is none yet. Raises `BadPayload` if it is not of the type `kind`."""
+        return run_sync(self.host, "job.apublished(...)", job_published(self.id, name, kind))
+
+    @overload
+    async def apublished(self, name: str, kind: type[T]) -> T | None: ...
+    @overload
+    async def apublished(self, name: str, kind: Any = ...) -> Any: ...
+    async def apublished(self, name: str, kind: Any = Any) -> Any:
+        """Like `published`, for async code."""
+        return await run_async(self.host, job_published(self.id, name, kind))
 
     def cancel(self) -> bool:
         """Delete the job unless it has finished; a running job is stopped. Returns False if it had
@@ -338,7 +373,18 @@ def job_steps(job_id: str) -> Operation[list[StepInfo]]:
     stored = yield from read_steps(job_id)
     if stored is None:
         raise no_such_job(job_id)
-    return [*map(step_info, stored.records)]
+    steps: list[StepInfo] = []
+    for step in stored.records:
+        info = yield from step_info(step)
+        steps.append(info)
+    return steps
+
+
+def job_published(job_id: str, name: str, kind: Any) -> Operation[Any]:
+    stored = yield from read_steps(job_id)
+    if stored is None:
+        raise no_such_job(job_id)
+    return (yield from read_published(stored.records, name, kind))
 
 
 def find_unique(host: Host, key: str) -> Operation[JobHandle[Any] | None]:

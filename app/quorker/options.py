@@ -47,6 +47,7 @@ Retention: TypeAlias = Duration | Mapping[Literal["Succeeded", "Deleted", "Faile
 """How long jobs are kept after they succeeded or were deleted; or a time for each final state."""
 After: TypeAlias = Literal["success", "failure", "any", "deleted"]
 Misfire: TypeAlias = Literal["once", "all", "skip"]
+Children: TypeAlias = Literal["cancel", "wait", "leave"]
 UniqueWhile: TypeAlias = Literal["incomplete", "queued"]
 RunsIn: TypeAlias = Literal["trio", "asyncio", "thread", "process"]
 
@@ -59,6 +60,13 @@ class Collector(Protocol):
     @property
     def is_open(self) -> bool: ...
     def collect(self, job: NewJob) -> Any: ...
+
+
+class DurableOptions(NamedTuple):
+    """The options of a durable task that its workers apply. `children` is "" by default."""
+
+    children: str = ""
+    deadline_ms: int = 0
 
 
 class JobSettings(NamedTuple):
@@ -96,6 +104,7 @@ class JobSettings(NamedTuple):
     enqueue_seconds: float | None = None
     hide: tuple[str, ...] = ()  # see `quorker.values.hidden`
     version: int = 0  # of a durable task, and 0 for other tasks
+    durable: DurableOptions = DurableOptions()
 
     def new_job(self, task: str, args: bytes) -> NewJob:
         """Return the job of an encoded call."""
@@ -105,6 +114,7 @@ class JobSettings(NamedTuple):
         return NewJob(task, args, **fields)
 
 
+_DURABLE: Final = ("version", "children", "deadline")
 _SHARED: Final = tuple(name for name in JobSettings._fields if name in NewJob._fields)
 _shared_values: Final = attrgetter(*_SHARED)
 _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
@@ -187,15 +197,24 @@ def read_options(
     return found
 
 
-def read_version(durable: bool, version: int | None) -> int:
-    """Return the version of a durable task, or 0 for another task. Raises `InvalidInput`."""
-    if checked_option("durable", durable, bounds.flag("durable")):
-        return checked_option(
-            "version", 1 if version is None else version, bounds.whole("version", 1, 2**31 - 1)
-        )
-    if version is not None:
-        raise InvalidInput(f"version={version!r} applies only to durable tasks: add durable=True")
-    return 0
+def take_durable(given: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options of durable tasks from `given`, and return them as fields of `JobSettings`.
+    Raises `InvalidInput`."""
+    is_durable = checked_option("durable", given.pop("durable", False), bounds.flag("durable"))
+    found = {name: value for name in _DURABLE if (value := given.pop(name, None)) is not None}
+    if found and not is_durable:
+        name, value = found.popitem()
+        raise InvalidInput(f"{name}={value!r} applies only to durable tasks: add durable=True")
+    if not is_durable:
+        return {}
+    version = checked_option("version", found.get("version", 1), bounds.whole("version", 1, 2**31 - 1))
+    children = found.get("children", "")
+    if "children" in found:
+        checked_option("children", children, bounds.word("children", Children))
+    deadline_ms = milliseconds(found.get("deadline", 0), "deadline")
+    if "deadline" in found and not deadline_ms:
+        raise InvalidInput(f"deadline={found['deadline']!r} leaves no time: give a duration, or leave it out")
+    return {"version": version, "durable": DurableOptions(children, deadline_ms)}
 
 
 def _read_unique(key: ArgumentKey, signature: inspect.Signature) -> dict[str, Any]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+import sys
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, overload
 
@@ -16,7 +18,10 @@ from quorker_core.jobs.commands import bounds
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Replacement = TypeVar("Replacement", bound=Callable[..., Any])
+_NAMED: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 _NAME: Final = bounds.text("name", 1, 100)
+RESULT: Final = "result"
 
 
 class StepOptions(TypedDict, total=False):
@@ -29,7 +34,8 @@ class StepOptions(TypedDict, total=False):
     timeout: Duration | None
     """How long one try may take. Default: no limit."""
     undo: Callable[..., Any] | None
-    """A step with the same parameters, which runs if the job is cancelled or fails permanently."""
+    """A step with the same parameters, which runs if the job is cancelled or fails permanently. A
+    further parameter named `result` gets the result of this step, or None if it has none."""
 
 
 class Step(Generic[P, R]):
@@ -42,6 +48,7 @@ class Step(Generic[P, R]):
             )
         update_wrapper(self, function, updated=())
         self.function: Callable[..., Any] = function
+        self.replacement: Callable[..., Any] | None = None
         self.signature = inspect.signature(function)
         self.name = checked_option("step name", options.get("name") or function.__name__, _NAME)
         self.is_async: bool = inspect.iscoroutinefunction(function)
@@ -67,6 +74,28 @@ class Step(Generic[P, R]):
             )
         return undo
 
+    def undo_takes_result(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+        """Return whether the undo has a parameter `result` that is not among these arguments of the
+        step. Raises `TypeError` if they do not fit the undo."""
+        if self.undo is None or RESULT in self.signature.parameters:
+            return False
+        signature = self.undo.signature
+        if RESULT not in signature.parameters or signature.parameters[RESULT].kind not in _NAMED:
+            return False
+        return RESULT not in signature.bind_partial(*args, **kwargs).arguments
+
+    @contextmanager
+    def replaced_by(self, replacement: Replacement) -> Generator[Replacement]:
+        """Call another function instead of this step's own in a `with` block of a test. The step
+        keeps its name, types, retries and records, so a replay does not call the replacement."""
+        if not callable(replacement):
+            raise InvalidInput(f"step {self.name} cannot be replaced by {replacement!r:.60}: give a function")
+        before, self.replacement = self.replacement, replacement
+        try:
+            yield replacement
+        finally:
+            self.replacement = before
+
     def __repr__(self) -> str:
         return f"Step({self.name!r})"
 
@@ -83,14 +112,16 @@ class Step(Generic[P, R]):
     def _call(self, known: RunningBody | None, key: str, /, *args: Any, **kwargs: Any) -> Any:
         body = known or calling_body()
         if body is None:
-            return self.function(*args, **kwargs)
+            return (self.replacement or self.function)(*args, **kwargs)
         if body.is_async != self.is_async:
             kind, keyword = ("an async", "async def") if body.is_async else ("a sync", "def")
-            raise InvalidInput(f"{kind} body cannot call step {self.name}: write the step with `{keyword}`")
+            body.misuse(f"{kind} body cannot call step {self.name}: write the step with `{keyword}`")
         if not self.is_async:
             return run_now(body.step(self, key, args, kwargs))
         call: Any = self._await(body, key, args, kwargs)
-        call.__qualname__ = self.name  # for Python's warning if it is never awaited
+        call.__qualname__ = self.name
+        frame = sys._getframe(1 if key else 2)  # Once a task runs the coroutine, nobody knows this line.
+        body.step_coroutines[call] = f"{frame.f_code.co_filename}:{frame.f_lineno}"
         return call
 
     async def _await(

@@ -14,7 +14,7 @@ from quorker.batches import BatchHandle
 from quorker.filters import Filter
 from quorker.jobs import JobHandle
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
-from quorker.options import After, Retention, RunsIn, UniqueWhile
+from quorker.options import After, Children, Retention, RunsIn, UniqueWhile
 from quorker.recurring import TimingOptions
 from quorker.retry import Retry
 from quorker.values.checks import Duration
@@ -96,6 +96,13 @@ class TaskOptions(LimitOptions, RegisteringOptions, total=False):
     """Record the steps and waits of each job, so that it can sleep, receive signals and resume."""
     version: int
     """The version of a durable task's code, which `current_job.version` reads. Default: 1."""
+    children: Children
+    """What a durable job does with its unfinished children before its undos, when it is cancelled
+    or has failed: "cancel" them, "wait" for them, or "leave" them running. Default: cancel them,
+    unless the job has failed and has nothing to undo."""
+    deadline: Duration
+    """How long a durable job may take from its first run, with all its waits. Then it fails and is
+    undone. Default: no limit."""
 
 
 class RecurringOptions(TimingOptions, JobOptions, RegisteringOptions, LabelOptions, total=False):

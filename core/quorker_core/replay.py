@@ -1,9 +1,14 @@
 """Decides which step record belongs to which call of a replayed body.
 
-A record is found by its *place*: the branch, the name of the call, and how often that branch has
-made a call of this name, as in `gather#1/0/charge#2`. So calls may be reordered or removed. But a
-branch may do something new only when it has passed its newest record. Otherwise the code has
-changed, and the new call might repeat work under another name.
+A record has a *place*: the branch, the name of the call, and a number that counts the records of
+this name in the branch, as in `gather#1/0/charge#2`. A call gets the oldest unused record with its
+name and its arguments. So calls may be reordered or removed. But a branch may do something new only
+when it has passed its newest record. Otherwise the code has changed, and the new call might repeat
+work under another name.
+
+Calls with equal names and arguments differ only by their order, so after a change one could get the
+record of another. That is ruled out in two ways. A branch uses either all such records or none. And
+after its newest record it uses no older one, because the call may be a later one that never ran.
 
 A `gather` has no record of its own. Each record in its branches counts as a record of the `gather`
 in the enclosing branch. Undos (`undo/charge#2`) and steps with a key (`fetch@eu`) have no order.
@@ -11,15 +16,27 @@ in the enclosing branch. Undos (`undo/charge#2`) and steps with a key (`fetch@eu
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 UNDO: Final = "undo/"
+GATHER: Final = "gather"
 _ESCAPES: Final = {ord(each): f"%{ord(each):X}" for each in "%/#@"}
 
 
 def keyed_place(name: str, key: str) -> str:
     return f"{name.translate(_ESCAPES)}@{key.translate(_ESCAPES)}"
+
+
+def is_keyed(place: str) -> bool:
+    """Return whether this is the place of a step with a key. Other places with `@` have a `#`."""
+    return "@" in place and "#" not in place and not place.startswith(UNDO)
+
+
+def has_name(place: str, name: str) -> bool:
+    """Return whether this is the place of a call with this name, in any branch."""
+    return _has_order(place) and _stem(place).rpartition("/")[2] == name.translate(_ESCAPES)
 
 
 def _calls_in(place: str) -> Iterator[tuple[str, str]]:
@@ -43,28 +60,77 @@ def last_places(places: Sequence[str]) -> set[str]:
     return last.union(places[places.index(ordered[-1]) :] if ordered else places)
 
 
+def _stem(call: str) -> str:
+    """Return the place of a call without its number."""
+    return call.rpartition("#")[0]
+
+
 class Matcher:
-    """Follows one run of a body through the places of its stored records, given oldest first.
-    A branch is named by the prefix of its places, which is "" for the body itself."""
+    """Follows one run of a body through the places of its stored records, given oldest first, and
+    the `digests` of their arguments. A branch is named by the prefix of its places, which is "" for
+    the body itself. `doubt` is set as soon as a call may have got the record of another."""
 
-    def __init__(self, places: Iterable[str]) -> None:
+    def __init__(self, places: Iterable[str], digests: Mapping[str, bytes] | None = None) -> None:
         self.reached: set[str] = set()
-        self._counts: dict[tuple[str, str], int] = {}
-        self._recorded: dict[str, list[str]] = {}
-        for place in places:
-            if _has_order(place):
-                for branch, call in _calls_in(place):
-                    self._recorded.setdefault(branch, []).append(call)
+        self.doubt = ""
+        self._counts: dict[str, int] = {}  # the highest number for each stem
+        self._recorded: dict[str, list[str]] = {}  # the calls of each branch
+        self._kinds: dict[str, tuple[str, bytes]] = {}  # the stem and the digest of each call
+        self._unused: dict[tuple[str, bytes], deque[str]] = {}
+        self._used: set[tuple[str, bytes]] = set()
+        self._branches: dict[str, int] = {}  # how many of them each gather needs
+        for place in filter(_has_order, places):
+            self._add(place, digests.get(place, b"") if digests else b"")
 
-    def next_place(self, branch: str, name: str) -> str:
-        """Return the place that the next call of this name will have."""
-        return f"{branch}{name.translate(_ESCAPES)}#{self._counts.get((branch, name), 0) + 1}"
+    def _add(self, place: str, digest: bytes) -> None:
+        for branch, call in _calls_in(place):
+            self._recorded.setdefault(branch, []).append(call)
+            self._kinds[call] = _stem(call), digest if call == place else b""
+            if branch:
+                gather, number, _ = branch.rsplit("/", 2)
+                self._branches[gather] = max(self._branches.get(gather, 0), int(number) + 1)
+        stem, _, number = place.rpartition("#")
+        if stem.rpartition("/")[2] != GATHER:
+            self._unused.setdefault((stem, digest), deque()).append(place)
+            self._counts[stem] = max(self._counts.get(stem, 0), int(number))
 
-    def reach(self, branch: str, name: str) -> str:
-        """Count a call, and return its place."""
-        self.reached.add(place := self.next_place(branch, name))
-        self._counts[branch, name] = self._counts.get((branch, name), 0) + 1
+    def reach(self, branch: str, name: str, digest: bytes = b"") -> str:
+        """Return the place of a call: that of its record, or else a new one. Gathers are only
+        counted, because one that made no calls has left no record."""
+        stem = branch + name.translate(_ESCAPES)
+        if unused := self._unused.get((stem, digest)):
+            place = unused.popleft()
+        else:
+            number = self._counts[stem] = self._counts.get(stem, 0) + 1
+            place = f"{stem}#{number}"
+        self.reached.add(place)
+        if branch in self._recorded:
+            self._used.add((stem, digest))
+            self.doubt = self.doubt or self._doubt_at(self._recorded[branch], place)
         return place
+
+    def _doubt_at(self, calls: list[str], place: str) -> str:
+        if place != calls[-1]:
+            is_late = place in self._kinds and calls[-1] in self.reached
+            return f"the code calls {place} after {calls[-1]}, but has recorded it before" if is_late else ""
+        for call in calls:
+            if call not in self.reached and self._kinds[call] in self._used:
+                return f"the code makes fewer calls like {call} than it has recorded, and any may be gone"
+        return ""
+
+    def branches_of(self, gather: str) -> int:
+        """Return how many branches a gather must have at least, to reach all its records."""
+        return self._branches.get(gather, 0)
+
+    def unreached(self) -> list[str]:
+        """Return the recorded calls that no call has got, although their branch has passed them."""
+        passed = (calls for calls in self._recorded.values() if calls[-1] in self.reached)
+        return [call for calls in passed for call in dict.fromkeys(calls) if call not in self.reached]
+
+    def unreached_like(self, place: str) -> str:
+        """Return the first unreached record with the branch and the name of this place, or ""."""
+        alike = (call for call, (stem, _) in self._kinds.items() if stem == _stem(place))
+        return next((call for call in alike if call not in self.reached), "")
 
     def is_behind(self, branch: str) -> bool:
         """Return whether the branch has yet to reach its newest record."""
@@ -74,4 +140,4 @@ class Matcher:
         """Return the place that a branch that is behind should reach next."""
         calls = self._recorded[branch]
         passed = max((number for number, call in enumerate(calls) if call in self.reached), default=-1)
-        return calls[passed + 1]
+        return calls[min(passed + 1, len(calls) - 1)]

@@ -17,7 +17,7 @@ from quorker.application import App, load_app
 from quorker.cli.options import ClientOptions, shared
 from quorker.cli.output import print_result
 from quorker.cli.values import option
-from quorker.durable.checking import SavedJob, find_mismatch, pack_jobs, read_unfinished, unpack_jobs
+from quorker.durable.checking import SavedJob, check_job, pack_jobs, read_unfinished, unpack_jobs
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 
 
@@ -30,7 +30,7 @@ def check(
     ] = None,
     client: ClientOptions = ClientOptions(),
 ) -> int:
-    """Check that unfinished durable jobs can continue with this code.
+    """Check that unfinished durable jobs can continue, and can be undone, with this code.
 
     The jobs are replayed here. No step runs, and the cluster is not changed. The exit code is 1 if
     a job does not match its step records.
@@ -38,20 +38,27 @@ def check(
     with redirect_stdout(sys.stderr):  # The app may print.
         loaded = load_app(app)
         jobs = trio.run(_read, loaded, client) if source is None else _load(source)
-        problems = [find_mismatch(loaded, job) for job in jobs]
+        verdicts = [check_job(loaded, job) for job in jobs]
     if save is not None:
         _save(save, jobs)
     counts = sorted(Counter((job.grant.task, job.version) for job in jobs).items())
     versions = [{"task": task, "version": version, "jobs": count} for (task, version), count in counts]
     mismatches = [
         {"id": job.grant.job_id, "task": job.grant.task, "problem": problem}
-        for job, problem in zip(jobs, problems, strict=True)
+        for job, (problem, _) in zip(jobs, verdicts, strict=True)
         if problem
+    ]
+    unused = Counter(
+        (job.grant.task, place) for job, each in zip(jobs, verdicts, strict=True) for place in each.ignored
+    )
+    ignored = [
+        {"task": task, "place": place, "jobs": count} for (task, place), count in sorted(unused.items())
     ]
     print_result(
         client.output,
-        {"checked": len(jobs), "versions": versions, "mismatches": mismatches},
+        {"checked": len(jobs), "versions": versions, "mismatches": mismatches, "ignored": ignored},
         *map("{task}, version {version}: {jobs} unfinished".format_map, versions),
+        *map("{task}: the code no longer calls {place}, recorded by {jobs} of its jobs".format_map, ignored),
         *map("{id} ({task}): {problem}".format_map, mismatches),
         f"{len(jobs) - len(mismatches)} of {len(jobs)} jobs match this code",
     )

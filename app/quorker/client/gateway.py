@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.client.lending import lend_place
 from quorker.client.lock_requests import Held, Hold, LockRequest, hold_lock, take_lock, why_lost
+from quorker.durable.scope import current_body
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import in_trio_run, trio
@@ -274,7 +275,10 @@ def refuse_blocking(instead: str) -> None:
     `instead`."""
     library = async_library()
     if library is not None:
-        raise BlockingCall(f"this call would block the {library} event loop: use `{instead}`")
+        problem = f"this call would block the {library} event loop: use `{instead}`"
+        if (body := current_body.get()) is not None:
+            body.misuse(problem)
+        raise BlockingCall(problem)
 
 
 class OpensClients(Protocol):

@@ -177,7 +177,7 @@ def through_filters(
     chains = [filters_for(job.task) for job in jobs]
     if not any(chain.is_for_clients for chain in chains):
         return (yield from submit(jobs))
-    if (body := current_body.get()) is not None and body.has_enqueued(jobs):
+    if (body := current_body.get()) is not None and not body.is_live:
         return (yield from submit(jobs))  # The filters have seen these jobs before the replay.
     calls = [Enqueuing(job) for job in jobs]
     try:

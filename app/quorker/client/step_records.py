@@ -7,16 +7,18 @@ from typing import Any, NamedTuple
 
 from quorker.admin.records import instant
 from quorker.client.gateway import QueryRequest
+from quorker.client.large_values import load
 from quorker.client.operations import Operation
 from quorker.errors import BadPayload
 from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
 from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, encode_result
-from quorker.values.typed_values import primitive_value
+from quorker.values.typed_values import checked_value, primitive_value
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.steps import SignalJob, StepRecord
+from quorker_core.replay import has_name
 
 
 @record
@@ -48,13 +50,14 @@ class StepInfo:
     due: datetime | None
 
 
-def step_info(step: StepRecord) -> StepInfo:
+def step_info(step: StepRecord) -> Operation[StepInfo]:
+    value = decode_result((yield from load(step.value))) if has_value(step) else None
     return StepInfo(
         place=step.place,
         kind=step.kind,
         state=step.state,
         tries=step.tries,
-        value=decode_result(step.value) if has_value(step) else None,
+        value=value,
         failure=failure_of(step),
         jobs=step.jobs,
         started=instant(step.started_wt or None),
@@ -104,6 +107,21 @@ def read_steps(job_id: str) -> Operation[StoredSteps | None]:
         records += map(stored_record, page["rows"])
         if len(records) >= page["total"]:
             return StoredSteps(page["version"], page["args"], records)
+    return None
+
+
+def published_name(name: str) -> str:
+    """Return the name of the records that publish a value. Raises `InvalidInput`."""
+    return f"publish:{checked_option('publish(name)', name, bounds.NAME)}"
+
+
+def read_published(records: list[StepRecord], name: str, kind: Any) -> Operation[Any]:
+    """Return the newest value that these records publish under the name, or None. Raises
+    `BadPayload` if it is not of this type."""
+    wanted = published_name(name)
+    for step in reversed(records):
+        if has_name(step.place, wanted):
+            return checked_value(decode_result((yield from load(step.value))), kind, f"published({name!r})")
     return None
 
 

@@ -7,7 +7,10 @@ which unwinds the body, and the worker parks the job. The store writes the outco
 the record, and enqueues the job again.
 
 A job that was cancelled or has failed is *closing*. Its body is replayed once more, without any new
-call, only to learn the arguments of the steps. Then their undos run, newest first.
+call, only to learn the arguments of the steps. Then its children end, and the undos run.
+
+A misuse, such as a step in `asyncio.gather`, is no exception that a body could catch. It sets the
+report of the run, and from then on nothing that the body returns or raises counts.
 
 All of this is written once, as coroutines. For a sync body they never suspend, because their
 requests block instead, so `scope.run_now` can run them without an event loop.
@@ -15,11 +18,17 @@ requests block instead, so `scope.run_now` can run them without an event loop.
     scope       tells code whether it runs in a body, and adds the methods of `current_job`
     runner      runs a body to its end, and says what the worker must report
     body        implements waits, branches and the other calls of a body
-    step_calls  runs steps, with their retries and undos
+    step_calls  runs steps, with their retries
     timeouts    limits the time of a step
     store_calls records the commands that a body sends, such as enqueues
-    branch      finds and writes the records of one branch
+    closing     ends the children of a closing job, and runs its undos
+    alarms      wakes a job at its deadline
+    branch      finds and writes the records of one branch, and stops its code
     run         holds what the branches of one run share, and talks to the store
+    key_order   replays steps with keys in their first order
     digests     compares arguments
-    checking    replays stored jobs with new code, for `quorker job check`
+    output      drops the log lines and spans that a replay repeats
+    checking    replays stored jobs with new code, for `quorker job check`, with `guessing`
+
+`frames`, `threads` and `loops` look at what Python is running.
 """

@@ -3,37 +3,44 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+import sys
+import uuid
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
+from quorker.client.gateway import QueryRequest
 from quorker.client.job_maker import ArgumentEncoder
-from quorker.client.large_values import load
 from quorker.client.operations import Operation
+from quorker.client.step_records import published_name
 from quorker.context import current_job
+from quorker.durable.alarms import watch_timeouts
 from quorker.durable.branch import Branch
 from quorker.durable.digests import digest_of
-from quorker.durable.run import Suspended, recorded, running_asyncio_task
+from quorker.durable.frames import stop_tracing
+from quorker.durable.loops import concurrently
+from quorker.durable.run import Suspended, recorded
 from quorker.durable.scope import DefaultTimeout, current_body
 from quorker.durable.step_calls import call_step
-from quorker.durable.store_calls import RecordingGateway, enqueue_name
+from quorker.durable.store_calls import RecordingGateway
 from quorker.errors import BadPayload, BatchNotFound, BatchPending, JobPending, WaitTimeout
 from quorker.jobs import JobHandle, ReadResult, error_of, no_such_job
-from quorker.runtime.late_imports import trio
 from quorker.steps import Step
 from quorker.tasks import AppHost
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.values.failure import RECORDED, describe, error_line
-from quorker.values.payload import decode_result
-from quorker.values.typed_values import checked_value, is_never_stored
+from quorker.values.payload import decode_result, encode_result
+from quorker.values.typed_values import checked_value, is_never_stored, primitive_value
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.steps import JobEnd, StepKind, StepRecord
 from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_core.replay import GATHER
 from quorker_core.wire.records import pack
+from quorker_transport.machine import this_machine
 
 AHEAD_JOBS: Final = 100
 AHEAD_MS: Final = 10_000
@@ -41,11 +48,23 @@ AHEAD_MS: Final = 10_000
 jobs together. It waits only this long, because the first one may have failed."""
 
 
-class Waits:
-    """Makes one or more waits of a branch that share a timeout."""
+async def _wait(branch: Branch, new: StepRecord) -> StepRecord:
+    """Return the record of a wait that has ended, or suspend the branch until then."""
+    record = await branch.record(new)
+    if record.state == "waiting":
+        await watch_timeouts(branch, record.place, record.due_wt)
+    return branch.ended(record)
 
-    def __init__(self, branch: Branch, timeout: Duration | None) -> None:
+
+class Waits:
+    """Makes one or more waits of a branch that share a timeout, or an instant at which they end."""
+
+    def __init__(self, branch: Branch, timeout: Duration | None, until: datetime | None = None) -> None:
+        if timeout is not None and until is not None:
+            raise InvalidInput("timeout= and until= both say when the wait ends: give one of them")
+        self.limit = f"within the timeout of {timeout}" if until is None else f"before {until}"
         self._branch = branch
+        self._due_wt = 0 if until is None else max(1, instant_ms(until, "until"))
         self._left_ms = (
             None
             if timeout is None or isinstance(timeout, DefaultTimeout)
@@ -59,12 +78,15 @@ class Waits:
         jobs: Sequence[str] = (),
         signals: Sequence[str] = (),
         ms_max: int | None = None,
+        stored_as: StepKind | None = None,
     ) -> StepRecord | None:
-        """Return the record of a wait that has ended, or None if it has timed out."""
+        """Return the record of a wait that has ended, or None if it has timed out. A new record
+        has the kind `stored_as`, which a replay does not compare."""
         delay_ms = min((ms for ms in (self._left_ms, ms_max) if ms is not None), default=None)
-        digest = digest_of([kind, jobs, signals])
-        record = await self._branch.record(
-            StepRecord(name, kind, digest, "waiting", delay_ms=delay_ms, jobs=(*jobs,), signals=(*signals,))
+        new = StepRecord(name, stored_as or kind, digest_of([kind, jobs, signals]), "waiting")
+        record = await _wait(
+            self._branch,
+            new._replace(delay_ms=delay_ms, due_wt=self._due_wt, jobs=(*jobs,), signals=(*signals,)),
         )
         if self._left_ms is not None:
             self._left_ms = max(0, self._left_ms - max(0, record.ended_wt - record.started_wt))
@@ -78,45 +100,105 @@ class Body:
         self.branch = branch
         self.version = branch.run.version
         self.is_async = branch.run.code.is_async
+        self.step_coroutines = branch.run.step_coroutines
         self._run = branch.run
+        self._has_warned = False
+
+    @property
+    def is_live(self) -> bool:
+        return self.branch.is_live and self._run.gateway is not None
 
     @property
     def is_replaying(self) -> bool:
-        return self._run.only_replays or self.branch.is_suspended or self.branch.behind() is not None
+        return self.branch.is_repeating or not self.is_live
+
+    @property
+    def is_called_by_owner(self) -> bool:
+        return self.branch.is_called_by_owner
+
+    def misuse(self, problem: str) -> NoReturn:
+        self.branch.require_running()
+        self.branch.misuse(problem)
+
+    def on_unrecorded_call(self) -> None:
+        """Warn of a call to the cluster from a thread of the body, and never let it be repeated."""
+        problem = (
+            "a thread of the body calls the cluster, which is not recorded, so each replay would repeat it: "
+            "make the call in the body itself or in a step"
+        )
+        if not self.is_live:
+            self.misuse(problem)
+        if not self._has_warned:
+            self._has_warned = True
+            self._run.warn(f"{self.branch.line()}: {problem}")
 
     def gateway_of(self, app: AppHost) -> RecordingGateway:
         gateway = RecordingGateway(self.branch, app)
         gateway.require_own_cluster()
         return gateway
 
-    def has_enqueued(self, jobs: Sequence[NewJob]) -> bool:
-        """Return whether enqueueing these jobs now would only replay."""
-        return not self.branch.will_write(enqueue_name(jobs))
-
     async def step(
         self, step: Step[..., Any], key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
         return await call_step(self.branch, step, key, args, kwargs)
 
+    # ---------------------------------------- recorded values
+
+    async def now(self) -> datetime:
+        wt = await self._once("now", lambda: pack(self._run.now_wt()))
+        return datetime.fromtimestamp(wt / 1000, UTC)
+
+    async def uuid(self) -> uuid.UUID:
+        def draw() -> bytes:
+            return pack(str(uuid.UUID(int=this_machine().random.getrandbits(128), version=4)))
+
+        return uuid.UUID(await self._once("uuid", draw))
+
+    async def publish(self, name: str, value: Any) -> None:
+        def encode() -> bytes:
+            plain = primitive_value(value, f"publish({name!r})")
+            return encode_result(plain, bytes_max=self._run.code.value_bytes_max)
+
+        packed = encode()  # A replay must raise the same errors.
+        await self._once(published_name(name), lambda: packed)
+
+    async def read_once(self, name: str, operation: Operation[Any]) -> Any:
+        """Record the answer of a query as a step."""
+
+        async def read() -> bytes:
+            return pack(await self._run.read(operation))
+
+        return await self._once(name, read)
+
+    async def _once(self, name: str, make: Callable[[], Any]) -> Any:
+        """Return a recorded value. If there is none, `make` returns it packed, or awaits it."""
+        record = self.branch.find(place := self.branch.reach(name), b"")
+        if record is None:
+            self.branch.require_live()
+            self._run.require_room(place)
+            with self.branch.uninterrupted(place):
+                value = await self._run.fitted(await made if inspect.iscoroutine(made := make()) else made)
+                record = await self._run.write(StepRecord(place, value=value, tries=1))
+        return decode_result(await self._run.read_file(record.value))
+
     # ---------------------------------------- times and signals
 
     async def sleep(self, duration: Duration | None, until: datetime | None) -> None:
         if (duration is None) == (until is None):
-            raise InvalidInput(
-                'sleep takes either a duration, such as 90 or "10m", or until= with a datetime'
-            )
+            self.misuse('sleep takes either a duration, such as 90 or "10m", or until= with a datetime')
         delay_ms = None if duration is None else milliseconds(duration, "the time to sleep")
         due_wt = 0 if until is None else max(1, instant_ms(until, "until"))
-        await self.branch.record(
-            StepRecord("sleep", "sleep", state="waiting", delay_ms=delay_ms, due_wt=due_wt)
+        await _wait(
+            self.branch, StepRecord("sleep", "sleep", state="waiting", delay_ms=delay_ms, due_wt=due_wt)
         )
 
-    async def receive(self, name: str, kind: Any, timeout: Duration | None) -> Any:
-        names, waits = [checked_option("receive(name)", name, bounds.NAME)], Waits(self.branch, timeout)
+    async def receive(self, name: str, kind: Any, timeout: Duration | None, until: datetime | None) -> Any:
+        names = [checked_option("receive(name)", name, bounds.NAME)]
+        waits = Waits(self.branch, timeout, until)
         if isinstance(kind, (int, float, str, timedelta)):
-            raise InvalidInput(f"receive({name!r}, {kind!r}): give a type, or write timeout={kind!r}")
+            self.misuse(f"receive({name!r}, {kind!r}): give a type, or write timeout={kind!r}")
         if is_never_stored(kind):  # Each signal would be consumed and skipped.
-            raise InvalidInput(
+            self.misuse(
                 f"receive({name!r}): no signal can be a {getattr(kind, '__name__', kind)}: receive plain data, "
                 f"a dataclass or a pydantic model"
             )
@@ -128,20 +210,21 @@ class Body:
                 current_job.log(f"signal {name} was skipped: {error}")
             # Its own name makes this a mismatch if new code skips a signal that the job used.
             record = await waits.wait(f"receive again:{name}", "receive", signals=names)
-        raise recorded(WaitTimeout(f"no signal {name!r} arrived within the timeout of {timeout}"))
+        raise recorded(WaitTimeout(f"no signal {name!r} arrived {waits.limit}"))
 
-    async def wait_any(self, choices: Sequence[Any], timeout: Duration | None) -> Any:
+    async def wait_any(self, choices: Sequence[Any], timeout: Duration | None, until: datetime | None) -> Any:
         jobs: list[JobHandle[Any]] = [each for each in choices if each.__class__ is JobHandle]
         names = [checked_option("wait_any", each, bounds.NAME) for each in choices if isinstance(each, str)]
         if not 0 < len(jobs) + len(names) == len(choices) <= bounds.PAIRS_MAX:
-            raise InvalidInput(
+            self.misuse(
                 f"wait_any takes 1 to {bounds.PAIRS_MAX} job handles and signal names, not {choices!r:.200}"
             )
         for job in jobs:
             job.host.gateway()  # This refuses jobs of other clusters, and of batches that are still open.
-        record = await Waits(self.branch, timeout).wait("wait_any", "any", [job.id for job in jobs], names)
+        waits = Waits(self.branch, timeout, until)
+        record = await waits.wait("wait_any", "any", [job.id for job in jobs], names)
         if record is None:
-            raise recorded(WaitTimeout(f"none of {choices!r:.200} was ready within the timeout of {timeout}"))
+            raise recorded(WaitTimeout(f"none of {choices!r:.200} was ready {waits.limit}"))
         position: int = decode_result(record.value)
         return [*jobs, *names][position]
 
@@ -154,25 +237,39 @@ class Body:
         for position, job_id in enumerate(job_ids):
             if not position % AHEAD_JOBS and position + AHEAD_JOBS <= len(job_ids):
                 await waits.wait("results", "all", job_ids[position : position + AHEAD_JOBS], ms_max=AHEAD_MS)
-            record = await waits.wait("result", "job", [job_id])
-            if record is None:
+            found = await self._end_of(job_id, waits)
+            if found is None:
                 raise recorded(JobPending(f"job {job_id} did not finish within {timeout:g} s"))
-            results.append(result := await self._result_or_error(job_id, record, read))
-            if record.state == "failed" and not return_exceptions:
+            place, end = found
+            results.append(result := await self._result_or_error(job_id, place, end, read))
+            if end.state != SUCCEEDED and not return_exceptions:
                 raise result
         return results
 
-    async def _result_or_error(self, job_id: str, record: StepRecord, read: ReadResult) -> Any:
-        end = JobEnd(*decode_result(record.value))
+    async def _end_of(self, job_id: str, waits: Waits) -> tuple[str, JobEnd] | None:
+        """Wait for a job, and return the place of the wait and how the job has ended.
+
+        The store copies a result into the record of a wait. If the records are nearly full, the
+        body waits without that copy, and records the result itself, in a file.
+        """
+        record = await waits.wait(
+            "result", "job", [job_id], stored_as="any" if self._run.is_crowded else None
+        )
+        if record is not None and record.kind == "any":
+            if success := await self.read_once("read result", _read_success(job_id)):
+                return record.place, JobEnd(SUCCEEDED, success[0], task=success[1])
+            record = await waits.wait("error", "job", [job_id])
+        return None if record is None else (record.place, JobEnd(*decode_result(record.value)))
+
+    async def _result_or_error(self, job_id: str, place: str, end: JobEnd, read: ReadResult) -> Any:
         if end.state != SUCCEEDED:
             details = {"reason": end.reason, "data": dict(end.data)}
             return recorded(error_of(job_id, end.state, details) if end.state else no_such_job(job_id))
-        reader = self._run.grant.job_id if self._run.gateway else ""  # A check of the code writes nothing.
-        packed = await self._run.read(load(end.result, reader))
+        packed = await self._run.read_file(end.result)
         try:
             return read(end.task, decode_result(packed))
         except BadPayload as error:
-            self._run.wrong_result(record.place, error)
+            self._run.wrong_result(place, error)
 
     async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Any]:
         record = await Waits(self.branch, timeout).wait("wait_ended", "job", [BATCH_REFERENCE + batch_id])
@@ -188,39 +285,31 @@ class Body:
         counts: dict[str, Any] = {"pending": 0, **dict(end.data)}
         return {**counts, "total": sum(counts.values()), "state": end.state}
 
-    async def read_once(self, name: str, operation: Operation[Any]) -> Any:
-        """Record the answer of a query as a step."""
-        record = self.branch.find(place := self.branch.reach(name), b"")
-        if record is None:
-            self.branch.require_live()
-            with self.branch.uninterrupted(place):
-                record = await self._run.write(
-                    StepRecord(place, value=pack(await self._run.read(operation)), tries=1)
-                )
-        return decode_result(record.value)
-
     # ---------------------------------------- the course of the job
 
     async def gather(self, branches: Sequence[Any]) -> list[Any]:
         try:
-            endings = await self._run_branches(branches)
+            place, endings = await self._run_branches(branches)
         finally:
             for each in filter(inspect.iscoroutine, branches):
                 each.close()  # Python would warn about those that have not started.
         errors = [ending.error for ending in endings if ending.error is not None]
         if any(isinstance(error, Suspended) for error in errors):
+            await watch_timeouts(self.branch, place)
             self.branch.suspend()
         if errors:
             raise errors[0]
         return [ending.value for ending in endings]
 
-    async def _run_branches(self, branches: Sequence[Any]) -> list[Ending]:
+    async def _run_branches(self, branches: Sequence[Any]) -> tuple[str, list[Ending]]:
         if not all(map(inspect.iscoroutine if self.is_async else _is_sync_function, branches)):
-            raise InvalidInput(
+            self.misuse(
                 "gather takes functions, as in gather(lambda: fetch(1), lambda: fetch(2)), and in an async body "
                 "agather takes coroutines, as in agather(fetch(1), fetch(2))"
             )
-        place, endings = self.branch.reach("gather"), [Ending(error=Suspended())] * len(branches)
+        place, endings = self.branch.reach(GATHER), [Ending(error=Suspended())] * len(branches)
+        if len(branches) < (recorded_branches := self._run.matcher.branches_of(place)):
+            self._run.mismatch(f"{place} has {len(branches)} branches, but has recorded {recorded_branches}")
 
         async def run_one(number: int) -> None:
             body, given = Body(Branch(self._run, f"{place}/{number}/", self.branch)), branches[number]
@@ -228,29 +317,38 @@ class Body:
                 endings[number] = await run_branch(body, (lambda: given) if self.is_async else given)
 
         if self.is_async:
-            await _concurrently([partial(run_one, number) for number in range(len(branches))])
+            await concurrently([partial(run_one, number) for number in range(len(branches))])
         else:
             for number in range(len(branches)):
                 await run_one(number)
-        return endings
+        return place, endings
 
     async def commit(self) -> None:
         self._refuse_branch("commit")
         await self.branch.record(StepRecord("commit", "commit"))
+        self._run.to_undo[:] = [call for call in self._run.to_undo if call.place in self._run.records]
 
     async def restart(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NoReturn:
         self._refuse_branch("restart")
         code = self._run.code
         encoder = ArgumentEncoder(self._run.grant.task, code.function, inspect.signature(code.function))
-        packed = encoder.encode(args, kwargs, code.bytes_max)
+        packed = encoder.encode(args, kwargs, code.value_bytes_max)
         self.branch.reach("restart")
         self.branch.require_caught_up("restarts")
         self.branch.require_live()
+        if len(packed) > code.bytes_max:
+            packed = await self._run.write_file("arguments", self._run.grant.task, packed)
         self._run.end("restart", args=packed)
 
     def _refuse_branch(self, method: str) -> None:
         if self.branch.parent is not None:
-            raise InvalidInput(f"current_job.{method} cannot be called in a branch: call it after gather")
+            self.misuse(f"current_job.{method} cannot be called in a branch: call it after gather")
+
+
+def _read_success(job_id: str) -> Operation[tuple[bytes | None, str] | None]:
+    """Return the result and the task of a job, or None unless it has succeeded."""
+    job = yield QueryRequest("job", {"job_id": job_id}, "linearizable")
+    return (job["result"], job["task"]) if job and job["state"] == SUCCEEDED else None
 
 
 class Ending(NamedTuple):
@@ -265,15 +363,24 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
     branch, ending = body.branch, Ending()
     outer = current_body.set(body)
     try:
-        ending = Ending(await start() if body.is_async else start())
+        if body.is_async:
+            branch.coroutine = start()
+        ending = Ending(await branch.coroutine if body.is_async else start())
         branch.require_complete("returns")
     except Exception as error:  # noqa: BLE001  # raised again when all branches have ended
         ending = Ending(error=recorded(error) if _is_recorded_refusal(error) else error)
-    except (Suspended, BaseExceptionGroup) as error:
-        if BaseExceptionGroup("", [error]).split((Suspended, Exception))[1] is not None:
+    except BaseException as error:
+        stopping = (
+            (Suspended, sys.modules["asyncio"].CancelledError)
+            if branch.has_stopped_itself()
+            else (Suspended,)
+        )
+        if BaseExceptionGroup("", [error]).split((*stopping, Exception))[1] is not None:
             raise
         branch.is_suspended = True
     finally:
+        branch.coroutine = None
+        stop_tracing()
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
         failure = describe(ending.error)
@@ -290,16 +397,3 @@ def _is_recorded_refusal(error: Exception) -> bool:
     """Return whether this error, such as `JobNotFound`, stands for a recorded refusal."""
     cause = error.__context__
     return isinstance(error, QuorkerError) and isinstance(cause, Rejected) and RECORDED in vars(cause)
-
-
-async def _concurrently(calls: Sequence[Callable[[], Coroutine[Any, Any, None]]]) -> None:
-    if running_asyncio_task() is None:
-        async with trio.open_nursery() as nursery:
-            for call in calls:
-                nursery.start_soon(call)
-        return
-    import asyncio
-
-    async with asyncio.TaskGroup() as group:
-        for call in calls:
-            group.create_task(call())

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import threading
+import sys
 from collections.abc import Generator
-from contextlib import contextmanager
-from typing import NoReturn
+from contextlib import contextmanager, suppress
+from typing import Any, Final, NoReturn
 
-from quorker.durable.run import BodyRun, Suspended, running_asyncio_task
-from quorker.runtime.late_imports import in_trio_run, trio
-from quorker_core.errors import InvalidInput
+from quorker.durable.frames import caller, frames_of, line_of, own_frames, raise_until_left
+from quorker.durable.run import BodyRun, Suspended
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place
 
-
-def _caller(is_async: bool) -> object:
-    if is_async and (task := running_asyncio_task()) is not None:
-        return task
-    return trio.lowlevel.current_task() if is_async and in_trio_run() else threading.get_ident()
+SWALLOWED_MAX: Final = 3
+REPEATED_MAX: Final = 1000
+"""A suspended branch is forced out of its loop after so many further calls: few if it has caught
+`Suspended`, and many if they may come from `finally` blocks or from other tasks."""
+STUCK_SECONDS: Final = 0.5
 
 
 class Branch:
@@ -28,20 +27,28 @@ class Branch:
         self.run = run
         self.prefix = prefix
         self.parent = parent
+        self.coroutine: Any = None  # It is set while the code of an async branch runs.
         self.is_suspended = False
-        self._owner = _caller(run.code.is_async)
+        self.is_stopped = False  # The branch has cancelled its own asyncio task.
+        self.is_repeating = False  # An earlier run has passed the code after its latest call.
+        self._owner = caller(run.code.is_async)
+        self._swallowed = self._repeated = 0
+
+    @property
+    def is_called_by_owner(self) -> bool:
+        return bool(caller(self.run.code.is_async) == self._owner)
 
     async def record(self, new: StepRecord, command: Command | None = None) -> StepRecord:
-        """Return the outcome of a call that the store decides, or suspend the branch until then.
-        `new` is written if the call has no record. It has the call's name instead of a place."""
-        record = self.find(place := self.reach(new.place), new.digest)
+        """Return the record of a call that the store decides. `new` is written if the call has no
+        record. It has the call's name instead of a place."""
+        record = self.find(place := self.reach(new.place, new.digest), new.digest)
         if record is None:
             self.require_live()
             self.run.require_room(place)
             with self.uninterrupted(place):
                 record = await self.run.write(new._replace(place=place), command)
         await self.run.let_others_run()
-        return self.ended(record)
+        return record
 
     def ended(self, record: StepRecord) -> StepRecord:
         """Return the record, or suspend the branch if it is still waiting."""
@@ -50,46 +57,44 @@ class Branch:
             self.suspend()
         return record
 
-    def will_write(self, name: str) -> bool:
-        """Return whether the next call of this name is new, and may be made."""
-        is_new = self.run.matcher.next_place(self.prefix, name) not in self.run.records
-        return is_new and not (self.run.only_replays or self.is_suspended or self.behind())
+    @property
+    def is_live(self) -> bool:
+        """Return whether the next call is new, and may be made."""
+        return not (self.run.only_replays or self.is_suspended or self.behind())
 
-    def reach(self, name: str) -> str:
+    def reach(self, name: str, digest: bytes = b"") -> str:
         """Count a recorded call, and return its place."""
         self.require_running()
-        if _caller(self.run.code.is_async) != self._owner:
-            raise InvalidInput(
-                f"{name} is called from another thread or async task, so a replay could see the calls in another "
-                f"order: use current_job.gather or agather, or give a step a key with step.using(key=...)"
+        if caller(self.run.code.is_async) != self._owner:
+            self.misuse(
+                f"{name} is called from another thread or async task, so a replay could see the calls in "
+                f"another order: use current_job.gather or agather, give a step a key with "
+                f"step.using(key=...), and limit its time with its own timeout="
             )
-        return self.run.matcher.reach(self.prefix, name)
+        place = self.run.matcher.reach(self.prefix, name, digest)
+        if self.run.matcher.doubt:
+            self.run.mismatch(self.run.matcher.doubt)
+        return place
 
     def reach_key(self, name: str, key: str) -> str:
         """Return the place of a step that has a key."""
         place = keyed_place(name, key)
         if place in self.run.matcher.reached:
-            raise InvalidInput(
-                f"step {name} is called twice with the key {key!r}: give each call its own key"
-            )
+            self.require_running()
+            self.misuse(f"step {name} is called twice with the key {key!r}: give each call its own key")
         self.run.matcher.reached.add(place)
         return place
-
-    def require_running(self) -> None:
-        """Suspend the branch again, because `finally` blocks run while it is unwound."""
-        if self.is_suspended or self.run.report is not None:
-            self.suspend()
-
-    def suspend(self) -> NoReturn:
-        self.is_suspended = True
-        raise Suspended
 
     def find(self, place: str, digest: bytes) -> StepRecord | None:
         """Return the record of a call, or None if the call is new. A mismatch ends the run."""
         record = self.run.records.get(place)
-        if record is None:
-            self.require_caught_up(f"calls {place}")
-        elif record.digest != digest:
+        self.is_repeating = bool(record and self.parent and self.run.has_continued_after(record))
+        if record is None and self.behind():
+            other = self.run.matcher.unreached_like(place)
+            self.require_caught_up(
+                f"calls {other} with other arguments than it has recorded" if other else f"calls {place}"
+            )
+        elif record is not None and record.digest != digest:
             self.run.mismatch(f"the code calls {place} with other arguments than it has recorded")
         return record
 
@@ -124,5 +129,70 @@ class Branch:
         except (Exception, Suspended):
             raise
         except BaseException:
-            self.is_suspended, self.run.interrupted = True, place
+            self.is_suspended = True
+            self.run.interrupted = f"{self.line()}: the body has cancelled {place}"
             raise
+
+    # ---------------------------------------- stopping the code of the branch
+
+    def line(self) -> str:
+        """Return the file and line of the user's code that makes the current call, or else the
+        line at which the branch waits for the calling task or thread."""
+        task = caller(self.run.code.is_async)
+        if hasattr(task, "get_coro") and (created := self.run.step_coroutines.get(task.get_coro())):
+            return created
+        if frames := own_frames(task) or frames_of(self._owner, self.coroutine):
+            return line_of(frames[0])
+        return self.parent.line() if self.parent else f"task {self.run.grant.task}"
+
+    def misuse(self, problem: str, line: str = "") -> NoReturn:
+        """Quarantine the job, whatever its body catches. A closing job only stops its replay here,
+        as its earlier run did, so that it can still be undone."""
+        self._stop_owner_soon()
+        if self.run.closing:
+            self.suspend()
+        self.is_suspended = True
+        self.run.quarantine(f"{line or self.line()}: {problem}")
+
+    def suspend(self) -> NoReturn:
+        self._stop_owner_soon()
+        self.is_suspended = True
+        raise Suspended
+
+    def require_running(self) -> None:
+        """Suspend the branch again, because `finally` blocks run while it is unwound."""
+        if self.is_suspended:
+            self._repeated += 1
+            self._swallowed += not isinstance(sys.exception(), Suspended) and self.is_called_by_owner
+            if self._swallowed >= SWALLOWED_MAX or self._repeated >= REPEATED_MAX:
+                self._break_out()
+        if self.is_suspended or self.run.report is not None:
+            self.suspend()
+
+    def _break_out(self) -> None:
+        """Raise `Suspended` outside of the `try` that keeps catching it."""
+        frames = own_frames(caller(self.run.code.is_async))
+        if frames and self._swallowed == SWALLOWED_MAX and not self.run.only_replays:
+            self.run.warn(
+                f"{line_of(frames[0])}: the body catches the exception that stops it at a wait, and calls "
+                f"again: write `except Exception` instead of a bare `except` or `except BaseException`"
+            )
+        raise_until_left(frames, Suspended)
+
+    def _stop_owner_soon(self) -> None:
+        """Cancel an asyncio branch that does not notice that one of its tasks was suspended, for
+        example because it waits for a queue."""
+        if not self.is_suspended and hasattr(self._owner, "get_loop") and not self.is_called_by_owner:
+            with suppress(RuntimeError):  # The event loop has closed.
+                loop = self._owner.get_loop()
+                loop.call_soon_threadsafe(loop.call_later, STUCK_SECONDS, self._stop_owner)
+
+    def _stop_owner(self) -> None:
+        if self.coroutine is not None and self.run.running_steps:
+            self._owner.get_loop().call_later(STUCK_SECONDS, self._stop_owner)
+        elif self.coroutine is not None:
+            self.is_stopped = self._owner.cancel()
+
+    def has_stopped_itself(self) -> bool:
+        """Return whether only this branch has cancelled its task, and take the cancel back."""
+        return self.is_stopped and not self._owner.uncancel()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, NamedTuple, cast
@@ -14,6 +15,8 @@ from quorker.client.gateway import Gateway, QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation
 from quorker.client.step_records import read_steps
 from quorker.context import JobLogWriter, enter_job, job_context
+from quorker.durable.closing import calls_to_undo
+from quorker.durable.guessing import GuessingRun
 from quorker.durable.run import BodyRun, Suspended
 from quorker.durable.runner import code_of, replay
 from quorker.durable.scope import run_now
@@ -36,6 +39,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import TENANT_HEADER
 from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, PROCESSING, QUARANTINED, SCHEDULED
 from quorker_core.jobs.tables.records import PARKED
+from quorker_core.replay import is_keyed
 from quorker_core.wire.records import pack
 
 FILE_FORMAT: Final = "quorker step records 1"
@@ -123,22 +127,49 @@ class _NeverStopped:
         """A replayed job has no timeout."""
 
 
-def find_mismatch(app: AppHost, job: SavedJob) -> str:
-    """Return why the app's code cannot continue the job, or "" if it can."""
+class Verdict(NamedTuple):
+    """`problem` says why the code cannot continue or undo a job, and is "" if it can. `ignored` has
+    the places of the records that the code no longer calls."""
+
+    problem: str
+    ignored: Sequence[str] = ()
+
+
+def check_job(app: AppHost, job: SavedJob) -> Verdict:
+    """Replay a job with the app's code, as for its next run and as for a cancel."""
     task = app.tasks.get(job.grant.task)
     if task is None or not task.options.version:
-        return "this code has no durable task of this name"
+        return Verdict("this code has no durable task of this name")
     if task.options.version < job.version:
-        return f"the job needs version {job.version}, but this code has version {task.options.version}"
+        return Verdict(
+            f"the job needs version {job.version}, but this code has version {task.options.version}"
+        )
     try:
-        args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
-        task.signature.bind(*args, **kwargs)
+        args, kwargs = _arguments(task, job)
     except (BadPayload, OSError, TypeError) as error:
-        return f"the arguments of the job do not fit: {error}"
-    run = BodyRun(code_of(task)._replace(owns_process=True), job.grant, None)
+        return Verdict(f"the arguments of the job do not fit: {error}")
+    run = BodyRun(code := code_of(task)._replace(is_alone=True), job.grant, None)
     run.start_from(job.records)
     Context().run(_replay, task, run, args, kwargs)
-    return run.report.reason if isinstance(run.report, EndRun) else ""
+    if isinstance(run.report, EndRun):
+        return Verdict(run.report.reason)
+    keyed = [
+        each.place for each in job.records if is_keyed(each.place) and each.place not in run.matcher.reached
+    ]
+    if not (ignored := run.matcher.unreached() + keyed):
+        return Verdict("")
+    later = GuessingRun(code, job.grant, job.records)
+    Context().run(_replay, task, later, *_arguments(task, job))
+    is_taken = not later.matcher.reached.isdisjoint(ignored) and isinstance(later.report, EndRun)
+    return Verdict(
+        f"when the job continues, {cast('EndRun', later.report).reason}" if is_taken else "", ignored
+    )
+
+
+def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Any, Any]:
+    args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
+    task.signature.bind(*args, **kwargs)
+    return args, kwargs
 
 
 def _replay(task: RegisteredTask, run: BodyRun, args: Any, kwargs: Any) -> None:
@@ -148,6 +179,7 @@ def _replay(task: RegisteredTask, run: BodyRun, args: Any, kwargs: Any) -> None:
     async def main() -> None:
         with suppress(Suspended):
             await replay(run, args, kwargs)
+            calls_to_undo(run)
 
     if task.runs_in == "trio":
         trio.run(main)

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from quorker.errors import BadPayload
 from quorker.jobs import JobHandle
+from quorker.values.hints import URL_MARK, is_object
 from quorker.values.payload import DEPTH_MAX, measure_depth
-from quorker.values.typed_values import URL_MARK, is_object
 
 SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
 _EMPTY_FACTORIES: Final[tuple[Any, ...]] = (list, dict, set, tuple, frozenset)

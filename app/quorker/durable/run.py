@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import logging
-import sys
+import math
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
-from quorker.client.gateway import Gateway, Submit, wait_for
+from quorker.client.gateway import Gateway, QueryRequest, Submit, async_library, wait_for
+from quorker.client.large_values import load, store
 from quorker.client.operations import Operation, run_operation, run_operation_sync
 from quorker.client.step_records import read_steps, stored_record
 from quorker.context import current_job
-from quorker.durable.scope import current_body
-from quorker.runtime.late_imports import trio
+from quorker.durable.key_order import KeyOrder
+from quorker.durable.loops import start_in_background, yield_to_loop
+from quorker.durable.scope import StepObserver, current_body
+from quorker.options import DurableOptions
 from quorker.steps import Step
-from quorker.values.failure import RECORDED
+from quorker.values.failure import RECORDED, Failure
+from quorker.values.folders import LARGE_BYTES_MAX
 from quorker.values.printable import printable
-from quorker_core.errors import InvalidInput, QuorkerError, Rejected
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import REASON_CHARS_MAX
 from quorker_core.jobs.commands.catalogue import Command, JobGrant, ReleaseJob, StepsGrant
 from quorker_core.jobs.commands.steps import (
@@ -31,6 +37,7 @@ from quorker_core.jobs.commands.steps import (
     has_room_for_step,
 )
 from quorker_core.replay import Matcher
+from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.worker")
 
@@ -38,6 +45,10 @@ T = TypeVar("T")
 AnyError = TypeVar("AnyError", bound=Exception)
 RELEASE_MS: Final = 5_000
 CALLS_PER_TURN: Final = 200
+POLL_SECONDS: Final = 1.0
+CROWDED_BYTES: Final = STEP_BYTES_MAX * 3 // 4
+CROWDED_VALUE_BYTES: Final = 256
+"""Once the records of a job have `CROWDED_BYTES`, all values above this size go to files."""
 
 
 class Suspended(BaseException):
@@ -50,20 +61,26 @@ def recorded(error: AnyError) -> AnyError:
     return error
 
 
-def running_asyncio_task() -> object:
-    """Return the asyncio task that calls this, or None. In tests, asyncio runs inside of trio."""
-    asyncio = sys.modules.get("asyncio")
-    return asyncio.current_task() if asyncio and asyncio._get_running_loop() else None
-
-
 class BodyCode(NamedTuple):
-    """The function of a durable task, and how it runs. `bytes_max` limits the results of steps."""
+    """The function of a durable task, and how it runs. Values above `bytes_max` go to the folder
+    `large_values`, if there is one. `lost` has the failures of tries that took their process or
+    thread with them, by place and number."""
 
     function: Callable[..., Any]
     is_async: bool
     bytes_max: int
-    owns_process: bool = False  # No other job runs in this process at the same time.
+    large_values: str = ""
+    options: DurableOptions = DurableOptions()
+    lost: Mapping[tuple[str, int], Failure] = MappingProxyType({})
+    observer: StepObserver | None = None  # It also sees steps in threads without the job's context.
+    is_alone: bool = False  # No other job runs in this process at the same time.
+    runs_steps: bool = True
+    has_signals: bool = False  # The job may use SIGALRM.
     replays_at_end: bool = False  # Tests do this to find bodies that are not deterministic.
+
+    @property
+    def value_bytes_max(self) -> int:
+        return LARGE_BYTES_MAX if self.large_values else self.bytes_max
 
 
 class StepCall(NamedTuple):
@@ -89,32 +106,55 @@ class BodyRun:
         self.gateway = gateway
         self._granted = grant.steps or StepsGrant(0, 0, 0)
         self.version = self._granted.version
+        self.generation = self._granted.generation
         self.closing = self._granted.closing
         self.only_replays = bool(self.closing) or gateway is None
         self.report: Command | None = None
-        self.records: dict[str, StepRecord] = {}
-        self.matcher = Matcher(())
         self.waits: list[str] = []  # the places at which branches are suspended
+        self.alarms: list[str] = []  # the places of other waits that must wake the job
+        self.deadline_wt = 0
+        self.interrupted = ""  # says which call the body has cancelled
+        self.running_steps = 0
+        self.step_coroutines: dict[Any, str] = {}  # those of async steps, with the lines of the calls
+        self.is_past_deadline = False  # A step has been told so.
+        self.has_ended = False
+        # A replay collects these for `closing`. The sets have the places of enqueues.
         self.to_undo: list[StepCall] = []
-        self.interrupted = ""  # the place of a call that was cancelled
-        self._bytes = 0
-        self._has_begun_step = False
+        self.made_in_handlers: set[str] = set()  # in an `except` or `finally` block
+        self.continuations: set[str] = set()  # of this job
+        self._has_begun_step = self._is_cancelled = False
+        self._context = copy_context()  # for threads of the body, which lack it
+        self._polled = -math.inf
         self._keyed_steps: list[Future[None]] = []
+        self.start_from(())
 
     async def load(self) -> None:
         """Read the job's records."""
         if not self.version:
             self._release("durable tasks need a cluster at level 5: run `quorker upgrade status`")
-        if self._granted.records:
+        if self._granted.records or self.code.lost:
             stored = await self.read(read_steps(self.grant.job_id))
             if stored is None:
                 self._release("it does not exist any more")
             self.start_from(stored.records)
 
     def start_from(self, records: Iterable[StepRecord]) -> None:
+        """Prepare a replay of these records."""
         self.records = {record.place: record for record in records}
-        self._bytes = sum(record.size for record in self.records.values())
-        self.matcher = Matcher(self.records)
+        stored = self.records.values()
+        self.matcher = Matcher(self.records, {record.place: record.digest for record in stored})
+        self.key_order = KeyOrder(stored, is_async=self.code.is_async)
+        self._bytes = sum([record.size for record in stored])
+        self._last_started_wt = max([record.started_wt for record in stored], default=0)
+
+    def has_continued_after(self, record: StepRecord) -> bool:
+        """Return whether an earlier run has most likely got the outcome of a stored record."""
+        is_immediate = record.kind in ("step", "command") and record.ended_wt > 0
+        return is_immediate or 0 < record.ended_wt < self._last_started_wt
+
+    def now_wt(self) -> int:
+        assert self.gateway is not None
+        return self.gateway.now_wt()
 
     def step_id(self, place: str) -> str:
         """Return the idempotency key of a step. It includes the job's creation time, because job
@@ -158,6 +198,39 @@ class BodyRun:
         self.records[record.place] = stored
         return stored
 
+    @property
+    def is_crowded(self) -> bool:
+        """Return whether further values should go to files, because the records are nearly full."""
+        return self._bytes > CROWDED_BYTES and bool(self.code.large_values)
+
+    async def fitted(self, value: bytes) -> bytes:
+        """Return a value for a record, or the reference to a new file if it is too large."""
+        if len(value) <= (CROWDED_VALUE_BYTES if self._bytes > CROWDED_BYTES else self.code.bytes_max):
+            return value
+        if not self.code.large_values:
+            return value
+        reference = await self.write_file("result", self.grant.job_id, value)
+        await self.read_file(reference)
+        return reference
+
+    async def write_file(self, kind: str, owner: str, value: bytes) -> bytes:
+        """Store a large value, and return its reference."""
+
+        def write() -> Operation[bytes]:
+            try:
+                return (yield from store(self.code.large_values, kind, owner, value))
+            except Exception as error:  # each file system has its own errors
+                raise NotApplied(
+                    f"a value could not be written to App(large_values=...): {error!r}"
+                ) from error
+
+        return await self.read(write())
+
+    async def read_file(self, reference: bytes | None) -> bytes:
+        """Return a value that may be large. Its file is then kept as long as this job."""
+        reader = self.grant.job_id if self.gateway else ""  # A check of the code writes nothing.
+        return await self.read(load(reference, reader))
+
     def _on_refused(self, place: str, error: QuorkerError) -> NoReturn:
         reason = error.reason if isinstance(error, Rejected) else ""
         if reason == "closing":
@@ -172,14 +245,47 @@ class BodyRun:
         self.require_room(place)
         if self._has_begun_step and current_job.get() and current_job.is_shutting_down:
             self.end("park")
+        if self.deadline_wt and self.deadline_wt <= self.now_wt():
+            self.wait_for_deadline()
         self._has_begun_step = True
+
+    def wait_for_deadline(self) -> NoReturn:
+        """End the run, and let the store decide by its own clock that the deadline has passed."""
+        self.waits[:] = self.alarms[:1]
+        self.park()
+        raise Suspended
+
+    def step_should_stop(self) -> bool:
+        """Return whether the job was cancelled or is past its deadline. The store sends no notice
+        of a cancel, so this asks it, but only once a second."""
+        if self.closing or self.gateway is None:
+            return False
+        now_wt = self.now_wt()
+        self.is_past_deadline |= 0 < self.deadline_wt <= now_wt
+        now = this_machine().job_clock.monotonic() + now_wt / 1000  # In tests, only one may move.
+        if abs(now - self._polled) >= 2 * POLL_SECONDS and not self._is_cancelled:
+            self._polled = now
+            self._poll(self.gateway)
+        return self._is_cancelled or self.is_past_deadline
+
+    def _poll(self, gateway: Gateway) -> None:
+        def ask() -> Operation[None]:
+            with suppress(QuorkerError):  # The next poll asks again.
+                page = yield QueryRequest("job_steps", {"job_id": self.grant.job_id, "count": 1})
+                self._is_cancelled |= bool(page) and page["closing"] == "cancel"
+
+        if async_library() is None:
+            run_operation_sync(ask(), gateway)
+        else:
+            start_in_background(lambda: run_operation(ask(), gateway))
 
     def require_room(self, place: str) -> None:
         """Quarantine the job before it does work that could not be recorded."""
         if place not in self.records and not has_room_for_step(len(self.records), self._bytes, place):
             self.quarantine(
                 f"there is no room for {place}: a job can have {STEP_RECORDS_MAX} step records with "
-                f"{STEP_BYTES_MAX} bytes. Call current_job.restart(...) in long loops, or return less from steps"
+                f"{STEP_BYTES_MAX} bytes. Call current_job.restart(...) in long loops, return less from steps "
+                f"and children, or set App(large_values=...)"
             )
 
     # ---------------------------------------- ending
@@ -190,7 +296,15 @@ class BodyRun:
 
     def park(self) -> None:
         """Let the job wait, unless the run has ended otherwise."""
-        self.report = self.report or EndRun(self.grant.job_id, self.grant.token, "park", tuple(self.waits))
+        waits = tuple(dict.fromkeys(self.waits and self.waits + self.alarms))[:STEP_RECORDS_MAX]
+        self.report = self.report or EndRun(self.grant.job_id, self.grant.token, "park", waits)
+
+    def warn(self, problem: str) -> None:
+        """Write a warning to the log of the worker and to that of the job."""
+        if self.gateway is not None:
+            logger.warning("job %s (%s): %s", self.grant.job_id, self.grant.task, printable(problem))
+        if (job := self._context.copy().run(current_job.get)) is not None:
+            job.journal.log(problem)
 
     def mismatch(self, problem: str) -> NoReturn:
         self.quarantine(
@@ -205,7 +319,11 @@ class BodyRun:
 
     def quarantine(self, reason: str) -> NoReturn:
         reason = printable(reason)[:REASON_CHARS_MAX]
-        if self.report is None and self.gateway is not None:
+        if self.has_ended:
+            logger.error(
+                "job %s (%s) has ended without this call: %s", self.grant.job_id, self.grant.task, reason
+            )
+        elif self.report is None and self.gateway is not None:
             logger.error("job %s (%s) is quarantined: %s", self.grant.job_id, self.grant.task, reason)
         self.end("quarantine", reason=reason)
 
@@ -222,7 +340,7 @@ class BodyRun:
         """Yield to the event loop now and then. A replay awaits nothing else, and the loop may be
         that of a member."""
         if self.code.is_async and not len(self.matcher.reached) % CALLS_PER_TURN:
-            await (trio if running_asyncio_task() is None else sys.modules["asyncio"]).sleep(0)
+            await yield_to_loop()
 
     @contextmanager
     def counting_step(self) -> Generator[None]:

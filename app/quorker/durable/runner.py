@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import inspect
+import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from copy import deepcopy
 from functools import partial
 from typing import Any
 
 from quorker.client.gateway import Gateway
+from quorker.durable.alarms import watch_deadline
 from quorker.durable.body import Body, Ending, run_branch
 from quorker.durable.branch import Branch
+from quorker.durable.closing import close
+from quorker.durable.digests import digest_of
+from quorker.durable.frames import running_asyncio_task
+from quorker.durable.loops import yield_to_loop
+from quorker.durable.output import muted_replay
 from quorker.durable.run import BodyCode, BodyRun, Suspended
-from quorker.durable.scope import process_body, run_now
-from quorker.durable.step_calls import undo_steps
+from quorker.durable.scope import body_threads, process_body, run_now
+from quorker.errors import BadPayload
 from quorker.hooks import with_job_hooks
 from quorker.tasks import ON_LOOPS, RegisteredTask
-from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.catalogue import Command, JobGrant
 
 
@@ -27,17 +35,25 @@ class RunEnded(BaseException):
         self.report = report
 
 
-def code_of(task: RegisteredTask, *, replays_at_end: bool = False) -> BodyCode:
+def code_of(task: RegisteredTask) -> BodyCode:
+    host = task.host
     return BodyCode(
-        task.function, task.runs_in in ON_LOOPS, task.host.payload_bytes_max, replays_at_end=replays_at_end
+        task.function,
+        task.runs_in in ON_LOOPS,
+        host.payload_bytes_max,
+        host.large_values,
+        task.options.durable,
     )
 
 
 def durable_function(
     task: RegisteredTask, grant: JobGrant, gateway: Gateway | None = None, *, replays_at_end: bool = False
 ) -> Callable[..., Any]:
-    """Return what a worker calls in place of the function of a durable task."""
-    code = code_of(task, replays_at_end=replays_at_end)
+    """Return what a worker calls in place of the function of a durable task. `app.testing()` sets
+    `replays_at_end`, and runs one sync job at a time, as a worker process does."""
+    code = code_of(task)
+    if replays_at_end:
+        code = code._replace(replays_at_end=True, is_alone=task.runs_in == "process")
     return body_function(task.host, code, grant, gateway or task.host.gateway())
 
 
@@ -64,42 +80,67 @@ async def _run(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     """Return the result of the body or raise its error, unless the run gets a `report`."""
     try:
         await run.load()
+        if run.code.options.deadline_ms and not run.closing:
+            await watch_deadline(run)
         untouched = deepcopy((args, kwargs)) if run.code.replays_at_end else None
         ending = await replay(run, args, kwargs)
         if run.closing:
-            await undo_steps(run)
+            await close(run)
         if untouched and ending.error is None:
-            await _replay_again(run, *untouched)
+            await _replay_again(run, ending.value, *untouched)
         if ending.error is not None:
             raise ending.error
         return ending.value
     except Suspended:
         run.park()
         return None
+    finally:
+        run.has_ended = run.report is None
 
 
-async def _replay_again(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+async def _replay_again(run: BodyRun, result: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     run.only_replays = True
     run.start_from(run.records.values())
-    if (await replay(run, args, kwargs)).error is not None:
+    again = await replay(run, args, kwargs)
+    if again.error is not None:
         run.mismatch("the code has returned, but does not return when it is replayed")
+    with suppress(BadPayload):  # Such results cannot be compared.
+        if digest_of(again.value) != digest_of(result):
+            run.warn("the body returns another result when it is replayed: move what can vary into steps")
 
 
 async def replay(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Ending:
     """Run the body once. Raises `Suspended` if the run has got its report, as after a mismatch."""
-    body = Body(Branch(run))
-    if run.code.owns_process:
+    body, thread = Body(Branch(run)), threading.get_ident()
+    if run.code.is_alone:
         process_body[:] = [body]
+    body_threads.append(thread)
     try:
-        ending = await run_branch(body, partial(run.code.function, *args, **kwargs))
+        with muted_replay() if run.records or run.only_replays else nullcontext():
+            ending = await run_branch(body, partial(run.code.function, *args, **kwargs))
+        if run.code.is_async and running_asyncio_task() is not None:
+            await yield_to_loop()  # A task that the body has created at its end has not begun yet.
         await run.wait_for_steps()
     finally:
-        process_body.clear()
+        body_threads.remove(thread)
+        if run.code.is_alone:
+            process_body.clear()
     if run.report is not None:
         raise Suspended
     if run.interrupted:
-        raise InvalidInput(
-            f"the body has cancelled {run.interrupted}, which a replay cannot repeat: use the timeout= of the "
-            f"step or of the wait"
+        run.quarantine(
+            f"{run.interrupted}, which a replay cannot repeat: use the timeout= of the step or of the wait"
         )
+    if body.branch.is_suspended:
+        return Ending(error=Suspended())
+    if ending.error is None and not run.closing:
+        _require_awaited(body)
     return ending
+
+
+def _require_awaited(body: Body) -> None:
+    """Stop a job whose body has returned, but has called an async step without `await`."""
+    for call, line in body.step_coroutines.items():
+        if call.cr_frame and inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
+            call.close()
+            body.branch.misuse(f"step {call.__qualname__} has not run: write `await` before its call", line)

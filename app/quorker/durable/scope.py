@@ -3,14 +3,19 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
 
-from quorker.errors import BlockingCall, NotInJob
+from quorker.durable.threads import body_of_thread, context_of_waiter
+from quorker.errors import NotInJob
 from quorker.values.checks import Duration
-from quorker_core.jobs.commands.new_job import NewJob
+
+if TYPE_CHECKING:
+    from uuid import UUID
 
 T = TypeVar("T")
 
@@ -28,12 +33,26 @@ class RunningBody(Protocol):
     def is_async(self) -> bool: ...
     @property
     def is_replaying(self) -> bool: ...
+    @property
+    def is_live(self) -> bool: ...
+    @property
+    def is_called_by_owner(self) -> bool: ...
+    @property
+    def step_coroutines(self) -> dict[Any, str]: ...
+    def misuse(self, problem: str) -> NoReturn: ...
+    def on_unrecorded_call(self) -> None: ...
     def gateway_of(self, app: Any) -> Any: ...
-    def has_enqueued(self, jobs: Sequence[NewJob]) -> bool: ...
+    async def now(self) -> datetime: ...
+    async def uuid(self) -> UUID: ...
+    async def publish(self, name: str, value: Any) -> None: ...
     async def step(self, step: Any, key: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any: ...
     async def sleep(self, duration: Duration | None, until: datetime | None) -> None: ...
-    async def receive(self, name: str, kind: Any, timeout: Duration | None) -> Any: ...
-    async def wait_any(self, choices: Sequence[Any], timeout: Duration | None) -> Any: ...
+    async def receive(
+        self, name: str, kind: Any, timeout: Duration | None, until: datetime | None
+    ) -> Any: ...
+    async def wait_any(
+        self, choices: Sequence[Any], timeout: Duration | None, until: datetime | None
+    ) -> Any: ...
     async def results(
         self, job_ids: Sequence[str], timeout: float, read: Callable[[str, Any], Any], return_exceptions: bool
     ) -> list[Any]: ...
@@ -45,10 +64,35 @@ class RunningBody(Protocol):
 
 
 class RunningStep(NamedTuple):
-    """The idempotency key of a step, and the version of its job."""
+    """The idempotency key of a step, and the version of its job. `should_stop` returns whether the
+    job was cancelled or is past its deadline."""
 
     id: str
     version: int
+    should_stop: Callable[[], bool]
+
+
+class StepTry(NamedTuple):
+    """Describes one try of a step. `number` counts from 1."""
+
+    name: str
+    place: str
+    id: str
+    number: int
+    timeout: float | None
+
+    def late(self) -> TimeoutError:
+        """Return the error of this try if it has passed its timeout."""
+        return TimeoutError(f"{self.name} had not finished after {self.timeout:g} s, its timeout")
+
+
+class Abandoned(BaseException):
+    """An observer raises this in a thread whose job has continued in another thread."""
+
+
+StepObserver: TypeAlias = Callable[[StepTry], AbstractContextManager[object]]
+step_observers: Final[ContextVar[tuple[StepObserver, ...]]] = ContextVar("quorker_step_observers", default=())
+"""Each try of a step runs inside the blocks that these functions return."""
 
 
 current_body: Final[ContextVar[RunningBody | None]] = ContextVar("quorker_body", default=None)
@@ -56,14 +100,24 @@ current_body: Final[ContextVar[RunningBody | None]] = ContextVar("quorker_body",
 current_step: Final[ContextVar[RunningStep | None]] = ContextVar("quorker_step", default=None)
 process_body: Final[list[RunningBody]] = []
 """A worker process keeps its body here while no step runs, for threads that have no context."""
+body_threads: Final[list[int]] = []
+"""Has the id of a thread once for each body that runs in it."""
 
 
 def calling_body() -> RunningBody | None:
-    """Return the body that calls a step, also from a thread of its worker process."""
+    """Return the body that calls a step, also from one of its threads."""
     body = current_body.get()
-    if body is None and current_step.get() is None:
-        return next(iter(process_body), None)
+    if body is None and body_threads:
+        return (current_step.get() is None and next(iter(process_body), None)) or waiting_body()
     return body
+
+
+def waiting_body() -> RunningBody | None:
+    """Return the body that waits for the calling thread, which does not have its context."""
+    if current_step.get() is not None or threading.get_ident() in body_threads:
+        return None
+    body: RunningBody | None = body_of_thread(body_threads)
+    return body or (context.get(current_body) if (context := context_of_waiter()) is not None else None)
 
 
 def run_now(call: Coroutine[Any, Any, T]) -> T:
@@ -77,7 +131,7 @@ def run_now(call: Coroutine[Any, Any, T]) -> T:
 
 
 def _body(method: str) -> RunningBody:
-    body = current_body.get()
+    body = calling_body()
     if body is None:
         remedy = (
             "move it out of the step"
@@ -91,7 +145,7 @@ def _body(method: str) -> RunningBody:
 def _sync_body(method: str) -> RunningBody:
     body = _body(method)
     if body.is_async:
-        raise BlockingCall(f"this task is async: use `await current_job.a{method}(...)`")
+        body.misuse(f"this task is async: use `await current_job.a{method}(...)`")
     return body
 
 
@@ -125,6 +179,31 @@ class DurableCalls:
         body = current_body.get()
         return body is not None and body.is_replaying
 
+    def now(self) -> datetime:
+        """Return the current time in UTC, and record it, so that each replay gets the same time."""
+        return run_now(_sync_body("now").now())
+
+    async def anow(self) -> datetime:
+        """Like `now`, for async code."""
+        return await _body("anow").now()
+
+    def uuid(self) -> UUID:
+        """Return a random UUID, and record it, so that each replay gets the same UUID."""
+        return run_now(_sync_body("uuid").uuid())
+
+    async def auuid(self) -> UUID:
+        """Like `uuid`, for async code."""
+        return await _body("auuid").uuid()
+
+    def publish(self, name: str, value: Any) -> None:
+        """Record a value that `job.published(name)` returns from now on, such as the stage of an
+        order. It may be plain data, or an object such as a dataclass."""
+        run_now(_sync_body("publish").publish(name, value))
+
+    async def apublish(self, name: str, value: Any) -> None:
+        """Like `publish`, for async code."""
+        await _body("apublish").publish(name, value)
+
     def sleep(self, duration: Duration | None = None, *, until: datetime | None = None) -> None:
         """Wait without holding a worker. Give either `duration` or `until`.
 
@@ -139,28 +218,41 @@ class DurableCalls:
         await _body("asleep").sleep(duration, until)
 
     @overload
-    def receive(self, name: str, kind: type[T], *, timeout: Duration | None = None) -> T: ...
+    def receive(
+        self, name: str, kind: type[T], *, timeout: Duration | None = None, until: datetime | None = None
+    ) -> T: ...
     @overload
-    def receive(self, name: str, kind: Any = ..., *, timeout: Duration | None = None) -> Any: ...
-    def receive(self, name: str, kind: Any = Any, *, timeout: Duration | None = None) -> Any:
+    def receive(
+        self, name: str, kind: Any = ..., *, timeout: Duration | None = None, until: datetime | None = None
+    ) -> Any: ...
+    def receive(
+        self, name: str, kind: Any = Any, *, timeout: Duration | None = None, until: datetime | None = None
+    ) -> Any:
         """Wait for the next signal with this name without holding a worker, and return its value.
 
         Args:
             name: The name that the sender passes to `job.signal`.
             kind: The type of the value. A signal that does not fit is logged and skipped.
             timeout: How long to wait before `WaitTimeout` is raised. By default there is no limit.
+            until: The aware datetime at which the wait ends, instead of a `timeout`.
         """
-        return run_now(_sync_body("receive").receive(name, kind, timeout))
+        return run_now(_sync_body("receive").receive(name, kind, timeout, until))
 
     @overload
-    async def areceive(self, name: str, kind: type[T], *, timeout: Duration | None = None) -> T: ...
+    async def areceive(
+        self, name: str, kind: type[T], *, timeout: Duration | None = None, until: datetime | None = None
+    ) -> T: ...
     @overload
-    async def areceive(self, name: str, kind: Any = ..., *, timeout: Duration | None = None) -> Any: ...
-    async def areceive(self, name: str, kind: Any = Any, *, timeout: Duration | None = None) -> Any:
+    async def areceive(
+        self, name: str, kind: Any = ..., *, timeout: Duration | None = None, until: datetime | None = None
+    ) -> Any: ...
+    async def areceive(
+        self, name: str, kind: Any = Any, *, timeout: Duration | None = None, until: datetime | None = None
+    ) -> Any:
         """Like `receive`, for async code."""
-        return await _body("areceive").receive(name, kind, timeout)
+        return await _body("areceive").receive(name, kind, timeout, until)
 
-    def wait_any(self, *choices: T, timeout: Duration | None = None) -> T:
+    def wait_any(self, *choices: T, timeout: Duration | None = None, until: datetime | None = None) -> T:
         """Wait until one of several jobs has finished or signals has arrived, and return that
         argument. A signal stays unread until `receive` takes it.
 
@@ -168,13 +260,16 @@ class DurableCalls:
             *choices: Job handles and names of signals. If several are ready, jobs go before
                 signals, and then the leftmost wins.
             timeout: How long to wait before `WaitTimeout` is raised. By default there is no limit.
+            until: The aware datetime at which the wait ends, instead of a `timeout`.
         """
-        ready: T = run_now(_sync_body("wait_any").wait_any(choices, timeout))
+        ready: T = run_now(_sync_body("wait_any").wait_any(choices, timeout, until))
         return ready
 
-    async def await_any(self, *choices: T, timeout: Duration | None = None) -> T:
+    async def await_any(
+        self, *choices: T, timeout: Duration | None = None, until: datetime | None = None
+    ) -> T:
         """Like `wait_any`, for async code."""
-        ready: T = await _body("await_any").wait_any(choices, timeout)
+        ready: T = await _body("await_any").wait_any(choices, timeout, until)
         return ready
 
     def gather(self, *branches: Callable[[], T]) -> list[T]:

@@ -1,32 +1,46 @@
-"""Runs the steps of a body, with their timeouts, retries and undos."""
+"""Runs the steps of a body, with their timeouts and retries."""
 
 from __future__ import annotations
 
+import inspect
 import logging
+import math
+import sys
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from copy import deepcopy
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, cast
 
 from quorker.client.step_records import failure_of
 from quorker.durable.branch import Branch
 from quorker.durable.digests import SCALARS, call_digest
-from quorker.durable.run import BodyRun, StepCall, recorded
-from quorker.durable.scope import RunningStep, current_body, current_step, process_body
-from quorker.durable.timeouts import await_within, interrupting, measuring
+from quorker.durable.frames import running_asyncio_task
+from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
+from quorker.durable.scope import (
+    Abandoned,
+    RunningStep,
+    StepTry,
+    current_body,
+    current_step,
+    process_body,
+    step_observers,
+)
+from quorker.durable.timeouts import await_within, call_interrupted, call_measured
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
 from quorker.retry import may_retry, wants_failure
-from quorker.steps import Step
+from quorker.runtime.late_imports import trio
+from quorker.steps import RESULT, Step
 from quorker.telemetry import sentry
 from quorker.values.checks import milliseconds
 from quorker.values.failure import Failure, error_line, exception_of, qualified_name, raised_failure
 from quorker.values.payload import decode_result
+from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, require_storable_result, typed_result
 from quorker_core.jobs.commands.steps import StepRecord, StepState
-from quorker_core.replay import UNDO
 from quorker_core.wire.records import pack
+from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.worker")
 
@@ -35,73 +49,54 @@ async def call_step(
     branch: Branch, step: Step[..., Any], key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> Any:
     """Return the result of a step, from its record or by running it. Raises `StepFailed`."""
-    run, digest = branch.run, _checked_digest(step, args, kwargs)
-    place = branch.reach_key(step.name, key) if key else branch.reach(step.name)
-    record = branch.find(place, digest)
+    run, digest = branch.run, _checked_digest(branch, step, args, kwargs)
+    place = branch.reach_key(step.name, key) if key else branch.reach(step.name, digest)
     call = StepCall(step, place, digest, run.step_id(place), args, kwargs)
-    if step.undo is not None and run.closing:
+    if step.undo is not None and run.only_replays:
         run.to_undo.append(_copied(call))
+    if key:
+        with run.counting_step():
+            if not branch.is_called_by_owner:
+                await run.key_order.wait_turn(place)
+            return await result_of(branch, call, await _keyed_record(branch, call))
+    record = branch.find(place, digest)
     while record is None or record.state == "due":
         branch.require_live()
-        with run.counting_step() if key else branch.uninterrupted(place):
-            record = await _try(run, call, record)
-    if not key:
-        await run.let_others_run()
-    return _result(branch, call, record)
+        with branch.uninterrupted(place):
+            record = await try_step(run, call, record)
+    await run.let_others_run()
+    return await result_of(branch, call, record)
 
 
-def _checked_digest(step: Step[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+async def _keyed_record(branch: Branch, call: StepCall) -> StepRecord:
+    """Return the record of a step with a key. The body may cancel such a step, as in a race."""
+    record = branch.find(call.place, call.digest)
+    while record is None or record.state == "due":
+        branch.require_live()
+        record = await try_step(branch.run, call, record)
+    return record
+
+
+def _checked_digest(
+    branch: Branch, step: Step[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> bytes:
     """Return the digest of a call. Refuse a call that could not be recorded or undone."""
-    require_storable_result(step.function)
     try:
+        require_storable_result(step.function)
         digest = call_digest(step.signature, args, kwargs)
     except (BadPayload, TypeError) as error:
-        raise BadPayload(f"step {step.name} cannot be called like this: {error}") from None
+        branch.misuse(f"step {step.name} cannot be called like this: {error}")
     if step.undo is not None:
-        require_storable_result(step.undo.function)
         try:
-            step.undo.signature.bind(*args, **kwargs)
-        except TypeError as error:
-            raise BadPayload(
-                f"{step.undo.name} cannot undo step {step.name}: {error}. An undo gets the arguments of its "
-                f"step, not the result: give both functions the same parameters"
-            ) from None
+            require_storable_result(step.undo.function)
+            result: dict[str, Any] = {RESULT: None} if step.undo_takes_result(args, kwargs) else {}
+            step.undo.signature.bind(*args, **kwargs, **result)
+        except (BadPayload, TypeError) as error:
+            branch.misuse(
+                f"{step.undo.name} cannot undo step {step.name}: {error}. Give an undo the parameters of its "
+                f"step, and one more named `{RESULT}` if it needs the result"
+            )
     return digest
-
-
-async def undo_steps(run: BodyRun) -> NoReturn:
-    """Undo the steps that the replay of a closing job has found, newest first, and end the run."""
-    order, branch = {place: number for number, place in enumerate(run.records)}, Branch(run)
-    run.waits.clear()  # The waits of the body have lost their meaning.
-    if run.closing == "cancel":
-        await _cancel_children(run, branch)
-    commit = max((order[each.place] for each in run.records.values() if each.kind == "commit"), default=-1)
-    uncommitted = [call for call in run.to_undo if order.get(call.place, len(order)) > commit]
-    found = {call.place for call in uncommitted}
-    for each in [*run.records.values()][commit + 1 :]:
-        if each.has_undo and each.place not in found and not each.place.startswith(UNDO):
-            run.mismatch(f"{each.place} must be undone, but the code does not call it with an undo")
-    for done in sorted(uncommitted, key=lambda call: order.get(call.place, len(order)), reverse=True):
-        assert done.step.undo is not None
-        call = done._replace(step=done.step.undo, place=UNDO + done.place)
-        record = run.records.get(call.place)
-        while record is None or record.state == "due":
-            record = await _try(run, call, record)
-        try:
-            _result(branch, call, record)
-        except StepFailed as error:
-            run.quarantine(f"{error}; fix the cause and requeue the job")
-    run.end("closed")
-
-
-async def _cancel_children(run: BodyRun, branch: Branch) -> None:
-    """Cancel all children at once, and suspend the branch until they have ended."""
-    cancels: list[StepRecord] = []
-    for record in [each for each in run.records.values() if each.children and each.kind == "command"]:
-        cancel = StepRecord(UNDO + record.place, "cancel", state="waiting", jobs=record.children)
-        cancels.append(run.records.get(cancel.place) or await run.write(cancel))
-    for cancel in reversed(cancels):
-        branch.ended(cancel)
 
 
 def _copied(call: StepCall) -> StepCall:
@@ -111,28 +106,67 @@ def _copied(call: StepCall) -> StepCall:
     return call._replace(args=deepcopy(call.args), kwargs=deepcopy(call.kwargs))
 
 
-def _result(branch: Branch, call: StepCall, record: StepRecord) -> Any:
+async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> Any:
+    """Return the result in the record of a step, or raise `StepFailed`, or wait for its retry."""
     if (failure := failure_of(branch.ended(record))) is not None:
         error = StepFailed(call.place, failure)
         error.add_note(failure.trace)
         raise recorded(error)
+    value = await branch.run.read_file(record.value) if record.value[:1] == MARK else record.value
     try:
-        return typed_result(call.step.function, decode_result(record.value))
+        return typed_result(call.step.function, decode_result(value))
     except BadPayload as error:
         branch.run.wrong_result(call.place, error)
 
 
-async def _try(run: BodyRun, call: StepCall, before: StepRecord | None) -> StepRecord:
+async def try_step(run: BodyRun, call: StepCall, before: StepRecord | None) -> StepRecord:
     """Run a step once, and return its new record."""
+    tries, began = 1 if before is None else before.tries + 1, this_machine().job_clock.monotonic()
     run.begin_step(call.place)
-    tries, began = 1 if before is None else before.tries + 1, time.monotonic()
+    run.running_steps += 1
     try:
-        value = await _perform(run, _copied(call))
-        result = packed_result(call.step.function, value, run.code.bytes_max, "step")
-    except Exception as error:  # noqa: BLE001  # whatever a step raises is its outcome
-        failure = raised_failure(error)
-    else:
-        return await run.write(_new_record(call, "done", result, tries, began))
+        outcome = run.code.lost.get((call.place, tries)) or await _outcome(run, call, tries)
+        if run.is_past_deadline:  # The step may have returned early, so it must run again.
+            run.wait_for_deadline()
+        if isinstance(outcome, Failure):
+            return await run.write(_failed_record(call, outcome, tries, began))
+        value = outcome if len(outcome) <= CROWDED_VALUE_BYTES else await run.fitted(outcome)
+        return await run.write(_new_record(call, "done", value, tries, began))
+    finally:
+        run.running_steps -= 1
+
+
+async def _outcome(run: BodyRun, call: StepCall, tries: int) -> bytes | Failure:
+    if not run.code.runs_steps:
+        return b""
+    try:
+        value = await _perform(run, _copied(call), tries)
+        return packed_result(call.step.function, value, run.code.value_bytes_max, "step")
+    except Abandoned:
+        run.end("park")
+    except BaseException as error:
+        if not _is_own(error):
+            raise
+        return raised_failure(error)
+
+
+def _is_own(error: BaseException) -> bool:
+    """Return whether an exception is the outcome of a step, and not the end of its task or worker.
+    A step also fails by `sys.exit()`, or if it awaits a task that was cancelled."""
+    if isinstance(error, Exception):
+        return True
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_own, cast("BaseExceptionGroup[BaseException]", error).exceptions))
+    package = type(error).__module__.partition(".")[0]
+    if (task := running_asyncio_task()) and isinstance(error, sys.modules["asyncio"].CancelledError):
+        return not task.cancelling()
+    if package == "trio":
+        return trio.current_effective_deadline() != -math.inf
+    return not isinstance(error, GeneratorExit | KeyboardInterrupt) and package not in ("quorker", "greenlet")
+
+
+def _failed_record(call: StepCall, failure: Failure, tries: int, began: float) -> StepRecord:
+    """Report a failed try, and return its record as the step's retry rule decides it."""
     delay_ms = _retry_delay_ms(call, tries, failure)
     sentry.report(failure)
     with sentry.no_events():
@@ -145,7 +179,7 @@ async def _try(run: BodyRun, call: StepCall, before: StepRecord | None) -> StepR
     record = _new_record(
         call, "failed" if delay_ms is None else "waiting", pack(tuple(failure)), tries, began
     )
-    return await run.write(record._replace(delay_ms=delay_ms))
+    return record._replace(delay_ms=delay_ms)
 
 
 def _new_record(call: StepCall, state: StepState, value: bytes, tries: int, began: float) -> StepRecord:
@@ -156,7 +190,7 @@ def _new_record(call: StepCall, state: StepState, value: bytes, tries: int, bega
         state,
         value,
         tries,
-        round((time.monotonic() - began) * 1000),
+        round((this_machine().job_clock.monotonic() - began) * 1000),
         has_undo=call.step.undo is not None,
     )
 
@@ -180,22 +214,38 @@ def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
         return default_ms
 
 
-async def _perform(run: BodyRun, call: StepCall) -> Any:
+async def _perform(run: BodyRun, call: StepCall, tries: int) -> Any:
     """Call the function of a step. Inside it, calls are not recorded."""
-    step, start = call.step, partial(call.step.function, *call.args, **call.kwargs)
-    has_process = run.code.owns_process and threading.current_thread() is threading.main_thread()
-    hidden = process_body.pop() if has_process and process_body else None
-    body, outer = current_body.set(None), current_step.set(RunningStep(call.id, run.version))
+    step, running = call.step, RunningStep(call.id, run.version, run.step_should_stop)
+    start = partial(step.replacement or step.function, *call.args, **call.kwargs)
+    is_main = run.code.is_alone and bool(process_body) and process_body[0].is_called_by_owner
+    hidden = process_body.pop() if is_main else None
+    observing = (*step_observers.get(), run.code.observer) if run.code.observer else step_observers.get()
+    body, outer = current_body.set(None), current_step.set(running)
     try:
-        if step.timeout is None:
+        if step.timeout is None and not observing and step.replacement is None:
             return await start() if step.is_async else start()
-        late = TimeoutError(f"{step.name} had not finished after {step.timeout:g} s, its timeout")
-        if step.is_async:
-            return await await_within(step.timeout, start, late)
-        with (interrupting if has_process else measuring)(step.timeout, late):
-            return start()
+        this_try = StepTry(step.name, call.place, call.id, tries, step.timeout)
+        with ExitStack() as observers:
+            for observe in observing:
+                observers.enter_context(observe(this_try))
+            return await _within_timeout(run, step, this_try, start)
     finally:
         current_body.reset(body)
         current_step.reset(outer)
         if hidden is not None:
             process_body.append(hidden)
+
+
+async def _within_timeout(
+    run: BodyRun, step: Step[..., Any], this_try: StepTry, start: Callable[[], Any]
+) -> Any:
+    async def await_start() -> Any:  # A replacement of an async step may be a sync function.
+        return await value if inspect.isawaitable(value := start()) else value
+
+    if step.timeout is None:
+        return await await_start() if step.is_async else start()
+    if step.is_async:
+        return await await_within(step.timeout, await_start, this_try.late())
+    has_signals = run.code.has_signals and threading.current_thread() is threading.main_thread()
+    return (call_interrupted if has_signals else call_measured)(step.timeout, start, this_try.late())

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, NoReturn
 
 from quorker.client.gateway import Request, Submit
 from quorker.client.large_values import store_arguments
@@ -19,7 +20,7 @@ from quorker.errors import BadPayload
 from quorker.tasks import AppHost
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import typed_arguments
-from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import (
     CancelBatch,
     CancelJob,
@@ -43,13 +44,6 @@ def _with_stored_arguments(command: EnqueueUnique | EnqueueBatch) -> Operation[C
     return replace(command, jobs=(yield from store_arguments(command.jobs)))
 
 
-def _not_recorded() -> InvalidInput:
-    return InvalidInput(
-        "the body of a durable task cannot make this call, because a replay could get another answer: make it in "
-        "a step. A body can enqueue jobs and batches of up to 1,000 jobs, and signal, cancel and wait for them"
-    )
-
-
 class RecordingGateway:
     """Stands in for the gateway of `app` in a body. Requests that it cannot record are refused."""
 
@@ -70,37 +64,55 @@ class RecordingGateway:
     def require_own_cluster(self) -> None:
         own = self._branch.run.gateway
         if own is not None and self.cluster != own.cluster:
-            raise InvalidInput(
+            self._branch.misuse(
                 f"app {self._app.name!r} belongs to cluster {self.cluster!r}, but a body can record calls only "
                 f"to its own cluster {own.cluster!r}: make this call in a step"
             )
 
     def request(self, request: Request) -> Coroutine[Any, Any, Any]:
         if not isinstance(request, Submit):
-            raise _not_recorded()
+            self._refuse()
         return self._submit(request.command)
 
     def request_blocking(self, request: Request) -> Any:
         return run_now(self.request(request))
 
     def now_wt(self) -> int:
-        raise _not_recorded()
+        self._refuse()
 
     def why_lost(self, resource: str, held: Held) -> str:
-        raise _not_recorded()
+        self._refuse()
+
+    def _refuse(self) -> NoReturn:
+        self._branch.require_running()
+        self._branch.misuse(
+            "the body of a durable task cannot make this call, because a replay could get another answer: make "
+            "it in a step. A body can enqueue jobs and batches of up to 1,000 jobs, and signal, cancel and wait "
+            "for them"
+        )
 
     async def _submit(self, command: Command) -> Any:
         if type(command) is EnqueueJobs:  # Filters or new code may add a key: use one form of reply.
             job_ids, _ = await self._submit(EnqueueUnique(command.jobs))
             return job_ids
-        name, compared = self._describe(command)
-        if isinstance(command, EnqueueUnique | EnqueueBatch) and self._branch.will_write(name):
-            command = await self._branch.run.read(_with_stored_arguments(command))
+        run, (name, compared) = self._branch.run, self._describe(command)
+        if isinstance(command, EnqueueUnique | EnqueueBatch) and self._branch.is_live and run.gateway:
+            command = await run.read(_with_stored_arguments(command))
         record = await self._branch.record(StepRecord(name, "command", digest_of(compared)), command)
+        if run.closing and isinstance(command, EnqueueUnique | EnqueueBatch):
+            self._note_purpose(record.place, command.jobs)
         is_refused, *reply = decode_result(record.value)
         if is_refused:
             raise recorded(Rejected(*reply))
         return reply[0]
+
+    def _note_purpose(self, place: str, jobs: Sequence[NewJob]) -> None:
+        """Tell the closing run which enqueues may be meant for the failure of the job."""
+        run = self._branch.run
+        if sys.exception() is not None:
+            run.made_in_handlers.add(place)
+        if all(job.parent_id == run.grant.job_id for job in jobs):
+            run.continuations.add(place)
 
     def _describe(self, command: Command) -> tuple[str, object]:
         """Return the name of the call, and what a replay compares. Options of jobs may change."""
@@ -116,7 +128,7 @@ class RecordingGateway:
             case CancelBatch():
                 return "cancel batch", command.batch_id
             case _:
-                raise _not_recorded()
+                return self._refuse()
 
     def _call_of(self, job: NewJob) -> tuple[str, object]:
         """Return the task and arguments of a job. Their bytes depend on the order of sets."""

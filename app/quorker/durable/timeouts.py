@@ -1,16 +1,19 @@
-"""Limits the time of one try of a step. Each function raises `late` when the time is up."""
+"""Limits the time of one try of a step. Each function raises `late` when the time is up.
+
+A sync step that waits in C code cannot be interrupted from inside its process. The worker then
+gives up on its process or thread; see `quorker.worker.step_watch`.
+"""
 
 from __future__ import annotations
 
 import signal
-import time
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
 
-from quorker.durable.run import running_asyncio_task
+from quorker.durable.frames import running_asyncio_task
 from quorker.runtime.late_imports import trio
+from quorker_transport.machine import this_machine
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _POSTPONE_SECONDS: Final = 0.001
@@ -45,9 +48,12 @@ class _TimeIsUp(BaseException):
     """Interrupts a sync step, even if it catches `Exception` in a loop."""
 
 
-@contextmanager
-def interrupting(seconds: float, late: TimeoutError) -> Generator[None]:
-    """Interrupt a sync step with SIGALRM. This works only in the main thread."""
+def call_interrupted(seconds: float, start: Callable[[], Any], late: TimeoutError) -> Any:
+    """Call a sync step, and interrupt it with SIGALRM. This works only in the main thread.
+
+    Python runs the handler only when C code has returned, perhaps with an error of its own. So the
+    handler can raise as late as in the inner `finally`.
+    """
 
     def interrupt(_: int, frame: FrameType | None) -> None:
         if frame is None or frame.f_code not in _protected:
@@ -56,19 +62,21 @@ def interrupting(seconds: float, late: TimeoutError) -> Generator[None]:
 
     handler = signal.signal(signal.SIGALRM, interrupt)
     try:
-        signal.setitimer(signal.ITIMER_REAL, seconds)
-        yield
+        try:
+            signal.setitimer(signal.ITIMER_REAL, seconds)
+            return start()
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
     except _TimeIsUp as error:
-        raise late.with_traceback(error.__traceback__) from None
+        raise late.with_traceback(error.__traceback__) from error.__context__
     finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, handler)
 
 
-@contextmanager
-def measuring(seconds: float, late: TimeoutError) -> Generator[None]:
-    """Drop the late result of a step in a thread, which nothing can stop."""
-    deadline = time.monotonic() + seconds
-    yield
-    if time.monotonic() > deadline:
+def call_measured(seconds: float, start: Callable[[], Any], late: TimeoutError) -> Any:
+    """Call a sync step that nothing can interrupt, and drop its result if it is late."""
+    clock = this_machine().job_clock
+    deadline, result = clock.monotonic() + seconds, start()
+    if clock.monotonic() > deadline:
         raise late
+    return result

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import logging
-from typing import Final
+from collections.abc import Generator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final
 
 from opentelemetry import context, trace
-from opentelemetry.trace import Link, Span, SpanKind, StatusCode
+from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from quorker.context import current_job
+from quorker.durable.scope import StepTry, step_observers
 from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
 from quorker.values.failure import qualified_name
 from quorker_core.errors import InvalidInput
@@ -24,8 +29,8 @@ _headers: Final = TraceContextTextMapPropagator()
 
 
 class Tracing(Filter):
-    """Creates an OpenTelemetry span for each enqueued job, and one for each of its attempts:
-    `app.add_filter(Tracing())`.
+    """Creates an OpenTelemetry span for each enqueued job, one for each of its attempts, and one
+    for each try of a step: `app.add_filter(Tracing())`.
 
     The job carries `traceparent` and `tracestate` as headers. The first attempt of a job that runs
     at once belongs to the trace of its caller. Delayed, repeated and recurring work begins a new
@@ -91,6 +96,19 @@ class Tracing(Filter):
         )
         self._running[job.fence] = span
         context.attach(trace.set_span_in_context(span))  # of this attempt's own task, so it ends with it
+        step_observers.set((*step_observers.get(), partial(self._step_span, span)))
+
+    @contextmanager
+    def _step_span(self, attempt: Span, step: StepTry) -> Generator[None]:
+        current = trace.get_current_span()  # It is muted if the body has opened it in a replay.
+        parent = trace.set_span_in_context(current if current.is_recording() else attempt)
+        attributes: dict[str, str | int] = {
+            "quorker.step": step.place,
+            "quorker.step.id": step.id,
+            "quorker.step.try": step.number,
+        }
+        with self._tracer.start_as_current_span(f"step {step.name}", parent, attributes=attributes):
+            yield
 
     def performed(self, attempt: Performed) -> None:
         span, failure = self._running.pop(attempt.job.fence), attempt.failure
@@ -109,6 +127,30 @@ class Tracing(Filter):
             )
             span.set_status(StatusCode.ERROR, failure.message)
         span.end()
+
+
+_UNSAMPLED: Final = trace.set_span_in_context(
+    NonRecordingSpan(SpanContext(trace_id=1, span_id=1, is_remote=False)), context.Context()
+)
+
+
+class _BodyContext(context.Context):
+    """While a body is replaying, its current span is one that is not sampled. The default sampler
+    then drops the spans that the body starts."""
+
+    def get(self, key: str, default: Any = None, /) -> Any:
+        is_muted = key in _UNSAMPLED and current_job.is_replaying
+        return _UNSAMPLED[key] if is_muted else super().get(key, default)
+
+
+@contextmanager
+def without_replayed_spans() -> Generator[None]:
+    """Drop the spans that the body in this block starts while it is replaying."""
+    token = context.attach(_BodyContext(context.get_current()))
+    try:
+        yield
+    finally:
+        context.detach(token)
 
 
 def _shortened(tracestate: str) -> str:

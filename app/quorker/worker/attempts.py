@@ -14,7 +14,7 @@ import trio
 from quorker.client.gateway import Gateway, wait_for
 from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
 from quorker.context import JobContext, Notes, StopState, enter_job, timeout_seconds
-from quorker.durable.runner import durable_function
+from quorker.durable.runner import body_function, code_of, durable_function
 from quorker.filters import (
     CallHooks,
     Delete,
@@ -38,6 +38,7 @@ from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, watch_steps
 from quorker.worker.pool import ChildPool
+from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
 from quorker.worker.task_lookup import locate_task
 from quorker_core.jobs.commands.catalogue import (
     JobGrant,
@@ -69,7 +70,7 @@ class FilteredAttempt:
                 await call_hook(before, performing)
             if after is not None:
                 self._to_follow.insert(0, after)
-            if performing.cancelled is not None:
+            if performing.cancelled is not None and not _is_closing(self._grant):
                 return Delete(performing.cancelled)
         return None
 
@@ -90,6 +91,11 @@ class FilteredAttempt:
         second."""
         with trio.move_on_after(AFTER_SECONDS, shield=True):
             await self.follow(None, stopped)
+
+
+def _is_closing(grant: JobGrant) -> bool:
+    """Return whether this run undoes a durable job, which is already on its way to its end."""
+    return grant.steps is not None and bool(grant.steps.closing)
 
 
 def part_for_worker(error: BaseException) -> BaseException | None:
@@ -166,8 +172,11 @@ class Executor:
         """Run one attempt. It sets `current_job`, so call it with the job's own context."""
         runs_in = task.runs_in
         if runs_in == "process":
-            call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
-            ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
+            if task.options.version:
+                ended: Done | Failure = await run_watched(partial(self._body_in_process, task, job, run), job)
+            else:
+                call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
+                ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
             if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
                 raise ArgumentsUnavailable(ended.message)
             return ended
@@ -183,6 +192,8 @@ class Executor:
             result = await function(*args, **kwargs)
         elif runs_in == "asyncio":
             result = await self._run_on_asyncio(task, partial(function, *args, **kwargs))
+        elif task.options.version:
+            result = await run_watched(partial(self._body_in_thread, task, job.grant, packed), job)
         else:
             result = await self._run_in_thread(partial(function, *args, **kwargs))
         return (
@@ -190,6 +201,25 @@ class Executor:
             if result is None
             else Done(packed_result(task.function, result, self._result_bytes_max))
         )
+
+    async def _body_in_process(
+        self, task: RegisteredTask, job: GrantedJob, run: Run | None, watch: StepWatch, lost: Lost
+    ) -> Done | Failure:
+        def on_notes(notes: Notes | StepNote) -> None:
+            watch.note_of_process(notes) if isinstance(notes, StepNote) else _add_notes(job, notes)
+
+        call = self._child_call(task, job.grant)._replace(
+            durable=task.options.durable, lost=[(*key, tuple(failure)) for key, failure in lost.items()]
+        )
+        return await self._pool.run(call, partial(self._answer_child, job), on_notes, None if lost else run)
+
+    async def _body_in_thread(
+        self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
+    ) -> Any:
+        code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread))
+        function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
+        args, kwargs = typed_arguments(task.function, *decode_call(packed))  # A run may change them.
+        return await self._run_in_thread(partial(function, *args, **kwargs))
 
     async def _answer_child(self, stopping: StopState, request: Any) -> Any:
         """Answer a request of a worker process. The worker itself answers whether it is shutting
@@ -239,8 +269,9 @@ async def _load(grant: JobGrant) -> bytes:
         return reading.result() if reading.done() else await wait_for(reading)
 
 
-def _add_notes(job: GrantedJob, notes: Notes) -> None:
-    job.context().journal.add(notes)
+def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
+    if isinstance(notes, Notes):
+        job.context().journal.add(notes)
 
 
 async def _call(start: Callable[[], Any]) -> Any:

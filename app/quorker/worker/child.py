@@ -29,6 +29,7 @@ from quorker.durable.timeouts import not_interrupted
 from quorker.errors import NotConnected
 from quorker.hooks import start_process, stop_process, with_job_hooks
 from quorker.jobs import Parent
+from quorker.options import DurableOptions
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.exiting import exit_despite_threads
@@ -37,7 +38,14 @@ from quorker.runtime.late_imports import import_the_rest
 from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
-from quorker.values.failure import describe, error_line, failure_to_wire, raised_failure, timed_out
+from quorker.values.failure import (
+    describe,
+    error_line,
+    failure_from_wire,
+    failure_to_wire,
+    raised_failure,
+    timed_out,
+)
 from quorker.values.folders import register_folder
 from quorker.values.payload import decode_call
 from quorker.values.references import MARK
@@ -58,6 +66,7 @@ from quorker.worker.databases import prepare_fork, watch_transactions
 from quorker.worker.fork_server import Descriptors, serve_forks
 from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
+from quorker.worker.step_watch import StepNote, noting
 from quorker.worker.task_lookup import find_task
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.jobs.commands.catalogue import encode
@@ -349,8 +358,15 @@ class WorkerProcess:
             self._gateway if self._setup is None else self.gateway_of(AppIdentity(*self._setup.identity), {})
         )
         self._gateway.cluster = (own or self._gateway).cluster
-        code = BodyCode(task, False, call.step_bytes_max, owns_process=True)
+        lost = {(place, number): failure_from_wire(*failure) for place, number, failure in call.lost}
+        code = BodyCode(
+            task, False, call.step_bytes_max, call.large_values, DurableOptions(*call.durable), lost
+        )
+        code = code._replace(is_alone=True, has_signals=True, observer=noting(self._send_step_note))
         return body_function(self._app, code, grant, self._gateway)
+
+    def _send_step_note(self, note: StepNote) -> None:
+        self._pipe.send("step", *note)
 
     def _attempt(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
         job_log = PipeJobLog(self._pipe)

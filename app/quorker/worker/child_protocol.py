@@ -16,6 +16,7 @@ A worker process sends:
     ["ready"]                     It has started and reads orders.
     ["request", number, request]  The task makes a request to the store, such as enqueue().
     ["notes", ...]                The task has new progress or log lines (`context.Notes`).
+    ["step", ...]                 A try of a step has begun or ended (`step_watch.StepNote`).
     ["log", ...]                  This log record is for handlers that only the worker has.
     ["unready", why]              An `on_process_start` hook has failed.
     ["spent"]                     The outcome follows, and no other job may run in this process.
@@ -71,6 +72,8 @@ class ChildCall(NamedTuple):
     grant: Sequence[Any]  # the fields of a `JobGrant`
     large_values: str = ""  # the folder of the App
     step_bytes_max: int = 0  # limits the result of a step, and is 0 unless the task is durable
+    durable: Sequence[Any] = ()  # the fields of `DurableOptions`
+    lost: Sequence[Any] = ()  # the place, number and failure of each try that has lost its process
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:

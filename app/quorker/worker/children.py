@@ -23,6 +23,7 @@ import trio
 from trio.lowlevel import FdStream
 
 from quorker.context import Notes
+from quorker.durable.scope import StepTry
 from quorker.runtime.importing import Postponed
 from quorker.runtime.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
@@ -31,6 +32,7 @@ from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, FrameReade
 from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.interpreter import python_executable
 from quorker.worker.log_forwarding import write_forwarded
+from quorker.worker.step_watch import PROCESS_DIED, StepNote
 from quorker.worker.watchdog import KillReason, LeaseOver
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ProtocolError
@@ -61,8 +63,8 @@ _CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE,
 
 AnswerRequest: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Carries out a request of the task in the worker process; takes and returns the wire form."""
-OnNotes: TypeAlias = Callable[[Notes], object]
-"""Takes progress and log lines of the task."""
+OnNotes: TypeAlias = Callable[[Notes | StepNote], object]
+"""Takes progress and log lines of the task, and the notes about its steps."""
 
 
 @record
@@ -179,6 +181,8 @@ class Child:
                         self._nursery.start_soon(self._answer, scope, number, answer_request(request))
                     case ["notes", progress, lines, int(dropped)]:
                         on_notes(Notes(progress and tuple(progress), tuple(lines), dropped))
+                    case ["step", step, bool(has_ended), failure]:
+                        on_notes(StepNote(StepTry(*step), has_ended, failure and failure_from_wire(*failure)))
                     case ["unready", str(why)]:
                         raise Postponed(f"its worker process could not get ready: {why}")
                     case ["log", str(name), str(fields)]:
@@ -284,7 +288,7 @@ class Child:
         message = f"the worker process of task {task} {_manner_of_death(code)} before it answered"
         if code is not None and -code in _CRASHES:
             message += ": code written in C has crashed, and the worker's standard error has the traceback"
-        return Failure(("WorkerProcessDied",), message, "")
+        return Failure((PROCESS_DIED,), message, "")
 
     async def dismiss(self) -> None:
         """Let an idle process exit; kill it if it does not. Cannot be cancelled."""

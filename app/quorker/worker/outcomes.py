@@ -7,6 +7,9 @@ from typing import Any, Final
 
 import trio
 
+from quorker.client.gateway import Submit
+from quorker.client.operations import run_operation
+from quorker.client.step_records import read_steps
 from quorker.context import JobContext
 from quorker.errors import ResultNotStored
 from quorker.filters import (
@@ -29,9 +32,11 @@ from quorker.telemetry import sentry
 from quorker.values.failure import RECORDED, Failure, describe, qualified_name
 from quorker.worker.children import Done
 from quorker.worker.reloaders import WorkerGateway
-from quorker_core.errors import QuorkerError
+from quorker.worker.step_watch import PROCESS_DIED
+from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import (
     AddJobState,
+    CancelJob,
     Command,
     CompleteJob,
     ExpireJob,
@@ -41,8 +46,10 @@ from quorker_core.jobs.commands.catalogue import (
     LeaseHeld,
     ReleaseJob,
     SetJobState,
+    StepRecord,
     StorageCall,
     Transaction,
+    WriteStep,
 )
 from quorker_core.jobs.tables.lifecycle import DELETED, ENQUEUED, FAILED, SCHEDULED, SUCCEEDED, UNFINISHED
 from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
@@ -104,6 +111,32 @@ def command_of(outcome: Outcome, grant: JobGrant) -> Command:
             return _deletion(grant, reason, after)
         case GiveBack(delay_ms):
             return ReleaseJob(grant.job_id, grant.token, delay_ms)
+
+
+async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion: Delete) -> Command:
+    """Cancel a durable job that a filter deletes, so that its steps are undone first, and return
+    the command that ends this run. A job that cannot be cancelled any more fails instead."""
+    record = StepRecord(f"filter@#{grant.token}", "command")
+    cancel = WriteStep(grant.job_id, grant.token, record, CancelJob(grant.job_id))
+    try:
+        if not await _may_need_undo(gateway, grant, deletion):
+            return command_of(deletion, grant)
+        is_cancelled, _ = await gateway.request(Submit(cancel))
+    except QuorkerError as error:
+        is_closing = grant.steps is not None and bool(grant.steps.closing)
+        is_cancelled = not is_closing or not isinstance(error, Rejected)  # or else the next run decides
+    if is_cancelled:
+        return ReleaseJob(grant.job_id, grant.token)
+    failure = deletion.after or Failure(("JobCancelled",), f"a filter deleted the job: {deletion.reason}", "")
+    return command_of(Fail(failure, may_retry=False), grant)
+
+
+async def _may_need_undo(gateway: WorkerGateway, grant: JobGrant, deletion: Delete) -> bool:
+    """Return whether a job has undos or children, or may have begun a step without recording it."""
+    if grant.deliveries > 1 or (deletion.after and deletion.after.kind in ("JobTimeout", PROCESS_DIED)):
+        return True
+    stored = await run_operation(read_steps(grant.job_id), gateway)
+    return stored is not None and any(each.has_undo or each.children for each in stored.records)
 
 
 def _deletion(grant: JobGrant, reason: str, after: Failure | None) -> Transaction:

@@ -49,7 +49,7 @@ from quorker.worker.loops import (
     watch_steps,
 )
 from quorker.worker.other_apps import RequestRouter
-from quorker.worker.outcomes import ReportReply, call_applied_hooks, command_of, elect
+from quorker.worker.outcomes import ReportReply, call_applied_hooks, command_of, elect, undo_before_deletion
 from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.task_lookup import locate_task
@@ -574,7 +574,11 @@ class Worker:
     async def _report(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
         """Send the outcome as a command of its own. Wait for the reply if a filter needs it."""
         reply = ReportReply(self._gateway, job.grant, outcome, trio.Event() if chain.applied else None)
-        self._handle.report_nowait(job.grant, command_of(outcome, job.grant), reply.set)
+        if isinstance(outcome, Delete) and job.grant.steps is not None:
+            command = await undo_before_deletion(self._gateway, job.grant, outcome)
+        else:
+            command = command_of(outcome, job.grant)
+        self._handle.report_nowait(job.grant, command, reply.set)
         self._handle.prefetch_soon(self._recent.prefetch_request)
         if reply.arrived is not None:
             await reply.arrived.wait()

@@ -265,27 +265,13 @@ def test_other_tasks_need_keys(app, store, calls):
 
     @app.task(durable=True, runs_in="asyncio")
     async def flow():
-        with pytest.raises(InvalidInput, match="agather"):
-            await asyncio.gather(fetch("eu"))
         found = await asyncio.gather(*[fetch.using(key=each)(each) for each in ("eu", "us")])
-        with pytest.raises(InvalidInput, match="twice"):
-            await fetch.using(key="eu")("eu")
         await current_job.asleep(1)
         return found
 
     job = flow.enqueue()
     store.run(2)
     assert job.result() == calls == ["eu", "us"]
-
-
-def test_body_cannot_cancel_its_step(app, store):
-    @app.task(durable=True, runs_in="trio", retry=NO_RETRY)
-    async def flow():
-        with trio.move_on_after(1):
-            await app.step(trio.sleep)(5)
-
-    with pytest.raises(JobFailed, match="has cancelled sleep#1"):
-        flow.enqueue().result()
 
 
 def test_large_values_of_a_child_are_written_once(tmp_path):
@@ -352,8 +338,8 @@ def test_trouble_of_the_cluster_never_reaches_a_body(app, store, note, monkeypat
         (lambda app: app.step(weigh_wrongly)(), "does not fit its type.*Correct the return annotation"),
         (lambda app: app.step(weigh_wrongly)(1), "step weigh_wrongly cannot be called like this"),
         (
-            lambda app: app.step(lambda: 1, undo=lambda result: 1)(),
-            "the arguments of its step, not the result",
+            lambda app: app.step(lambda: 1, undo=lambda charge: 1)(),
+            "one more named `result`",
         ),
         (lambda app: current_job.receive("a", threading.Thread), "no signal can be a Thread"),
         (lambda app: current_job.gather(trio.lowlevel.checkpoint), "functions"),

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from quorker.durable.timeouts import interrupting
+from quorker.durable.timeouts import call_interrupted
 from quorker.worker.child import Pipe
 from quorker.worker.child_protocol import pack_frame
 
@@ -20,10 +20,13 @@ def test_timeout_does_not_cut_a_frame_to_the_worker():
             signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)
             received.append(len(first + file.read()))
 
-    (reader := threading.Thread(target=interrupt_and_read)).start()
-    with pytest.raises(TimeoutError), interrupting(3600, TimeoutError()):  # noqa: PT012
+    def send_and_wait():
         Pipe(read_fd, write_fd).send("request", payload)
         threading.Event().wait(60)
+
+    (reader := threading.Thread(target=interrupt_and_read)).start()
+    with pytest.raises(TimeoutError):
+        call_interrupted(3600, send_and_wait, TimeoutError())
     os.close(write_fd)
     reader.join()
     assert received == [len(pack_frame("request", payload))]

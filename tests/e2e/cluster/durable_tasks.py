@@ -1,10 +1,9 @@
 """The app of `test_durable_jobs.py`. Steps write their names into a file for each job."""
 
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from quorker import NO_RETRY, App, InvalidInput, StepFailed, current_job
+from quorker import NO_RETRY, App, StepFailed, current_job
 
 app = App("durable")
 
@@ -58,8 +57,6 @@ def child():
 
 @app.task(durable=True, retry=NO_RETRY)
 def misbehave():
-    with ThreadPoolExecutor() as pool:
-        assert isinstance(pool.submit(hang).exception(), InvalidInput)
     assert child.enqueue().result() == 1
     try:
         hang()

@@ -1,0 +1,73 @@
+"""Wakes a waiting job at its deadline, or when a timeout of its event loop would have ended.
+
+An alarm is the record of a sleep that no call of the body waits for. The store wakes a job when any
+of its waits ends, so alarms need no rule of their own. Their places contain `@`, so they have no
+order, and adding or removing one is never a mismatch.
+"""
+
+from __future__ import annotations
+
+import math
+
+from quorker.durable.branch import Branch
+from quorker.durable.loops import seconds_to_timeout
+from quorker.durable.run import BodyRun, recorded
+from quorker.values.failure import describe
+from quorker_core.jobs.commands.bounds import DURATION_MAX
+from quorker_core.jobs.commands.steps import StepRecord
+from quorker_core.wire.records import pack
+
+
+async def _alarm(run: BodyRun, place: str, delay_ms: int) -> StepRecord:
+    """Return the record of an alarm, which is set unless it exists."""
+    new = StepRecord(place, "sleep", state="waiting", delay_ms=delay_ms)
+    alarm = run.records.get(place) or await run.write(new)
+    if alarm.state == "waiting":
+        run.alarms.append(place)
+    return alarm
+
+
+async def watch_deadline(run: BodyRun) -> None:
+    """Set the alarm for the deadline of the job, or raise `TimeoutError` if it has passed.
+
+    A passed deadline is recorded as a failed step. A requeue opens that step again, or begins a new
+    generation. By either sign, the next run knows that it must set a new alarm.
+    """
+    number, place = 1, f"deadline@#{run.generation}.1"
+    while (passed := run.records.get(f"{place} passed")) is not None and passed.state != "failed":
+        if passed.state == "due":
+            await run.write(StepRecord(passed.place, tries=1))
+        number += 1
+        place = f"deadline@#{run.generation}.{number}"
+    alarm = await _alarm(run, place, run.code.options.deadline_ms)
+    if alarm.state == "waiting":
+        run.deadline_wt = alarm.due_wt
+        return
+    seconds = (alarm.due_wt - alarm.started_wt) / 1000
+    error = TimeoutError(f"the job did not finish within its deadline of {seconds:.12g} s")
+    await run.write(
+        StepRecord(f"{place} passed", state="failed", value=pack(tuple(describe(error))), tries=1)
+    )
+    raise recorded(error)
+
+
+async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
+    """Stop the job if a wait outlasts an `asyncio.timeout` or a cancel scope around it.
+
+    The wait unwinds the body, so such a timeout never fires. It does no harm as long as the wait
+    ends first. `due_wt` is when the wait ends at the latest, or 0.
+    """
+    run = branch.run
+    if not run.code.is_async or run.only_replays or run.gateway is None or run.report is not None:
+        return
+    seconds = await seconds_to_timeout(branch.coroutine)
+    if seconds * 1000 > DURATION_MAX or 0 < due_wt <= run.now_wt() + seconds * 1000:
+        return
+    problem = (
+        f"{place} waits inside asyncio.timeout, wait_for or a cancel scope, which cannot end the wait of a "
+        f"durable job: give the wait a timeout=, or the task a deadline="
+    )
+    if (alarm := f"timeout@{place}") not in run.records:
+        run.warn(f"{branch.line()}: {problem}. The job is quarantined if it still waits in {seconds:.0f} s")
+    if (await _alarm(run, alarm, math.ceil(seconds * 1000))).state != "waiting":
+        branch.misuse(problem)

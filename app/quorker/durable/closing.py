@@ -1,0 +1,92 @@
+"""Ends a job that was cancelled or has failed: first its children, then its steps, newest first.
+
+The body has been replayed before, without any new call. That has collected the calls of the steps
+that have an undo. Only what follows the last commit is undone.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import NoReturn
+
+from quorker.durable.branch import Branch
+from quorker.durable.run import BodyRun, StepCall
+from quorker.durable.step_calls import result_of, try_step
+from quorker.errors import StepFailed
+from quorker.steps import RESULT
+from quorker_core.jobs.commands.steps import StepKind, StepRecord
+from quorker_core.replay import UNDO
+
+
+async def close(run: BodyRun) -> NoReturn:
+    """Deal with the children, run the undos, and end the run."""
+    branch, calls = Branch(run), calls_to_undo(run)
+    run.waits.clear()  # The waits of the body have lost their meaning.
+    await _end_children(branch, has_undos=bool(calls))
+    for call in calls:
+        await _undo(branch, call)
+    run.end("closed")
+
+
+def _uncommitted(run: BodyRun) -> list[StepRecord]:
+    """Return the records of the body since its last commit, newest first."""
+    own = [each for each in reversed(run.records.values()) if not each.place.startswith(UNDO)]
+    return [*takewhile(lambda each: each.kind != "commit", own)]
+
+
+def calls_to_undo(run: BodyRun) -> list[StepCall]:
+    """Return the replayed calls that must be undone, in this order. Those without a record go
+    first, because a lost worker may have begun them. A call that is missing is a mismatch."""
+    calls = {call.place: call for call in run.to_undo}
+    records = _uncommitted(run)
+    for each in reversed(records):
+        if each.has_undo and each.place not in calls:
+            run.mismatch(f"{each.place} may have to be undone, but the code does not call it with an undo")
+    unrecorded = [call for place, call in calls.items() if place not in run.records]
+    return unrecorded + [calls[each.place] for each in records if each.place in calls]
+
+
+async def _end_children(branch: Branch, *, has_undos: bool) -> None:
+    """Cancel all children at once if the task asks for it, and suspend the branch until they have
+    ended."""
+    run, waits = branch.run, list[StepRecord]()
+    kind: StepKind = "all" if run.code.options.children == "wait" else "cancel"
+    for record in _enqueues_to_end(run, has_undos=has_undos):
+        wait = StepRecord(UNDO + record.place, kind, state="waiting", jobs=record.children)
+        waits.append(run.records.get(wait.place) or await run.write(wait))
+    for wait in waits:
+        branch.ended(wait)
+
+
+def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
+    """Return the records whose children are cancelled or awaited, newest first.
+
+    A failed job with nothing to undo keeps its children unless its task says "cancel". A requeue
+    then resumes it, whereas a job that has written undo records must start from its last commit.
+    The children that report a failure are kept too.
+    """
+    policy, records = run.code.options.children, _uncommitted(run)
+    has_failed = run.closing == "failure"
+    if policy == "leave" or (has_failed and not has_undos and policy != "cancel"):
+        return []
+    last_commands = {each.place for each in takewhile(lambda each: each.kind == "command", records)}
+    kept = run.continuations | (run.made_in_handlers & last_commands) if has_failed else set[str]()
+    if not has_failed and policy == "wait":
+        kept = run.continuations  # They start only after this job has ended.
+    return [each for each in records if each.children and each.place not in kept]
+
+
+async def _undo(branch: Branch, done: StepCall) -> None:
+    run, undo = branch.run, done.step.undo
+    assert undo is not None
+    call = done._replace(step=undo, place=UNDO + done.place)
+    record, original = run.records.get(call.place), run.records.get(done.place)
+    if done.step.undo_takes_result(done.args, done.kwargs):
+        result = await result_of(branch, done, original) if original and original.state == "done" else None
+        call = call._replace(kwargs={**call.kwargs, RESULT: result})
+    while record is None or record.state == "due":
+        record = await try_step(run, call, record)
+    try:
+        await result_of(branch, call, record)
+    except StepFailed as error:
+        run.quarantine(f"{error}; fix the cause and requeue the job")

@@ -1,0 +1,120 @@
+"""Finds the user's code among the frames of a body, to name its line or to leave its loop."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import weakref
+from collections.abc import Iterator
+from functools import partial
+from opcode import opname
+from types import FrameType
+from typing import Any, Final
+
+from quorker.runtime.late_imports import in_trio_run, trio
+
+BRANCH_ENTRY: Final = "run_branch"
+STEP_ENTRY: Final = "_perform"
+"""These functions call the code of a branch, and that of a step."""
+_LIBRARIES: Final = frozenset(
+    {"anyio", "asyncio", "concurrent", "contextlib", "quorker", "threading", "trio"}
+)
+_traces_before: Final = threading.local()
+
+
+def running_asyncio_task() -> Any:
+    """Return the asyncio task that calls this, or None. In tests, asyncio runs inside of trio."""
+    asyncio = sys.modules.get("asyncio")
+    return asyncio.current_task() if asyncio and asyncio._get_running_loop() else None
+
+
+def caller(is_async: bool) -> Any:
+    """Return the async task that calls this, or else the id of the thread."""
+    if is_async and (task := running_asyncio_task()) is not None:
+        return task
+    return trio.lowlevel.current_task() if is_async and in_trio_run() else threading.get_ident()
+
+
+def package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def is_users(frame: FrameType) -> bool:
+    return package_of(frame) not in _LIBRARIES
+
+
+def is_entry(frame: FrameType, function: str) -> bool:
+    return frame.f_code.co_name == function and package_of(frame) == "quorker"
+
+
+def stack(frame: FrameType | None) -> Iterator[FrameType]:
+    """Yield a frame and its callers."""
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def awaited(coroutine: Any) -> Iterator[Any]:
+    """Yield a suspended coroutine, the coroutine that it awaits, and so on."""
+    while getattr(coroutine, "cr_frame", None) is not None:
+        yield coroutine
+        coroutine = coroutine.cr_await
+
+
+def own_frames(task: Any) -> list[FrameType]:
+    """Return the user's frames in the calling task or thread, innermost first. Frames outside of
+    the branch are left out."""
+    root = task.get_coro() if hasattr(task, "get_coro") else getattr(task, "coro", None)
+    return _inside_branch(sys._getframe(), getattr(root, "cr_frame", None))
+
+
+def frames_of(owner: Any, coroutine: Any) -> list[FrameType]:
+    """Return the user's frames in another thread, or in its suspended `coroutine` if the branch is
+    async, innermost first."""
+    if coroutine is None:
+        return _inside_branch(sys._current_frames().get(owner), None)
+    return [each.cr_frame for each in awaited(coroutine) if is_users(each.cr_frame)][::-1]
+
+
+def _inside_branch(innermost: FrameType | None, outermost: FrameType | None) -> list[FrameType]:
+    frames: list[FrameType] = []
+    for frame in stack(innermost):
+        frames.append(frame)
+        if frame is outermost or is_entry(frame, BRANCH_ENTRY):
+            break
+    return [*filter(is_users, frames)]
+
+
+def line_of(frame: FrameType) -> str:
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+
+
+def raise_until_left(frames: list[FrameType], error: type[BaseException]) -> None:
+    """Raise `error` again whenever one of these frames of this thread has caught the exception that
+    the caller is about to raise. Call `stop_tracing` afterwards.
+
+    No call can leave `while True: try: ... except: continue`, because it is inside the `try`. But a
+    trace function can raise at any line, as debuggers do to quit. This one raises at the first line
+    after the handler, so all `except`, `finally` and `with` blocks end as usual.
+    """
+    handled_before = sys.exception()
+
+    def trace(frame: FrameType, event: str, _argument: object) -> None:
+        begins_handler = opname[frame.f_code.co_code[frame.f_lasti]] == "PUSH_EXC_INFO"
+        if event == "line" and not begins_handler and sys.exception() in (None, handled_before):
+            weakref.finalize(frame.f_trace, follow, frame)  # Python drops a trace function that raises.
+            raise error
+
+    def follow(frame: FrameType) -> None:
+        frame.f_trace = partial(trace)
+        sys.settrace(lambda *_: None)
+
+    vars(_traces_before).setdefault("function", sys.gettrace())
+    for each in frames:
+        follow(each)
+
+
+def stop_tracing() -> None:
+    """Give the thread back to the debugger or the coverage tool that it had, if any."""
+    if "function" in vars(_traces_before):
+        sys.settrace(vars(_traces_before).pop("function"))

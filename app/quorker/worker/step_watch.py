@@ -1,0 +1,127 @@
+"""Fails the try of a sync step that takes its process or thread with it.
+
+A step can crash its worker process, or wait in C code, such as a database driver, where no signal
+interrupts it. So the body tells the worker when each try begins and ends. If the process dies
+during a try, or the try is overdue, the worker gives up on the process or thread. It runs the body
+again in another one, under the same lease, and passes it the failure of that try. The replay
+reaches the step, and handles the failure like any exception of the step.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextvars import Context, copy_context
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import trio
+
+from quorker.context import StopState
+from quorker.durable.scope import Abandoned, StepTry, step_observers
+from quorker.values.failure import Failure, describe, exception_of
+
+GRACE_SECONDS: Final = 1.0
+"""A step gets this long after its timeout to end by itself, which saves its process."""
+PROCESS_DIED: Final = "WorkerProcessDied"
+Lost: TypeAlias = Mapping[tuple[str, int], Failure]
+
+
+class StepNote(NamedTuple):
+    """Says that a try has begun or has ended. `failure` is None unless it has failed."""
+
+    step: StepTry
+    has_ended: bool = False
+    failure: Failure | None = None
+
+
+def noting(send: Callable[[StepNote], object]) -> Callable[[StepTry], AbstractContextManager[None]]:
+    """Return an observer of steps that sends a note before and after each try."""
+
+    @contextmanager
+    def observe(step: StepTry) -> Generator[None]:
+        send(StepNote(step))
+        try:
+            yield
+        except BaseException as error:
+            send(StepNote(step, True, describe(error)))
+            raise
+        send(StepNote(step, True))
+
+    return observe
+
+
+class _Running(NamedTuple):
+    overdue_at: float
+    observers: ExitStack
+    context: Context  # of the observers
+
+
+class StepWatch:
+    """Follows the steps of a body in one process or thread. `scope` ends when one is overdue."""
+
+    def __init__(self) -> None:
+        self.scope = trio.CancelScope()
+        self._loop = trio.lowlevel.current_trio_token()
+        self._running: dict[StepTry, _Running] = {}
+        self._is_abandoned = False  # Threads read this.
+
+    def note_of_process(self, note: StepNote) -> None:
+        """Take a note of a worker process. The worker's observers, such as tracing, see the try."""
+        self._take(note)
+        if not note.has_ended and (running := self._running.get(note.step)):
+            for observe in step_observers.get():
+                running.context.run(running.observers.enter_context, observe(note.step))
+
+    def note_of_thread(self, note: StepNote) -> None:
+        """Take a note in the thread of a body. Raises `Abandoned` if another has replaced it."""
+        if self._is_abandoned:
+            raise Abandoned
+        if note.step.timeout is not None:
+            with suppress(trio.RunFinishedError):
+                self._loop.run_sync_soon(self._take, note)
+
+    def _take(self, note: StepNote) -> None:
+        if self.scope.cancel_called:
+            return
+        if note.has_ended:
+            self._end(note.step, note.failure)
+        else:
+            overdue_at = trio.current_time() + (note.step.timeout or math.inf) + GRACE_SECONDS
+            self._running[note.step] = _Running(overdue_at, ExitStack(), copy_context())
+        self.scope.deadline = min((each.overdue_at for each in self._running.values()), default=math.inf)
+
+    def _end(self, step: StepTry, failure: Failure | None) -> None:
+        if (running := self._running.pop(step, None)) is not None:
+            error = failure and exception_of(failure)
+            running.context.run(
+                running.observers.__exit__, type(error) if error else None, error or None, None
+            )
+
+    def give_up(self, death: Failure | None) -> Lost:
+        """End all tries, and return those that have failed: all after the `death` of their process,
+        or else the overdue ones. The others run again."""
+        lost: dict[tuple[str, int], Failure] = {}
+        self._is_abandoned = self.scope.cancelled_caught
+        for step, running in [*self._running.items()]:
+            is_overdue = self.scope.cancelled_caught and running.overdue_at <= self.scope.deadline
+            if failure := describe(step.late()) if is_overdue else death:
+                lost[step.place, step.number] = failure
+            self._end(step, failure or None)
+        return lost
+
+
+async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[Any]], job: StopState) -> Any:
+    """Run a sync body with `start`, and again whenever a step was lost. Return its outcome."""
+    lost: Lost = {}
+    while True:
+        watch, outcome, death = StepWatch(), None, None
+        try:
+            with watch.scope:
+                outcome = await start(watch, lost)
+            if isinstance(outcome, Failure) and outcome.kind == PROCESS_DIED and not job.is_shutting_down:
+                death = outcome
+        finally:
+            lost = watch.give_up(death)
+        if not lost:
+            return outcome

@@ -1,0 +1,184 @@
+"""However a saga ends, its children end first and its steps are undone afterwards."""
+
+from contextlib import suppress
+
+import pytest
+
+from quorker import NO_RETRY, Filter, InvalidInput, JobFailed, JobPending, Retry, StepFailed, current_job
+
+
+@pytest.fixture
+def ship(app, calls):
+    @app.task
+    def ship(what="ship"):
+        calls.append(what)
+
+    return ship
+
+
+class DeleteWhenWoken(Filter):
+    def performing(self, attempt):
+        if self.has_run:
+            attempt.cancel("the customer is gone")
+        self.has_run = True
+
+    has_run = False
+
+
+class DeleteFailed(Filter):
+    def electing(self, election):
+        if election.failure is not None:
+            election.delete("it is hopeless")
+
+
+ENDINGS = {
+    "cancel": ({}, "Deleted"),
+    "wait times out": ({}, "Failed"),
+    "last attempt": ({"retry": Retry(max=1, delays=[1])}, "Failed"),
+    "deleted after the last attempt": ({"retry": Retry(max=0, on_exceed="delete")}, "Deleted"),
+    "result is not stored": ({}, "Failed"),
+    "deadline": ({"deadline": "30m"}, "Failed"),
+    "filter before the run": ({}, "Deleted"),
+    "filter after a failure": ({"filters": [DeleteFailed()]}, "Deleted"),
+}
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.parametrize(
+    ("policy", "expected"),
+    [
+        ({}, ["charge", "undo charge"]),
+        ({"children": "wait"}, ["charge", "ship", "undo charge"]),
+        ({"children": "leave"}, ["charge", "undo charge", "ship"]),
+    ],
+)
+def test_children_end_before_the_undos(app, store, note, ship, calls, ending, policy, expected):
+    options, state = ENDINGS[ending]
+    filters = {"filters": [DeleteWhenWoken()]} if ending == "filter before the run" else {}
+
+    @app.task(durable=True, **options, **policy, **filters)
+    def flow():
+        note("charge")
+        child = ship.using(delay="2h").enqueue()
+        with suppress(JobPending if ending != "wait times out" else ()):
+            child.result(timeout="1h")
+        return object() if ending == "result is not stored" else 1 / 0
+
+    job = flow.enqueue()
+    store.run("10m")
+    assert ending != "cancel" or job.cancel()
+    store.run("3h")
+    assert (job.state(), calls) == (state, expected)
+
+
+def test_filter_deletes_a_job_with_nothing_to_undo_at_once(app, store):
+    app.task(durable=True, filters=[DeleteFailed()], name="flow")(lambda: 1 / 0).enqueue()
+    store.drain()
+    assert [(row.state, row.reason) for row in store.jobs()] == [("Deleted", "it is hopeless")]
+
+
+def test_filter_fails_a_committed_job(app, store, note, calls):
+    @app.task(durable=True, filters=[DeleteFailed()])
+    def flow():
+        note("a")
+        current_job.commit()
+        note("b")
+        raise KeyError
+
+    with pytest.raises(JobFailed, match="KeyError"):
+        flow.enqueue().result()
+    assert calls == ["a", "b", "undo b"]
+
+
+@pytest.mark.parametrize(("policy", "shipped"), [({}, 1), ({"children": "cancel"}, 0)])
+def test_failed_job_without_undos_keeps_its_children_by_default(app, store, ship, calls, policy, shipped):
+    @app.task(durable=True, retry=NO_RETRY, **policy)
+    def flow():
+        ship.using(delay=60).enqueue()
+        assert "fixed" in calls
+
+    job = flow.enqueue()
+    store.run(61)
+    assert (job.state(), calls) == ("Failed", ["ship"] * shipped)
+    calls.append("fixed")
+    job.requeue()
+    store.run(61)
+    assert (job.state(), calls.count("ship")) == ("Succeeded", 1)
+
+
+def test_failure_keeps_children_that_are_committed_or_report_it(app, store, note, ship, calls):
+    later = ship.using(delay=60)
+
+    @app.task(durable=True)
+    def flow():
+        later.enqueue("committed")
+        current_job.commit()
+        note("a")
+        ship.using(after=current_job.id, on="failure").enqueue("continuation")
+        later.enqueue("cancelled")
+        try:
+            app.step(lambda: 1 / 0, retry=NO_RETRY)()
+        except StepFailed:
+            later.enqueue("apology")
+            raise
+
+    flow.enqueue()
+    store.run(61)
+    assert sorted(calls) == ["a", "apology", "committed", "continuation", "undo a"]
+
+
+def test_undo_gets_the_result_of_its_step(app, store, calls):
+    def refund(order, result):
+        calls.append((order, result))
+
+    @app.step(undo=refund, retry=NO_RETRY)
+    def charge(order) -> set[int]:
+        return {12 // order}
+
+    @app.step(undo=lambda result: calls.append(result))
+    def argument_by_another_name(order): ...
+
+    @app.task(durable=True)
+    def flow():
+        argument_by_another_name(5)
+        charge(3)
+        charge(0)
+
+    flow.enqueue()
+    store.drain()
+    assert calls == [(0, None), (3, {4}), 5]
+
+
+@pytest.mark.parametrize("has_undo", [False, True])
+def test_deadline_spans_all_waits_and_a_requeue_renews_it(app, store, note, calls, has_undo):
+    @app.task(durable=True, deadline="1h")
+    def flow():
+        note("a") if has_undo else app.step(calls.append)("a")
+        current_job.sleep("40m")
+        current_job.receive("paid")
+
+    job = flow.enqueue()
+    for _ in range(2):
+        store.run("59m")
+        assert job.state() == "Awaiting"
+        store.run("2m")
+        with pytest.raises(JobFailed, match=r"TimeoutError.*deadline of 3600 s"):
+            job.result()
+        job.requeue()
+    job.signal("paid")
+    store.run("41m")
+    assert (job.state(), calls) == ("Succeeded", ["a", "undo a"] * 2 + ["a"] if has_undo else ["a"])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"deadline": 5},
+        {"children": "wait"},
+        {"durable": True, "deadline": 0},
+        {"durable": True, "children": ""},
+    ],
+)
+def test_wrong_options_are_refused(app, options):
+    with pytest.raises(InvalidInput, match=list(options)[-1]):
+        app.task(**options)

@@ -1,0 +1,423 @@
+"""Ordinary Python in a body either works or quarantines the job, whatever the body catches."""
+
+import asyncio
+import inspect
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import asynccontextmanager, suppress
+
+import anyio
+import pytest
+import trio
+
+from quorker import Retry, current_job
+
+
+@pytest.fixture
+def send(app, calls):
+    @app.step
+    async def send(number, seconds=0):
+        await anyio.sleep(seconds)
+        calls.append(number)
+        return number
+
+    return send
+
+
+def marked_line(function):
+    """Return the file and the number of the line that ends with `# here`."""
+    lines, first = inspect.getsourcelines(function)
+    return f"{__file__}:{first + [line.endswith('# here' + chr(10)) for line in lines].index(True)}: "
+
+
+def reason(store):
+    [row] = store.jobs(task="flow")
+    assert (row.state, row.failures) == ("Quarantined", 0)
+    return row.reason
+
+
+async def gathers(send):
+    await asyncio.gather(send(1), send(2), return_exceptions=True)  # here
+
+
+async def forgets_a_task(send):
+    asyncio.create_task(send(1))  # noqa: RUF006  # here
+
+
+async def forgets_await(send):
+    send(1)  # here
+
+
+async def uses_a_task_group(send):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(send(1))  # here
+
+
+async def races_waits(_):
+    await asyncio.wait([asyncio.create_task(current_job.areceive("a"))])  # here
+
+
+async def waits_for_a_queue(send):
+    async def work():
+        await send(await queue.get())  # here
+        queue.task_done()
+
+    (queue := asyncio.Queue()).put_nowait(1)
+    worker = asyncio.create_task(work())
+    await queue.join()
+    await worker
+
+
+async def cancels_a_step(send):
+    async with asyncio.timeout(1):
+        await send(1, seconds=5)  # here
+
+
+async def repeats_a_key(send):
+    for _ in "ab":
+        await send.using(key="same")(1)  # here
+
+
+async def blocks(_):
+    current_job.sleep(1)  # here
+
+
+async def uses_a_nursery(send):
+    async with trio.open_nursery() as nursery:  # here
+        nursery.start_soon(send, 1)
+
+
+async def moves_on_in_a_step(send):
+    with trio.move_on_after(1):
+        await send(1, seconds=5)  # here
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    ("loop", "mistake", "remedy"),
+    [
+        ("asyncio", gathers, "agather"),
+        ("asyncio", forgets_a_task, "agather"),
+        ("asyncio", forgets_await, "write `await`"),
+        ("asyncio", uses_a_task_group, "agather"),
+        ("asyncio", races_waits, "agather"),
+        ("asyncio", waits_for_a_queue, "agather"),
+        ("asyncio", cancels_a_step, "timeout="),
+        ("asyncio", repeats_a_key, "its own key"),
+        ("asyncio", blocks, "current_job.asleep"),
+        ("trio", uses_a_nursery, "agather"),
+        ("trio", moves_on_in_a_step, "timeout="),
+    ],
+)
+def test_no_except_hides_a_misuse(app, store, send, loop, mistake, remedy):
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        with suppress(BaseException):
+            await mistake(send)
+
+    flow.enqueue()
+    store.run("1m")
+    assert reason(store).startswith(marked_line(mistake))
+    assert remedy in reason(store)
+
+
+def test_blocking_enqueue_in_an_async_body_is_a_misuse(app, store):
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        with suppress(Exception):
+            app.task(name="child")(print).enqueue()
+
+    flow.enqueue()
+    store.drain()
+    assert "aenqueue" in reason(store)
+
+
+def test_misusing_job_can_be_cancelled_or_fixed(app, store, note, calls):
+    @app.task(durable=True)
+    def flow(name):
+        note(name)
+        if not calls.count("fixed"):
+            app.job(current_job.id).state()
+
+    cancelled, fixed = flow.enqueue("a"), flow.enqueue("b")
+    store.drain()
+    assert cancelled.cancel()
+    store.drain()
+    calls.append("fixed")
+    fixed.requeue()
+    store.drain()
+    assert (cancelled.state(), fixed.state(), calls) == (
+        "Deleted",
+        "Succeeded",
+        ["a", "b", "undo a", "fixed"],
+    )
+
+
+# ---------------------------------------- threads
+
+
+def in_a_pool(work):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(work)
+
+
+def in_a_thread(work):
+    def quietly():
+        with suppress(BaseException):
+            work()
+
+    (thread := threading.Thread(target=quietly)).start()
+    thread.join()
+
+
+@pytest.mark.parametrize("runs_in", ["thread", "process"])
+@pytest.mark.parametrize("start", [in_a_pool, in_a_thread])
+def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_in, start):
+    def flow():
+        start(lambda: note("a"))  # here
+
+    flow.__qualname__ = "flow"
+    app.task(durable=True, runs_in=runs_in)(flow).enqueue()
+    store.drain()
+    assert (reason(store).startswith(marked_line(flow)), calls) == (True, [])
+
+
+@pytest.mark.parametrize("keeps_context", [False, True])
+def test_sync_step_in_an_executor_is_a_misuse(app, store, note, calls, keeps_context):
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        with suppress(Exception):
+            loop = asyncio.get_running_loop()
+            await (asyncio.to_thread(note, "a") if keeps_context else loop.run_in_executor(None, note, "a"))
+
+    flow.enqueue()
+    store.drain()
+    assert ("async def" in reason(store), calls) == (True, [])
+
+
+def test_enqueue_in_a_thread_is_never_repeated(app, store):
+    child = app.task(name="child")(print)
+
+    @app.task(durable=True, runs_in="thread")
+    def flow():
+        in_a_pool(child.enqueue)
+        current_job.sleep(1)
+
+    job = flow.enqueue()
+    store.drain()
+    assert (job.state(), "is not recorded" in job.log().lines[0].text) == ("Awaiting", True)
+    store.run(2)
+    assert ("is not recorded" in reason(store), len(store.jobs(task="child"))) == (True, 1)
+
+
+@pytest.mark.parametrize("runs_in", ["thread", "process"])
+def test_threads_of_a_step_make_ordinary_calls(app, store, note, calls, runs_in):
+    @app.task(durable=True, runs_in=runs_in)
+    def flow():
+        app.step(lambda: in_a_pool(lambda: note("a")))()
+
+    flow.enqueue().result()
+    assert calls == ["a"]
+
+
+def test_other_threads_of_the_program_make_ordinary_calls(app, store, note, calls):
+    in_body, has_called = threading.Event(), threading.Event()
+
+    @app.task(durable=True, runs_in="thread")
+    def flow():
+        in_body.set()
+        assert has_called.wait(60)
+
+    with ThreadPoolExecutor() as web_server:
+        web_server.submit(lambda: (in_body.wait(60), note("a"), has_called.set()))
+        flow.enqueue().result()
+    assert calls == ["a"]
+
+
+# ---------------------------------------- timeouts around waits
+
+
+@asynccontextmanager
+async def own_timeout(seconds):
+    async with asyncio.timeout(seconds):
+        yield
+
+
+@asynccontextmanager
+async def cancel_scope(seconds):
+    with anyio.fail_after(seconds):
+        yield
+
+
+@pytest.mark.parametrize("in_branch", [False, True])
+@pytest.mark.parametrize(
+    ("loop", "limit"),
+    [
+        ("asyncio", asyncio.timeout),
+        ("asyncio", own_timeout),
+        ("asyncio", cancel_scope),
+        ("trio", cancel_scope),
+    ],
+)
+def test_job_stops_when_a_timeout_around_its_wait_would_fire(app, store, loop, limit, in_branch):
+    async def flow():
+        async with limit(60):
+            wait = current_job.areceive("answer")
+            return await (current_job.agather(wait) if in_branch else wait)  # here
+
+    task = app.task(durable=True, runs_in=loop, timeout=30)(flow)
+    in_time, late = task.enqueue(), task.enqueue()
+    store.run(59)
+    assert [line.text.startswith(marked_line(flow)) for line in late.log().lines] == [True]
+    in_time.signal("answer")
+    store.run(2)
+    assert (in_time.state(), late.state()) == ("Succeeded", "Quarantined")
+    assert store.jobs()[1].reason.startswith(marked_line(flow))
+    assert "timeout=" in store.jobs()[1].reason
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_timeouts_that_do_not_matter_are_left_alone(app, store, send, loop):
+    @app.task(durable=True, runs_in=loop, timeout=5)
+    async def flow():
+        with anyio.fail_after(2) as ended:
+            await send(1)
+            await current_job.asleep(1)
+        await current_job.asleep(60)
+        return ended.cancelled_caught
+
+    job = flow.enqueue()
+    store.run(62)
+    assert (job.result(), job.log().lines) == (False, ())
+
+
+# ---------------------------------------- bare except
+
+
+def listens():
+    while True:
+        try:
+            return current_job.receive("answer", timeout="1h")  # here
+        except:  # noqa: E722, S112
+            continue
+
+
+def listens_in_two_loops():
+    lock = threading.Lock()
+    while True:
+        with suppress(BaseException), lock:
+            return listens()
+
+
+async def listens_on_a_loop():
+    while True:
+        try:
+            return await current_job.areceive("answer", timeout="1h")  # here
+        except:  # noqa: E722
+            await anyio.sleep(1)
+
+
+@pytest.mark.parametrize(
+    ("runs_in", "body", "culprit"),
+    [
+        ("thread", listens, listens),
+        ("process", listens_in_two_loops, listens),
+        ("asyncio", listens_on_a_loop, listens_on_a_loop),
+        ("trio", listens_on_a_loop, listens_on_a_loop),
+    ],
+)
+def test_bare_except_in_a_loop_still_waits(app, store, runs_in, body, culprit):
+    job, trace = app.task(durable=True, runs_in=runs_in)(body).enqueue(), sys.gettrace()
+    store.run("90m")
+    assert job.state() == "Awaiting"
+    assert job.log().lines[0].text.startswith(marked_line(culprit))
+    job.signal("answer", 7)
+    assert (job.result(), sys.gettrace()) == (7, trace)
+
+
+# ---------------------------------------- races of steps with keys
+
+
+async def first_completed(racers):
+    return [await each for each in asyncio.as_completed(racers)][0]  # noqa: RUF015  # it waits for all
+
+
+async def cancels_the_losers(racers):
+    [winner], losers = await asyncio.wait(map(asyncio.create_task, racers), return_when="FIRST_COMPLETED")
+    for loser in losers:
+        loser.cancel()
+    return winner.result()
+
+
+async def first_in_a_nursery(racers):
+    async def race(racer):
+        winners.append(await racer)
+        nursery.cancel_scope.cancel()
+
+    winners = []
+    async with trio.open_nursery() as nursery:
+        for racer in racers:
+            nursery.start_soon(race, racer)
+    return winners[0]
+
+
+@pytest.mark.parametrize(
+    ("loop", "race", "finished"),
+    [
+        ("asyncio", first_completed, [1, 2, 3]),
+        ("asyncio", cancels_the_losers, [1]),
+        ("trio", first_in_a_nursery, [1]),
+    ],
+)
+def test_race_has_the_same_winner_in_each_replay(app, store, send, calls, loop, race, finished):
+    winners = []
+
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        winners.append(await race([send.using(key=str(each))(each, each) for each in (3, 1, 2)]))
+        await current_job.asleep(10)
+        await current_job.asleep(10)
+
+    job = flow.enqueue()
+    store.run(30)
+    assert (job.state(), winners, calls) == ("Succeeded", [1] * 4, finished)
+
+
+def test_step_that_the_body_does_not_wait_for_gets_its_retries(app, store, calls):
+    @app.step(retry=Retry(delays=[5]))
+    async def flaky():
+        calls.append("try")
+        assert len(calls) == 2
+
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        asyncio.create_task(flaky.using(key="once")()).add_done_callback(lambda task: task.exception())
+
+    job = flow.enqueue()
+    store.run(6)
+    assert (job.state(), calls) == ("Succeeded", ["try", "try"])
+
+
+def test_threads_replay_each_step_with_its_own_result(app, store, note, calls):
+    @app.task(durable=True, runs_in="thread")
+    def flow():
+        with ThreadPoolExecutor(1) as pool:
+            futures = [pool.submit(lambda key: note.using(key=key)(key), key) for key in "abc"]
+            found = sorted(each.result() for each in as_completed(futures))
+        current_job.sleep(1)
+        return found
+
+    job = flow.enqueue()
+    store.run(2)
+    assert job.result() == calls == ["a", "b", "c"]
+
+
+def test_testing_warns_of_a_result_that_a_replay_changes(app, store, calls):
+    @app.task(durable=True)
+    def flow():
+        calls.append(1)
+        return len(calls)
+
+    (job := flow.enqueue()).result()
+    assert "another result when it is replayed" in job.log().lines[0].text

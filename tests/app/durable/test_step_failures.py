@@ -1,0 +1,121 @@
+"""Each way in which a step fails follows its retry rule, and ends in `StepFailed`."""
+
+import asyncio
+import sqlite3
+import sys
+import threading
+from contextlib import closing
+
+import pytest
+import trio
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from quorker import JobFailed, Retry, StepFailed, current_job
+from quorker.telemetry.tracing import Tracing
+from tests.app.durable import lost_steps
+
+
+class Interrupt(BaseException):
+    pass
+
+
+async def exits():
+    sys.exit(2)
+
+
+async def raises_no_exception():
+    raise Interrupt
+
+
+async def raises_a_group():
+    raise BaseExceptionGroup("two", [Interrupt(), KeyError()])
+
+
+async def awaits_a_cancelled_task():
+    (task := asyncio.create_task(asyncio.sleep(5))).cancel()
+    await task
+
+
+async def raises_an_old_cancellation():
+    with trio.move_on_after(0):
+        try:
+            await trio.sleep(5)
+        except trio.Cancelled as error:
+            old = error
+            raise
+    raise old
+
+
+@pytest.mark.parametrize(
+    ("loop", "fail", "kind"),
+    [
+        ("asyncio", exits, "SystemExit"),
+        ("trio", raises_no_exception, "Interrupt"),
+        ("asyncio", raises_a_group, "BaseExceptionGroup"),
+        ("asyncio", awaits_a_cancelled_task, "CancelledError"),
+        ("trio", raises_an_old_cancellation, "Cancelled"),
+    ],
+)
+def test_any_exception_fails_only_the_try(app, store, loop, fail, kind):
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        try:
+            await app.step(fail, retry=Retry(max=1, delays=[1]))()
+        except StepFailed as error:
+            return error.failure.kind.rpartition(".")[2], current_job.attempt
+
+    job = flow.enqueue()
+    store.run(2)
+    assert (job.result(), job.steps()[0].tries) == ([kind, 1], 2)
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_timeout_of_the_task_is_no_failure_of_its_step(app, store, loop):
+    @app.task(durable=True, runs_in=loop, timeout=1, retry=Retry(max=0))
+    async def flow():
+        await app.step(asyncio.sleep if loop == "asyncio" else trio.sleep)(5)
+
+    with pytest.raises(JobFailed, match="JobTimeout"):
+        (job := flow.enqueue()).result()
+    assert job.steps() == []
+
+
+@pytest.mark.slow
+def test_step_that_hangs_in_a_driver_or_ends_its_process(tmp_path):
+    (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
+    lost_steps.app.add_filter(Tracing(provider))
+    cases = [("process", how) for how in ("hang", "give up", "swallow", "crash")] + [("thread", "hang")]
+    with (
+        closing(sqlite3.connect(tmp_path / "db")) as holder,
+        lost_steps.app.node(tmp_path / "data", workers=3),
+    ):
+        holder.execute("create table stock (count)")
+        holder.execute("begin exclusive")
+        folders = [tmp_path / str(number) for number in range(len(cases))]
+        for folder in folders:
+            folder.mkdir()
+            (folder / "db").symlink_to(tmp_path / "db")
+        jobs = [
+            lost_steps.app.tasks[kind].enqueue(str(folder), how)
+            for folder, (kind, how) in zip(folders, cases, strict=True)
+        ]
+        results = lost_steps.app.results(jobs, 120)
+        with pytest.raises(JobFailed, match="WorkerProcessDied"):
+            lost_steps.crash_in_body.enqueue(str(tmp_path)).result(120)
+        abandoned = [each for each in threading.enumerate() if is_in_a_step(each)]
+        holder.rollback()
+        while any(map(is_in_a_step, abandoned)):
+            threading.Event().wait(0.05)
+    assert results == [["WorkerProcessDied" if how == "crash" else "TimeoutError", 1] for _, how in cases]
+    assert [(folder / "notes").read_text() for folder in folders] == [
+        f"begin\n{how}\n{how}\ncaught\n" for _, how in cases
+    ]
+    tries = [span.status.is_ok for span in spans.get_finished_spans() if span.name == "step misbehave"]
+    assert (len(abandoned), tries.count(False) >= 8) == (2, True)
+
+
+def is_in_a_step(thread):
+    frame = sys._current_frames().get(thread.ident)
+    return frame is not None and frame.f_code is lost_steps.misbehave.function.__code__

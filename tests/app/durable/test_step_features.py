@@ -1,0 +1,213 @@
+"""Durable jobs with large values, progress, logs and traces, and the smaller calls of a body."""
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from datetime import timedelta
+from unittest.mock import Mock
+
+import anyio
+import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from quorker import NO_RETRY, App, BadPayload, InvalidInput, JobFailed, Retry, WaitTimeout, current_job
+from quorker.telemetry.tracing import Tracing
+
+LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
+
+
+@dataclass
+class Stage:
+    name: str
+
+
+def test_large_results_arguments_and_published_values(tmp_path, calls):
+    app = App("large", large_values=tmp_path, payload_bytes_max=1000)
+
+    @app.step(undo=lambda text, result: calls.append(len(result)))
+    def double(text) -> str:
+        calls.append("double")
+        return 2 * text
+
+    @app.task(durable=True)
+    def flow(text):
+        current_job.publish("text", text := double(text))
+        current_job.sleep(1)
+        return current_job.restart(text) if len(text) < 8000 else current_job.receive("never")
+
+    with app.testing() as store:
+        job = flow.enqueue("x" * 2000)
+        store.run(5)
+        assert job.published("text") == job.steps()[0].value == "x" * 8000
+        job.cancel()
+        store.drain()
+    assert calls == ["double", "double", 8000]
+
+
+@pytest.mark.slow
+def test_results_of_many_children_and_steps_go_to_files(tmp_path):
+    app = App("large", large_values=tmp_path)
+
+    @app.task(retry=NO_RETRY)
+    def render(page):
+        return "x" * (50_000 // bool(page))
+
+    @app.task(durable=True)
+    def flow():
+        jobs = app.enqueue_many(map(render.call, range(100, -1, -1)))
+        *pages, failed = app.results(jobs, return_exceptions=True)
+        pages += [app.step(render.function)(1) for _ in range(30)]
+        return sum(map(len, pages)), failed.error_type
+
+    with app.testing():
+        assert flow.enqueue().result() == [130 * 50_000, "ZeroDivisionError"]
+
+
+def test_replays_repeat_no_progress_log_line_or_span(app, store, caplog):
+    (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
+    app.add_filter(Tracing(provider))
+    tracer = provider.get_tracer("shop")
+
+    def say(text):
+        with tracer.start_as_current_span(text):
+            logging.getLogger("shop").warning(text)
+
+    @app.step(retry=Retry(delays=[1]))
+    def upload(part):
+        say(f"part {part}")
+        current_job.progress(part, 2)
+        assert caplog.messages.count("part 2") != 1
+
+    def quick_branch():
+        upload(1)
+        say("branch")
+
+    @app.task(durable=True)
+    def flow():
+        current_job.progress(0, 2)
+        with tracer.start_as_current_span("whole"):
+            say("start")
+            current_job.gather(quick_branch, lambda: current_job.sleep(1))
+            upload(2)
+        current_job.sleep(1)
+        current_job.receive("approved")
+
+    job = flow.enqueue()
+    store.run(10)
+    said = ["start", "part 1", "branch", "part 2", "part 2"]
+    assert [record.message for record in caplog.records if record.name == "shop"] == said
+    assert (job.state(), job.progress().done) == ("Awaiting", 2)
+    names = {span.context.span_id: span.name for span in spans.get_finished_spans()}
+    parents = [(each.name, names[each.parent.span_id]) for each in spans.get_finished_spans() if each.parent]
+    assert [pair for pair in parents if pair[0] != "process flow"] == [
+        *[("start", "whole"), ("part 1", "step upload"), ("step upload", "whole"), ("branch", "whole")],
+        ("whole", "process flow"),
+        *[("part 2", "step upload"), ("step upload", "process flow")] * 2,
+    ]
+    steps = [span for span in spans.get_finished_spans() if span.name == "step upload"]
+    assert [(each.attributes["quorker.step.try"], each.status.is_ok) for each in steps] == [
+        (1, True),
+        (1, False),
+        (2, True),
+    ]
+
+
+def test_time_and_id_are_the_same_in_each_replay(app, store, calls):
+    @app.task(durable=True)
+    def flow():
+        calls.append((current_job.now(), current_job.uuid()))
+        with pytest.raises(WaitTimeout, match="arrived before"):
+            current_job.receive("paid", until=calls[0][0] + timedelta(minutes=1))
+        return (current_job.now() - calls[0][0]).total_seconds(), current_job.uuid() == calls[0][1]
+
+    @app.task(durable=True, runs_in="asyncio")
+    async def other():
+        return str(await current_job.anow()), (await current_job.auuid()).version
+
+    began, job = store.now, flow.enqueue()
+    assert other.enqueue().result() == [str(began), 4]
+    store.run("2m")
+    assert (job.result(), len(calls), len({*calls}), calls[0][0]) == ([60, False], 3, 1, began)
+
+
+@LOOPS
+def test_published_state_can_be_read(app, store, loop):
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        await current_job.apublish("a/stage#1", Stage("waiting"))
+        await current_job.agather(current_job.apublish("other", 1))
+        await current_job.apublish("a/stage#1", Stage(await current_job.areceive("go")))
+
+    job = flow.enqueue()
+    assert job.published("a/stage#1", Stage) is None
+    store.drain()
+    assert (job.published("a/stage#1", Stage), job.published("other")) == (Stage("waiting"), 1)
+    job.signal("go", "done")
+    job.result()
+    assert asyncio.run(job.apublished("a/stage#1")) == {"name": "done"}
+    with pytest.raises(BadPayload, match="other"):
+        job.published("other", Stage)
+
+
+@LOOPS
+@pytest.mark.parametrize(("deadline", "state"), [("1h", "Deleted"), (2, "Failed")])
+def test_long_step_learns_that_its_job_ends(app, store, calls, loop, deadline, state):
+    async def discard():
+        calls.append(current_job.is_cancelled)
+
+    @app.step(undo=discard)
+    async def encode():
+        for second in range(100):
+            if current_job.is_cancelled:
+                calls.append(second)
+                break
+            if second == 5:
+                await app.job(current_job.id).acancel()
+            await anyio.sleep(1)
+
+    @app.task(durable=True, runs_in=loop, deadline=deadline)
+    async def flow():
+        await encode()
+
+    job = flow.enqueue()
+    store.run(200)
+    assert (job.state(), calls[0] < 10, calls[1:]) == (state, True, [False])
+
+
+def test_no_step_begins_after_the_deadline(app, store, calls):
+    @app.step
+    async def work(number):
+        calls.append(number)
+        await asyncio.sleep(4)
+
+    @app.task(durable=True, runs_in="asyncio", deadline=10)
+    async def flow():
+        for number in range(10):
+            await work(number)
+
+    with pytest.raises(JobFailed, match="deadline"):
+        flow.enqueue().result()
+    assert calls == [0, 1, 2]
+
+
+def test_replaced_step_is_called_once(app, store, note, calls):
+    @app.step
+    async def rate(currency: str) -> Stage: ...
+
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        stage = await rate("EUR")
+        await current_job.asleep(1)
+        return stage.name
+
+    with rate.replaced_by(Mock(side_effect=[OSError, Stage("mocked")])) as mock:
+        job = flow.enqueue()
+        store.run("1m")
+    assert (job.result(), mock.call_count) == ("mocked", 2)
+    with note.replaced_by(str.upper):
+        assert note("a") == "A"
+    assert (note("b"), calls) == ("b", ["b"])
+    with pytest.raises(InvalidInput, match="give a function"), note.replaced_by(5):
+        pass

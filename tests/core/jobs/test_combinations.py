@@ -143,6 +143,16 @@ def any_reports(draw, store, lease):
     return draw.choice(of_any_job + (of_durable_job if lease.job_id in store.steps else ()))
 
 
+def apply_any_commands(draw, lone, entries):
+    lone.do(c.Subscribe(("default",), 3, durable=(("flow", 1),)), lone.open(ttl_ms=DAY_MS))
+    for _ in range(entries):
+        commands = [any_request(draw, lone.store)]
+        for lease in lone.store.leases.values():
+            commands += any_reports(draw, lone.store, lease)
+        lone.advance(10)
+        lone.entry(*[(0, each) for each in (*commands, c.ReleaseDue(), c.ExpireRecords())])
+
+
 def watch_changes_and_refusals(monkeypatch, watched):
     """Let the store fail if a rule subtracts a job that is not the stored one, or if a refused
     command has changed it."""
@@ -169,12 +179,6 @@ def test_restarted_store_decides_alike_and_refusals_change_nothing(monkeypatch, 
     draw = Random(seed)
     lone = LoneStore(draw.choice((Limits(max_jobs=14), Limits(max_state_bytes=20_000))))
     wrong = watch_changes_and_refusals(monkeypatch, lone.store)
-    lone.do(c.Subscribe(("default",), 3, durable=(("flow", 1),)), lone.open(ttl_ms=DAY_MS))
-    for _ in range(60):
-        commands = [any_request(draw, lone.store)]
-        for lease in lone.store.leases.values():
-            commands += any_reports(draw, lone.store, lease)
-        lone.advance(10)
-        lone.entry(*[(0, each) for each in (*commands, c.ReleaseDue(), c.ExpireRecords())])
-        assert wrong == []
+    apply_any_commands(draw, lone, 60)
+    assert wrong == []
     assert lone.take_grants()

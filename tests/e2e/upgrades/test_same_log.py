@@ -13,6 +13,7 @@ from dataclasses import MISSING, fields, is_dataclass
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
+from random import Random
 from types import NoneType, UnionType
 from typing import Annotated, Literal, Union, get_args, get_origin, get_type_hints
 
@@ -38,6 +39,8 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.store import WINDOW, JobStore
 from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_core.jobs.tables.tables import ORDINALS_FOR_COMMANDS
+from tests.core.jobs.test_combinations import apply_any_commands
+from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
 
 pytestmark = pytest.mark.slow
@@ -264,6 +267,27 @@ def test_same_outcome_of_every_entry(logs, released):
 
 def test_same_outcome_of_every_entry_at_level_4(logs, python_of_0_2):
     old, new = (applied(logs, python, options=["4"]) for python in (python_of_0_2, sys.executable))
+    assert list(differences(old, new)) == []
+
+
+class LoggingStore(LoneStore):
+    def __init__(self):
+        self.entries = []
+        super().__init__(careful=False, level=5)
+
+    def apply(self, data):
+        self.entries.append(data)
+        return super().apply(data)
+
+
+def test_same_outcome_of_tenants_debounce_and_durable_jobs_at_level_5(python_of_0_3):
+    """This includes the quota that 0.3.0 widens with each wake-up."""
+    stores = {f"mix {seed}": LoggingStore() for seed in range(4)}
+    for name, lone in stores.items():
+        apply_any_commands(Random(name), lone, 100)
+    assert any(lone.store.queues.tenants.miscounts for lone in stores.values())
+    mixes = {name: [DEFAULT_LIMITS.values(), lone.entries] for name, lone in stores.items()}
+    old, new = (applied(mixes, python, options=["5"]) for python in (python_of_0_3, sys.executable))
     assert list(differences(old, new)) == []
 
 

@@ -19,9 +19,7 @@ from quorker.errors import BadPayload, ResultNotStored
 from quorker.limits import positional
 from quorker.values.conversion import rivals, to_data, to_type, warn_once
 from quorker.values.failure import qualified_name
-from quorker.values.hints import UNIONS, leaves, split, type_name, with_tuples
-from quorker.values.hints import URL_MARK as URL_MARK  # noqa: PLC0414
-from quorker.values.hints import is_object as is_object  # noqa: PLC0414
+from quorker.values.hints import UNIONS, is_object, leaves, split, type_name, with_tuples
 from quorker.values.marking import marked_data, marked_for_any_type
 from quorker.values.marks import Marked
 from quorker.values.payload import PAYLOAD_BYTES_MAX, PRIMITIVE_TYPES, encode_result, measure_depth

@@ -176,5 +176,7 @@ def _peer_of(descriptor: int) -> str:
 def _instances(module: str, name: str) -> list[Any]:
     """Return all objects of a class, for libraries that keep no list of them."""
     kind = _loaded(module, name)
-    objects: list[object] = [] if kind is None else gc.get_objects()
+    if kind is None:
+        return []
+    objects: list[object] = gc.get_objects()
     return [each for each in objects if issubclass(type(each), kind)]  # `isinstance` evaluates lazy objects

@@ -113,6 +113,7 @@ class HookTasks:
 
 async def _serve_on_trio(calls: trio.MemoryReceiveChannel[_HookCall]) -> None:
     while True:
+        call = None
         with trio.CancelScope(shield=True):  # from the scopes that hooks have left open
             call = await anext(calls, None)
         if call is None:

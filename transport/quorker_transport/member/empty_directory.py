@@ -92,7 +92,7 @@ class _Survey:
 
     async def run(self) -> NodeConfig:
         while True:
-            answers = {address: await self._ask(address) for address in list(self._addresses)}
+            answers: dict[str, Answer] = {each: await self._ask(each) for each in list(self._addresses)}
             if (settled := self._decide(answers)) is not None:
                 return settled
             await trio.sleep(ASK_AGAIN_SECONDS)
